@@ -23,7 +23,7 @@ func connsFor(clients int) int {
 
 // oneMember measures the most common calls on a single member.
 func oneMember() Scenario {
-	s := Scenario{ID: "one-member", Members: 1, Setup: warmUp}
+	s := Scenario{ID: "one-member", Members: 1, Setup: warmUp, Workloads: []Workload{politeWorkload()}}
 	for clients, total := range ordered(1, 4000, 64, 40000, 1000, 50000) {
 		s.Workloads = append(s.Workloads, putWorkload("", clients, total))
 	}

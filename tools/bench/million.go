@@ -80,7 +80,7 @@ func fillMillion(r *Round) error {
 	begin := time.Now()
 	n := r.million()
 	alone := min(20000, n)
-	if err := r.putMany(n-alone, 10, fillers, func(i int) int { return i }, millionName, millionValue); err != nil {
+	if err := r.putMany(n-alone, 10, fillers, itself, millionName, millionValue); err != nil {
 		return err
 	}
 	if err := r.putMany(alone, 1, fillers, func(i int) int { return n - alone + i }, millionName, millionValue); err != nil {
@@ -216,39 +216,42 @@ func (r *Round) meanwhile(f func() error) (report.Sample, error) {
 	}, nil
 }
 
-// list requests all keys in one call, and counts what comes.
+// list measures one call for all keys, while probes put and get.
 func (r *Round) list(path string, nested bool) (report.Sample, error) {
+	return r.meanwhile(func() error { return r.listAll(path, nested, r.million()) })
+}
+
+// listAll requests all keys in one call, and fails unless as many come as are wanted.
+func (r *Round) listAll(path string, nested bool, want int) error {
 	request, err := proto.Marshal(&etcdserverpb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0")})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	raw, err := load.DialRaw(r.who, r.endpoints()[0], listWindow)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer raw.Close()
 	seen := 0
-	return r.meanwhile(func() error {
-		call, err := raw.Open(path, func(number int, _ uint64, _ int) {
-			if number == 2 {
-				seen++
-			}
-		}, func() {})
-		if err != nil {
-			return err
+	call, err := raw.Open(path, func(number int, _ uint64, _ int) {
+		if number == 2 {
+			seen++
 		}
-		call.Nested(nested)
-		if err := call.Send(true, request); err != nil {
-			return err
-		}
-		if err := call.Wait(2 * time.Minute); err != nil {
-			return err
-		}
-		if want := r.million(); seen != want {
-			return fmt.Errorf("%s: %d keys instead of %d", path, seen, want)
-		}
-		return nil
-	})
+	}, func() {})
+	if err != nil {
+		return err
+	}
+	call.Nested(nested)
+	if err := call.Send(true, request); err != nil {
+		return err
+	}
+	if err := call.Wait(2 * time.Minute); err != nil {
+		return err
+	}
+	if seen != want {
+		return fmt.Errorf("%s: %d keys instead of %d", path, seen, want)
+	}
+	return nil
 }
 
 func listPages(r *Round) (report.Sample, error) {

@@ -118,6 +118,7 @@ func (r *Round) Cost(f func() (ops float64, err error)) (report.Sample, error) {
 	if err != nil {
 		return nil, err
 	}
+	threadsBefore := r.threadTimes()
 	ops, err := f()
 	if err != nil {
 		return nil, err
@@ -132,11 +133,26 @@ func (r *Round) Cost(f func() (ops float64, err error)) (report.Sample, error) {
 	if ops <= 0 {
 		return nil, fmt.Errorf("no operation succeeded")
 	}
-	return report.Sample{
+	cost := report.Sample{
 		"cpu_ms":    float64(after.CPU-before.CPU) / float64(time.Millisecond) / ops * 1000,
 		"peak_mib":  mib(after.PeakBytes),
 		"written_b": float64(after.WrittenBytes-before.WrittenBytes) / ops,
-	}, nil
+	}
+	if threadsBefore != nil {
+		cost["thread_us"] = 1000 * ms(r.threadTimes().Busiest(threadsBefore, frontThreads)) / ops
+	}
+	return cost, nil
+}
+
+// frontThreads is the name of the threads with which rusd serves clients. There is one for each core, so they set no limit on a larger machine.
+const frontThreads = "front"
+
+// threadTimes returns what the threads of a single rusd have used, and nil for others: Go moves all work from thread to thread.
+func (r *Round) threadTimes() proc.ThreadTimes {
+	if members := r.cluster.Members; r.server.Name == "rusd" && len(members) == 1 && members[0].Proc != nil {
+		return proc.ReadThreadTimes(members[0].Proc.Pid())
+	}
+	return nil
 }
 
 func mib(bytes int64) float64 { return float64(bytes) / (1 << 20) }

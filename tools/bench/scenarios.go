@@ -5,14 +5,14 @@ import "strings"
 // scenarios returns all scenarios in the order of the report.
 func scenarios() []Scenario {
 	return []Scenario{
-		oneMember(), threeMembers(), emptyStart(), million(), space(), failover(3, 3), failover(5, 2), watching(), leasing(), joining(),
-		overTLS(), withUsers(), loggingIn(),
+		oneMember(), threeMembers(), emptyStart(), smallStore(), usualStore(), million(), space(), failover(3, 3), failover(5, 2),
+		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(),
 	}
 }
 
 const (
-	quickWorkloads = "put-64,put-1000,range-l-64,range-s-64,txn-put,3m-put-64,3m-range-l-64,empty-start,fanout-one-key,keep-alive-64"
-	smokeWorkloads = "put-64,range-l-64,txn-mixed,restart,list,tls-put-64,auth-put-64"
+	quickWorkloads = "put-polite,put-64,put-1000,range-l-64,range-s-64,txn-put,3m-put-64,3m-range-l-64,empty-start,fanout-one-key,keep-alive-64"
+	smokeWorkloads = "put-polite,put-64,range-l-64,txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64"
 )
 
 // matches says whether a workload was requested: by the name of its scenario, by its own name, or by a prefix of it that isn't a whole name

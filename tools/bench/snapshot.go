@@ -14,7 +14,7 @@ import (
 	"rusd/tools/bench/report"
 )
 
-const doorTimeout = 10 * time.Minute
+const snapshotTimeout = 10 * time.Minute
 
 // saveSnapshot saves the whole store as `etcdctl snapshot save` does. The file stays for the workloads that need it.
 func saveSnapshot(r *Round) (report.Sample, error) {
@@ -24,7 +24,7 @@ func saveSnapshot(r *Round) (report.Sample, error) {
 	}
 	defer client.Close()
 	return r.meanwhile(func() error {
-		ctx, cancel := context.WithTimeout(r.ctx, doorTimeout)
+		ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
 		defer cancel()
 		blobs, err := client.Snapshot(ctx)
 		if err != nil {
@@ -54,7 +54,7 @@ func (r *Round) restore(tool string) (*proc.Cluster, float64, error) {
 		return nil, 0, err
 	}
 	m := cluster.Members[0]
-	ctx, cancel := context.WithTimeout(r.ctx, doorTimeout)
+	ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, tool, "snapshot", "restore", r.snapshot(), "--name", m.Name, "--data-dir", m.Dir,
 		"--initial-cluster", m.Name+"="+m.PeerURL, "--initial-advertise-peer-urls", m.PeerURL)

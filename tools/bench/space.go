@@ -24,7 +24,7 @@ func space() Scenario {
 				Note: "Each time the keys are overwritten in another random order, by transactions of 100, and then everything is compacted. " +
 					"Measured ten seconds later, when the size of the directory no longer changes.", Run: churn},
 			{ID: "defrag", Title: "defragmentation after that", Needs: "churn",
-				Note: "As `etcdctl defrag` does it. Meanwhile another process puts and gets every 5 ms.", Run: defragment},
+				Note: "As `etcdctl defrag` does it. Meanwhile another process puts and gets every 5 ms.", Run: defragmentChurned},
 		},
 	}
 }
@@ -57,18 +57,8 @@ func churn(r *Round) (report.Sample, error) {
 	return sample, nil
 }
 
-func defragment(r *Round) (report.Sample, error) {
-	client, err := r.Client()
-	if err != nil {
-		return nil, err
-	}
-	defer client.Close()
-	sample, err := r.meanwhile(func() error {
-		ctx, cancel := context.WithTimeout(r.ctx, 3*time.Minute)
-		defer cancel()
-		_, err := client.Defragment(ctx, r.endpoints()[0])
-		return err
-	})
+func defragmentChurned(r *Round) (report.Sample, error) {
+	sample, err := r.defragment()
 	if err != nil {
 		return nil, err
 	}

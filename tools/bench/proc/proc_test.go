@@ -109,3 +109,14 @@ func TestCPULine(t *testing.T) {
 		t.Errorf("%v, %v", busy, err)
 	}
 }
+
+func TestBusiestThreads(t *testing.T) {
+	before := ThreadTimes{"front": 1, "consensus": 50, "writer": 10}
+	after := ThreadTimes{"front": 900, "consensus": 70, "writer": 40, "new": 5}
+	if most := after.Busiest(before, "front"); most != 30 {
+		t.Error(most)
+	}
+	if mine := ReadThreadTimes(os.Getpid()); mine.Busiest(nil, "") <= 0 {
+		t.Errorf("this process has used no time: %v", mine)
+	}
+}

@@ -31,6 +31,7 @@ var Metrics = []Metric{
 	{"put_kept", "put throughput kept", "x", true},
 	{"cpu_ms", "server CPU per 1,000 operations", "ms", false},
 	{"plain_cpu_ms", "server CPU per 1,000 operations, plain", "ms", false},
+	{"thread_us", "CPU of the busiest threads that all operations pass", "us", false},
 	{"cpu_s", "server CPU", "s", false},
 	{"rss_mib", "resident", "MiB", false},
 	{"peak_mib", "peak RSS", "MiB", false},

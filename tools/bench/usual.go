@@ -1,0 +1,86 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"rusd/tools/bench/report"
+)
+
+const (
+	smallKeys = 100000
+	// usualKeys is about what a Kubernetes cluster with some hundred nodes has.
+	usualKeys  = 200000
+	usualLists = 5
+)
+
+// smallStore measures the memory of a member that has never held more than a few small keys.
+func smallStore() Scenario {
+	return Scenario{ID: "small", Members: 1, Workloads: []Workload{
+		{ID: "small-store", Title: "100k keys of 50 + 64 B, put one by one by 64 clients", Run: func(r *Round) (report.Sample, error) {
+			n := r.N(smallKeys, 64)
+			return r.Cost(func() (float64, error) { return float64(n), r.putMany(n, 1, 64, itself, millionName, 64) })
+		}},
+	}}
+}
+
+// usualStore measures what operators do to a store of a usual size, whose keys were written in random order.
+func usualStore() Scenario {
+	probes := "Meanwhile another process puts and gets every 5 ms."
+	return Scenario{
+		ID: "usual", Members: 1,
+		Setup: func(r *Round) error { return r.putMany(r.usual(), 10, fillers, itself, millionName, millionValue) },
+		Workloads: []Workload{
+			{ID: "usual-lists", Title: "200k keys of 50 + 512 B: puts that pause 1 ms, beside whole LISTs", Run: putsBesideLists},
+			{ID: "usual-snapshot", Title: "the same store: snapshot into a file", Note: probes, Run: func(r *Round) (report.Sample, error) {
+				defer os.Remove(r.snapshot())
+				return saveSnapshot(r)
+			}},
+			{ID: "usual-defrag", Title: "the same store: defragmentation", Note: probes, Run: (*Round).defragment},
+		},
+	}
+}
+
+func itself(i int) int { return i }
+
+func (r *Round) usual() int { return r.N(usualKeys, 10) / 10 * 10 }
+
+func putsBesideLists(r *Round) (report.Sample, error) {
+	var ended atomic.Bool
+	listed := make(chan error, 1)
+	begin := time.Now()
+	go func() {
+		defer ended.Store(true)
+		var err error
+		for i := 0; i < usualLists && err == nil; i++ {
+			err = r.listAll("/etcdserverpb.KV/Range", false, r.usual())
+		}
+		listed <- err
+	}()
+	puts, err := r.politePuts(func() bool { return !ended.Load() })
+	if err := errors.Join(err, <-listed); err != nil {
+		return nil, err
+	}
+	// CPU and written bytes are mostly those of the LISTs, so they say nothing about a put.
+	return report.Sample{
+		"time_s": time.Since(begin).Seconds() / usualLists, "p50_ms": puts["p50_ms"], "p99_ms": puts["p99_ms"], "max_ms": puts["max_ms"],
+	}, nil
+}
+
+// defragment does what `etcdctl defrag` does, while probes put and get.
+func (r *Round) defragment() (report.Sample, error) {
+	client, err := r.Client()
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	return r.meanwhile(func() error {
+		ctx, cancel := context.WithTimeout(r.ctx, 3*time.Minute)
+		defer cancel()
+		_, err := client.Defragment(ctx, r.endpoints()[0])
+		return err
+	})
+}
