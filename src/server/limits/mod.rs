@@ -126,14 +126,14 @@ impl Limiter {
             return Ok(());
         }
         let (meters, now) = (self.meters(), Instant::now());
-        let writes = writes(&meters.writes, command);
-        for (place, wanted) in &writes {
-            let (prefix, meter) = meters.writes.at(*place);
-            if !meter.writes.lock().take(meter.most.load(Ordering::Relaxed), *wanted, now) {
-                let passed = writes.iter().take_while(|(before, _)| *before < place);
-                passed.for_each(|(before, taken)| meters.writes.at(*before).1.writes.lock().put_back(taken.count));
+        let mut passed = Vec::new();
+        for (place, wanted) in writes(&meters.writes, command) {
+            let (prefix, meter) = meters.writes.at(place);
+            let Some(taken) = meter.writes.lock().take(meter.most.load(Ordering::Relaxed), wanted, now) else {
+                passed.into_iter().for_each(|(before, taken)| meters.writes.at(before).1.writes.lock().put_back(taken));
                 return Err(Exceeded { kind: Kind::Writes, name: prefix.clone() });
-            }
+            };
+            passed.push((place, taken));
         }
         Ok(())
     }

@@ -27,33 +27,41 @@ pub struct Rate {
     began: Instant,
 }
 
+/// What some writes have cost.
+#[derive(Debug)]
+pub struct Taken {
+    count: u64,
+    /// What has left the bucket, which for deletions may be less.
+    part: f64,
+}
+
 impl Rate {
     /// A full bucket.
     pub fn new(now: Instant) -> Self {
         Self { left: f64::INFINITY, at: now, now: 0, before: 0, began: now }
     }
 
-    /// Takes so many writes out if they may be made now. `most` is how many there may be in a
-    /// second.
-    pub fn take(&mut self, most: u64, Writes { count, has_puts }: Writes, now: Instant) -> bool {
+    /// Takes so many writes out if they may be made now, and returns what it has taken. `most` is
+    /// how many there may be in a second.
+    pub fn take(&mut self, most: u64, Writes { count, has_puts }: Writes, now: Instant) -> Option<Taken> {
         let (most, wanted) = (most as f64, count as f64);
         self.left = (self.left + now.saturating_duration_since(self.at).as_secs_f64() * most).min(most);
         self.at = now;
-        let fits = most > 0.0 && self.left >= wanted.min(most);
-        match () {
-            () if fits => self.left -= wanted,
-            () if has_puts => return false,
-            () => self.left = self.left.min(0.0),
-        }
+        let part = match has_puts {
+            true if most > 0.0 && self.left >= wanted.min(most) => wanted,
+            true => return None,
+            false => self.left.clamp(0.0, wanted),
+        };
+        self.left -= part;
         self.turn(now);
         self.now += count;
-        true
+        Some(Taken { count, part })
     }
 
-    /// Puts writes back that weren't made, since they exceed another limit.
-    pub fn put_back(&mut self, writes: u64) {
-        self.left += writes as f64;
-        self.now = self.now.saturating_sub(writes);
+    /// Puts back what was taken for writes that weren't made, since they exceed another limit.
+    pub fn put_back(&mut self, taken: Taken) {
+        self.left += taken.part;
+        self.now = self.now.saturating_sub(taken.count);
     }
 
     /// How many writes there were in the last whole second.
@@ -79,12 +87,28 @@ mod tests {
         Writes { count, has_puts: true }
     }
 
+    fn passes(rate: &mut Rate, most: u64, writes: Writes, now: Instant) -> bool {
+        rate.take(most, writes, now).is_some()
+    }
+
+    #[test]
+    fn deletions_leave_neither_debt_nor_credit() {
+        let begin = Instant::now();
+        let (mut rate, deletions) = (Rate::new(begin), Writes { count: 128, has_puts: false });
+        assert!(passes(&mut rate, 2, deletions, begin));
+        let taken = rate.take(2, deletions, begin).expect("deletions pass");
+        rate.put_back(taken);
+        assert!(!passes(&mut rate, 2, puts(1), begin), "nothing was taken, so nothing comes back");
+        assert!(passes(&mut rate, 2, puts(2), begin + SECOND));
+    }
+
     #[test]
     fn no_more_pass_than_there_may_be() {
         let begin = Instant::now();
         let mut rate = Rate::new(begin);
-        let mut passed =
-            |from: u64, to: u64| (from..to).filter(|millis| rate.take(200, puts(1), begin + Duration::from_millis(*millis))).count();
+        let mut passed = |from: u64, to: u64| {
+            (from..to).filter(|millis| passes(&mut rate, 200, puts(1), begin + Duration::from_millis(*millis))).count()
+        };
         // One second's worth is there from the start. Fractions may cost one write.
         for (from, to, expected) in [(0, 1000, 400), (1000, 3000, 400), (9000, 10_000, 400)] {
             assert!((expected - 2..=expected).contains(&passed(from, to)), "{from}");
@@ -96,14 +120,14 @@ mod tests {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         let mut rate = Rate::new(begin);
-        assert!(rate.take(100, puts(300), at(0)));
-        assert!(!rate.take(100, puts(1), at(1900)) && rate.take(100, puts(1), at(2100)));
-        assert!(!rate.take(100, puts(300), at(2500)), "it waits until the bucket is full");
-        assert!(rate.take(100, puts(300), at(4000)));
-        rate.put_back(300);
-        assert!(rate.take(100, puts(100), at(4000)));
+        assert!(passes(&mut rate, 100, puts(300), at(0)));
+        assert!(!passes(&mut rate, 100, puts(1), at(1900)) && passes(&mut rate, 100, puts(1), at(2100)));
+        assert!(!passes(&mut rate, 100, puts(300), at(2500)), "it waits until the bucket is full");
+        let taken = rate.take(100, puts(300), at(4000)).expect("the bucket is full");
+        rate.put_back(taken);
+        assert!(passes(&mut rate, 100, puts(100), at(4000)));
         assert_eq!((rate.lately(at(5000)), rate.lately(at(9000))), (100, 0));
-        assert!(!rate.take(0, puts(1), at(9000)), "no writes are none");
+        assert!(!passes(&mut rate, 0, puts(1), at(9000)), "no writes are none");
     }
 
     #[test]
@@ -111,9 +135,9 @@ mod tests {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         let (mut rate, deletion) = (Rate::new(begin), Writes { count: 1, has_puts: false });
-        assert!((0..250).all(|_| rate.take(100, deletion, at(0))));
-        assert!(!rate.take(100, puts(1), at(0)), "they took all");
-        assert!(rate.take(100, puts(1), at(20)), "nobody waits for more than was left");
-        assert!(rate.take(0, deletion, at(20)));
+        assert!((0..250).all(|_| passes(&mut rate, 100, deletion, at(0))));
+        assert!(!passes(&mut rate, 100, puts(1), at(0)), "they took all");
+        assert!(passes(&mut rate, 100, puts(1), at(20)), "nobody waits for more than was left");
+        assert!(passes(&mut rate, 0, deletion, at(20)));
     }
 }
