@@ -1,40 +1,85 @@
 //! How often keys have changed lately: the newest history is read once more, and its changes are
-//! counted. Of a busy store only the last of them are read, and stand for the others.
+//! counted. The time is cut into slices. Of a busy store only the first revisions of each slice are
+//! read, and stand for the others of it.
 
 use crate::server::Server;
-use rusd_storage::mvcc::{Part, Store};
+use rusd_storage::mvcc::{Part, ReadError, Store};
 use std::time::Duration;
 
 /// How far it looks back, if the member knows which revision it had then.
 const LATELY: Duration = Duration::from_secs(5);
-/// No more is read than this.
-const REVISIONS_MAX: i64 = 20_000;
-const BYTES_MAX: usize = 4 << 20;
+/// With so many slices a writer is noticed that was busy for a third of a second.
+const SLICES: i64 = 16;
+/// How much of a slice is read. All of them together take some milliseconds.
+const SLICE_BYTES: usize = 256 << 10;
+/// A revision with more changes than this, such as the deletion of a prefix, is rare. It is counted
+/// once, and doesn't stand for others.
+const USUAL_CHANGES_MAX: usize = 1000;
 /// Parts with a key's first letters stand shortly before its place among the names.
 const NEAR: usize = 4;
 
 /// Returns in which time the changes were made, how many there were in each part, and in all keys
 /// that begin with `prefix`. The parts must be in the order of their names.
 pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[Part]) -> (Duration, Vec<u64>, u64) {
-    let (mut changes, mut all) = (vec![0; parts.len()], 0);
-    let Some((since, lately)) = server.times.since(LATELY) else { return (Duration::ZERO, changes, all) };
+    let unknown = || (Duration::ZERO, vec![0; parts.len()], 0);
+    let Some((since, lately)) = server.times.since(LATELY) else { return unknown() };
     let to = store.revision();
-    let from = (since + 1).max(to - REVISIONS_MAX + 1).max(store.oldest());
-    if from > to {
-        return (lately, changes, all);
-    }
-    // A compaction may have hidden them a moment ago, or a snapshot have replaced the store. Then
-    // the next question is answered better.
-    let Ok((records, next)) = store.remaining_history(from, to, BYTES_MAX) else { return (Duration::ZERO, changes, all) };
-    for record in records.iter().filter(|record| record.kv.key.starts_with(prefix)) {
-        all += 1;
-        if let Some(place) = place(parts, &record.kv.key) {
-            changes[place] += 1;
+    let from = (since + 1).max(store.oldest());
+    let mut tally = Tally::new(prefix, parts);
+    let step = (to - from) / SLICES + 1;
+    for first in (0..SLICES).map(|slice| from.saturating_add(slice * step)).take_while(|first| from <= to && *first <= to) {
+        // A compaction may have hidden them a moment ago, or a snapshot have replaced the store.
+        // Then the next question is answered better.
+        if tally.slice(store, first, to.min(first.saturating_add(step - 1))).is_err() {
+            return unknown();
         }
     }
-    let (made, read) = ((to - since).unsigned_abs(), (next.min(to + 1) - from).max(1).unsigned_abs());
-    let scaled = |count: u64| u64::try_from(u128::from(count) * u128::from(made) / u128::from(read)).unwrap_or(u64::MAX);
-    (lately, changes.into_iter().map(scaled).collect(), scaled(all))
+    // Revisions that a compaction has erased were like those that are left.
+    let factor = (to - since) as f64 / (to - from + 1).max(1) as f64;
+    let mut changes: Vec<u64> = tally.sums.iter().map(|sum| (sum * factor).round() as u64).collect();
+    let all = changes.iter().sum();
+    changes.truncate(parts.len());
+    (lately, changes, all)
+}
+
+/// Changes by parts. One more place at the end is for keys that have no part yet.
+struct Tally<'a> {
+    prefix: &'a [u8],
+    parts: &'a [Part],
+    sums: Vec<f64>,
+}
+
+impl<'a> Tally<'a> {
+    fn new(prefix: &'a [u8], parts: &'a [Part]) -> Self {
+        Self { prefix, parts, sums: vec![0.0; parts.len() + 1] }
+    }
+
+    /// Adds the changes of the revisions [first, last].
+    fn slice(&mut self, store: &Store, first: i64, last: i64) -> Result<(), ReadError> {
+        // The places of the changes that stand for others, and where those of `revision` begin.
+        let (mut usual, mut begin) = (Vec::new(), 0);
+        let (mut revision, mut changes, mut bytes, mut bytes_before) = (0, 0, 0, 0);
+        let next = store.visit_history(first, last, &mut |main, key, record_bytes| {
+            if main != revision {
+                if bytes >= SLICE_BYTES {
+                    return false;
+                }
+                (revision, changes, begin, bytes_before) = (main, 0, usual.len(), bytes);
+            }
+            (changes, bytes) = (changes + 1, bytes + record_bytes);
+            if key.starts_with(self.prefix) {
+                usual.push(place(self.parts, key).unwrap_or(self.parts.len()));
+            }
+            if changes > USUAL_CHANGES_MAX {
+                usual.drain(begin..).for_each(|place| self.sums[place] += 1.0);
+                bytes = bytes_before;
+            }
+            true
+        })?;
+        let weight = (last - first + 1) as f64 / (next - first).max(1) as f64;
+        usual.into_iter().for_each(|place| self.sums[place] += weight);
+        Ok(())
+    }
 }
 
 /// The part that a key belongs to. A new key may have none yet.

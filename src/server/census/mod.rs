@@ -4,7 +4,7 @@
 //! | figure | where it comes from | what it costs |
 //! |---|---|---|
 //! | keys, bytes, history | sums in the index (`storage/src/mvcc/parts.rs`) | microseconds a part |
-//! | changes | the newest history, read again (`lately.rs`) | up to 4 MiB read a question |
+//! | changes | the newest history, read again (`lately.rs`) | about 4 MiB read a question |
 //! | watchers | the hub's index (`watched.rs`) | 0.1 microseconds a watched range |
 //!
 //! Nothing is counted while nobody asks. Only the sums are kept, and they cost a put some tens of

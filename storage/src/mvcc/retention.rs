@@ -66,6 +66,13 @@ impl Store {
         Ok(self.log.history_apart(from, to.min(pin.revision()), bytes_max)?)
     }
 
+    /// Passes main revision, key and bytes of the same changes to `see` and keeps nothing, until it
+    /// returns false. Returns the revision to go on from. `see` must be quick: writes may wait.
+    pub fn visit_history(&self, from: i64, to: i64, see: &mut dyn FnMut(i64, &[u8], usize) -> bool) -> Result<i64, ReadError> {
+        let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
+        Ok(self.log.walk(from, to.min(pin.revision()), |_, record| see(record.revision.main, record.key, record.bytes()))?)
+    }
+
     /// Pins every change from `from` on, hidden or not; `None` if some of them are gone.
     fn pin_from(&self, from: i64) -> Option<Pin> {
         let mut pins = self.pins.lock();

@@ -155,36 +155,49 @@ impl StateLog {
         bytes_max: usize,
         take: fn(&Bytes, &Lying<'_>) -> Record,
     ) -> Result<(Vec<Record>, i64), StorageError> {
+        let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
+        let next = self.walk(from, to, |body, record| {
+            if bytes >= bytes_max && records.last().is_some_and(|last| last.revision.main != record.revision.main) {
+                return false;
+            }
+            bytes += record.bytes() + 64;
+            records.push(body.map_or_else(|| apart(record), |body| take(body, record)));
+            true
+        })?;
+        Ok((records, next))
+    }
+
+    /// Passes the records with `from <= revision.main <= to` to `see` in order, with the body that
+    /// they lie in, until it returns false. Returns the main revision of the record that it didn't
+    /// take, or `to + 1`. Records of the open frame have no body, and no entry can be applied while
+    /// they are seen.
+    pub fn walk(&self, from: i64, to: i64, mut see: impl FnMut(Option<&Bytes>, &Lying<'_>) -> bool) -> Result<i64, StorageError> {
         // No record is below revision 1, so `next` is at least 1: where nothing was ever written,
         // the last revision on disk counts as 0 and must lie below `next`.
-        let mut chunk = Chunk { records: Vec::new(), bytes: 0, bytes_max, next: from.max(1), to };
-        while chunk.next <= to {
-            let next = chunk.next;
+        let mut next = from.max(1);
+        while next <= to {
+            let mut end = |body: Option<&Bytes>, record: Lying<'_>| {
+                let main = record.revision.main;
+                (main >= next && (main > to || !see(body, &record))).then(|| main.min(to + 1))
+            };
             if let Some((info, body)) = self.body_of(|table| table.holding_or_after(next))? {
                 if info.span.first_revision > to {
-                    chunk.next = to + 1;
-                    break;
+                    return Ok(to + 1);
                 }
-                let mut broken = false;
-                let records = Skim::new(&body).map_while(|record| record.inspect_err(|()| broken = true).ok());
-                if chunk.fill(records, &mut |record| take(&body, record)) {
-                    break;
+                for record in Skim::new(&body) {
+                    if let Some(end) = end(Some(&body), record.map_err(|()| contradiction(&info))?) {
+                        return Ok(end);
+                    }
                 }
-                if broken {
-                    return Err(contradiction(&info));
-                }
-                chunk.next = chunk.next.max(info.span.last_revision + 1);
+                next = next.max(info.span.last_revision + 1);
                 continue;
             }
             let open = self.open.lock();
             if self.table.read().last_revision() < next {
-                if !chunk.fill(open.from(next), &mut apart) {
-                    chunk.next = to + 1;
-                }
-                break;
+                return Ok(open.from(next).find_map(|record| end(None, record)).unwrap_or(to + 1));
             }
         }
-        Ok((chunk.records, chunk.next))
+        Ok(next)
     }
 }
 
@@ -235,34 +248,4 @@ fn take_out(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Recor
 fn apart(record: &Lying<'_>) -> Record {
     let mut copy = Bytes::from([record.key, record.value].concat());
     record.record(|part| copy.split_to(part.len()))
-}
-
-/// A part of the history that is being collected.
-struct Chunk {
-    records: Vec<Record>,
-    bytes: usize,
-    bytes_max: usize,
-    next: i64,
-    to: i64,
-}
-
-impl Chunk {
-    /// Takes records in order. Returns true when the answer is complete; `next` then says where the
-    /// next one begins.
-    fn fill<'b>(&mut self, records: impl Iterator<Item = Lying<'b>>, take: &mut dyn FnMut(&Lying<'_>) -> Record) -> bool {
-        for record in records {
-            let main = record.revision.main;
-            if main < self.next {
-                continue;
-            }
-            let same = self.records.last().is_some_and(|last| last.revision.main == main);
-            if main > self.to || (!same && self.bytes >= self.bytes_max && !self.records.is_empty()) {
-                self.next = main.min(self.to + 1);
-                return true;
-            }
-            self.bytes += record.bytes() + 64;
-            self.records.push(take(&record));
-        }
-        false
-    }
 }
