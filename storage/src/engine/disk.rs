@@ -16,6 +16,7 @@ use super::files::{allocate, failed, sync_directory};
 use super::frame::Header;
 use super::pages;
 use super::place::Place;
+use super::readable;
 use super::{FRAME_BYTES_MAX, Faults, Options, frame};
 use crate::error::StorageError;
 use bytes::Bytes;
@@ -183,6 +184,11 @@ impl Disk {
                 detail: format!("{count} files that are never synced"),
             }),
         }
+    }
+
+    /// Closes the Db, and returns the file in which it was.
+    pub fn into_file(self) -> File {
+        self.file
     }
 
     /// The directory of the Db.
@@ -435,6 +441,7 @@ fn prepare(path: &Path) -> Result<Option<File>, StorageError> {
     let file = open_file(&file_path).ok();
     if let Some(file) = &file {
         pages::settle(file, path).map_err(failed("sync", &file_path))?;
+        readable::check(file).map_err(failed("read", &file_path))?;
     }
     sync_directory(path).map_err(failed("sync", path))?;
     Ok(file)

@@ -141,9 +141,35 @@ pub fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Gives the blocks of a file back that is about to be removed, a few at a time. A file system that
+/// tells its disk of free blocks lets every sync wait meanwhile: about a millisecond for a step,
+/// and a tenth of a second for a whole file of 200 MB. A file that has a second name is somebody's
+/// copy, and stays as it is. After a failure the removal frees the rest.
+pub fn empty_gently(file: &File) {
+    const STEP_BYTES: u64 = 2 << 20;
+    let Some(about) = file.metadata().ok().filter(|about| about.nlink() == 1) else { return };
+    let _ = (0..about.len().div_ceil(STEP_BYTES)).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_emptied_unless_it_has_a_second_name() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [path, link] = ["db", "link"].map(|name| directory.path().join(name));
+        let file = File::create(&path).expect("a file");
+        file.set_len(5_000_000).expect("it grows");
+        let left = || {
+            empty_gently(&file);
+            file.metadata().expect("it is there").len()
+        };
+        fs::hard_link(&path, &link).expect("a second name");
+        assert_eq!(left(), 5_000_000);
+        fs::remove_file(&link).expect("it goes");
+        assert_eq!(left(), 0);
+    }
 
     #[test]
     fn a_lock_ends_although_a_child_has_the_file_open() {

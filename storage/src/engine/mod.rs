@@ -33,6 +33,7 @@ mod options;
 mod pages;
 mod place;
 mod queue;
+mod readable;
 mod relocate;
 mod root;
 mod space;

@@ -8,6 +8,7 @@
 //! file is the store, and a failure of the copy costs nothing.
 
 use super::disk::{Disk, RingName};
+use super::files::empty_gently;
 use super::headroom::free_reserve;
 use super::journal::{self, Journal};
 use super::log::LogFrame;
@@ -111,8 +112,10 @@ impl Engine {
         copy.incoming.finish()?;
         let moved = self.go_on_in(copy);
         // Closing and removing a large file takes long, so the writer thread leaves
-        // both to this one.
-        drop(old);
+        // both to this one. While somebody still reads the old file it must stay whole.
+        if let Some(old) = Arc::into_inner(old).filter(|_| moved.is_ok()) {
+            empty_gently(&old.into_file());
+        }
         moved.and(shared.directory.remove_partial(|| shared.current_db.load(Ordering::Acquire)))
     }
 }
