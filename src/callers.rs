@@ -1,18 +1,21 @@
 //! Which clients ask for much, and which take their events late: for metrics, the log and
-//! `rusd top`, without keys or secrets. `slow.rs` remembers the last calls that took long, and
-//! `refused.rs` counts those that exceeded a limit.
+//! `rusd top`, without values or secrets. `slow.rs` remembers the last calls that took long,
+//! `refused.rs` counts those that exceeded a limit, and `asks.rs` keeps a sample of all.
 //!
 //! A client is a host and a user. Its counters are looked up once for each connection, so a call
 //! pays for an addition and nothing else. Anybody may connect, under many names, so both the table
 //! and what is told of it are bounded. The rest is told together.
 
+mod asks;
 mod refused;
 mod slow;
 
-pub use refused::{Exceeded, Refusals, told};
+pub use asks::{Ask, Asks};
+pub use refused::{Exceeded, Refusals, kind_name};
 pub use slow::{SlowCall, SlowCalls};
 
-use parking_lot::Mutex;
+use http::HeaderValue;
+use parking_lot::{Mutex, RwLock};
 use rusd_storage::measure::Counter;
 use rusd_transport::Address;
 use std::cmp::Reverse;
@@ -55,6 +58,8 @@ pub struct Client {
     pub host: String,
     /// Empty for nobody.
     pub user: String,
+    /// What it asks for.
+    pub asks: Asks,
     costs: [Counter; COSTS],
 }
 
@@ -82,6 +87,8 @@ pub struct Caller {
     first: Arc<Client>,
     /// The user who has logged in since.
     user: OnceLock<Arc<Client>>,
+    /// The token that was shown last, and this connection under the name of its user.
+    by_token: RwLock<Option<(HeaderValue, Arc<Caller>)>>,
 }
 
 impl Caller {
@@ -93,6 +100,21 @@ impl Caller {
     /// Remembers a call that took long.
     pub fn was_slow(&self, call: SlowCall) {
         self.callers.slow.add(call);
+    }
+
+    /// Returns this connection under the name of the user whose token a call shows. Tokens come
+    /// from other connections and members, too, and several users may share a connection. `user`
+    /// is asked only when the token is another one than before.
+    pub fn showing(self: &Arc<Self>, token: &HeaderValue, user: impl FnOnce() -> Option<String>) -> Arc<Self> {
+        if let Some((_, known)) = self.by_token.read().as_ref().filter(|(shown, _)| shown == token) {
+            return known.clone();
+        }
+        // A copy of its own doesn't keep the buffer of the connection, and is shown by no log.
+        let (Some(user), Ok(mut token)) = (user(), HeaderValue::from_bytes(token.as_bytes())) else { return self.clone() };
+        token.set_sensitive(true);
+        let named = self.callers.caller(self.remote.clone(), self.address.clone(), &self.first.host, &user);
+        *self.by_token.write() = Some((token, named.clone()));
+        named
     }
 
     /// A user has logged in over this connection. The first one counts; a certificate has
@@ -149,7 +171,12 @@ impl Callers {
             }
             Address::Unix => (remote.to_string(), Arc::default()),
         };
-        Arc::new(Caller { remote, address, callers: self.clone(), first: self.client(&host, user), user: OnceLock::new() })
+        self.caller(remote, address, &host, user)
+    }
+
+    fn caller(self: &Arc<Self>, remote: Arc<str>, address: Arc<str>, host: &str, user: &str) -> Arc<Caller> {
+        let first = self.client(host, user);
+        Arc::new(Caller { remote, address, callers: self.clone(), first, user: OnceLock::new(), by_token: RwLock::default() })
     }
 
     fn client(&self, host: &str, user: &str) -> Arc<Client> {
@@ -165,7 +192,7 @@ impl Callers {
         if table.known.len() >= KNOWN_MAX {
             return table.rest.clone();
         }
-        let client = Arc::new(Client { host, user, costs: Default::default() });
+        let client = Arc::new(Client { host, user, ..Client::default() });
         table.known.insert(key, Known { client: client.clone(), shares: Default::default() });
         client
     }
@@ -287,6 +314,15 @@ mod tests {
         named.logged_in("ann");
         assert_eq!(named.client().user, "certificate");
         assert_eq!(told(&callers, Cost::LateEvents), (Vec::new(), 0));
+    }
+
+    #[test]
+    fn a_call_counts_for_the_user_of_its_token() {
+        let shared = connected(&Arc::default(), 1, "");
+        shared.logged_in("ann");
+        let user =
+            |token, user: Option<&str>| shared.showing(&HeaderValue::from_static(token), || user.map(str::to_owned)).client().user.clone();
+        assert_eq!([user("b", Some("bob")), user("b", None), user("c", Some("cat")), user("bad", None)], ["bob", "bob", "cat", "ann"]);
     }
 
     #[test]

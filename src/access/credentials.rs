@@ -46,6 +46,11 @@ impl Credentials {
     }
 }
 
+/// Returns the token of a call that no service has seen yet.
+pub fn shown_token(headers: &http::HeaderMap) -> Option<&http::HeaderValue> {
+    TOKEN_KEYS.iter().find_map(|key| headers.get(*key))
+}
+
 /// Returns the text of a token without the word that HTTP puts before it. It is empty if the
 /// token isn't text.
 pub(super) fn text(token: &Token) -> &str {

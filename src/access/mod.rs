@@ -18,7 +18,7 @@ mod passwords;
 mod simple;
 mod tokens;
 
-pub use credentials::{CertificateName, Credentials};
+pub use credentials::{CertificateName, Credentials, shown_token};
 pub use tokens::{Tokens, TokensError};
 
 use crate::config::Config;
@@ -76,6 +76,13 @@ impl Access {
             let _ = Box::pin(self.read.linearizable()).await;
         }
         self.tokens.principal(token, self.state.auth_revision()).ok_or(Error::InvalidToken)
+    }
+
+    /// Returns whom a token stands for, if this member knows it already. It is for counting only,
+    /// and allows nothing.
+    pub fn name_of(&self, token: &http::HeaderValue) -> Option<String> {
+        let token = token.as_bytes().try_into().ok()?;
+        Some(self.tokens.principal(&token, self.state.auth_revision())?.name().to_owned())
     }
 
     /// Allows a read if `allowed` accepts the permissions of the caller.

@@ -54,12 +54,12 @@ impl Caller {
         self.client().add(Cost::Refused, 1);
         self.callers.refusals.add(limit);
         let (client, user) = (&self.client().host, &self.client().user);
-        tracing::warn!(limit = told(limit.kind), of = quoted(&limit.name), client, user, "a limit refuses calls");
+        tracing::warn!(limit = kind_name(limit.kind), of = quoted(&limit.name), client, user, "a limit refuses calls");
     }
 }
 
 /// The name of a kind of limit, for logs and metrics.
-pub fn told(kind: Kind) -> &'static str {
+pub fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::None => "none",
         Kind::Size => "size",

@@ -3,7 +3,7 @@
 
 use super::recipe::beginning_with;
 use super::{Api, reading, search, unpack};
-use crate::callers::{Client, Cost};
+use crate::callers::{Ask, Client, Cost};
 use crate::metrics::recent;
 use crate::names::alarm_name;
 use crate::pb::inspect as pb;
@@ -30,14 +30,16 @@ impl Inspect for Api {
         self.access.confirm(permit)?;
         Ok(Response::new(pb::PrefixesResponse {
             revision: census.revision,
-            whole: Some(told(census.whole)),
-            parts: census.parts.into_iter().map(told).collect(),
+            whole: Some(encode_prefix(census.whole)),
+            parts: census.parts.into_iter().map(encode_prefix).collect(),
             lately_millis: millis(census.lately),
         }))
     }
 
     async fn clients(&self, request: Request<pb::ClientsRequest>) -> Result<Response<pb::ClientsResponse>, Status> {
-        self.access.must_be_root(&unpack(request).0).await?;
+        let (credentials, pb::ClientsRequest { prefix }) = unpack(request);
+        self.access.must_be_root(&credentials).await?;
+        let ask = |Ask { method, prefix, may_write }| pb::Ask { method: method.into(), prefix: prefix.into(), may_write };
         let callers = &self.metrics.callers;
         let mut watchers: HashMap<*const Client, u64> = HashMap::new();
         // They are held until their addresses were compared, so that no other client gets one.
@@ -55,6 +57,7 @@ impl Inspect for Api {
             watchers: watchers.get(&Arc::as_ptr(&client)).copied().unwrap_or_default(),
             late_events: client.cost(Cost::LateEvents),
             refused: client.cost(Cost::Refused),
+            asks: client.asks.within(&prefix).into_iter().map(ask).collect(),
         };
         let slow = callers.slow.all().into_iter().map(|call| pb::SlowCall {
             ago_millis: millis(call.at.elapsed()),
@@ -76,9 +79,9 @@ impl Inspect for Api {
 
     async fn overview(&self, request: Request<pb::OverviewRequest>) -> Result<Response<pb::OverviewResponse>, Status> {
         self.access.must_be_known(&unpack(request).0).await?;
-        let (server, mut told) = (&self.server, overview::told(&self.server).await);
+        let (server, mut told) = (&self.server, overview::ask_members(&self.server).await);
         let members = server.state.members();
-        let alarms = server.state.alarms().iter().map(|alarm| told_alarm(alarm, &members)).collect();
+        let alarms = server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
         let member = |member: MemberRecord| {
             let figures = told.remove(&member.id);
             let (answers, figures) = (figures.is_some(), figures.unwrap_or_default());
@@ -114,7 +117,7 @@ impl Inspect for Api {
     }
 }
 
-fn told_alarm(alarm: &AlarmMember, members: &[MemberRecord]) -> String {
+fn describe_alarm(alarm: &AlarmMember, members: &[MemberRecord]) -> String {
     let kind = alarm_name(alarm.r#type);
     match members.iter().find(|member| member.id == alarm.member_id) {
         Some(member) if !member.name.is_empty() => format!("{kind} of member {}", member.name),
@@ -128,7 +131,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn told(Figures { part, changes, watchers }: Figures) -> pb::Prefix {
+fn encode_prefix(Figures { part, changes, watchers }: Figures) -> pb::Prefix {
     pb::Prefix {
         name: part.name.into(),
         is_key: part.is_key,

@@ -35,7 +35,7 @@ impl Limits for Api {
         let limits = used.into_iter().map(|used| pb::Use {
             refused: refusals.of(&used.limit),
             used: used.used,
-            limit: Some(told(used.limit, used.most)),
+            limit: Some(encode_limit(used.limit, used.most)),
         });
         Ok(Response::new(pb::ListResponse { limits: limits.collect() }))
     }
@@ -81,7 +81,7 @@ fn meant(limit: pb::Limit) -> Result<Limit, &'static str> {
     Ok(Limit { kind: limit.kind, name, most: limit.most })
 }
 
-fn told(Exceeded { kind, name }: Exceeded, most: u64) -> pb::Limit {
+fn encode_limit(Exceeded { kind, name }: Exceeded, most: u64) -> pb::Limit {
     let (kind, text) = (kind as i32, String::from_utf8_lossy(&name).into_owned());
     match Kind::try_from(kind) {
         Ok(Kind::User | Kind::Client) => pb::Limit { kind, prefix: Bytes::new(), name: text, most },
@@ -108,7 +108,7 @@ fn a_limit_comes_back_as_it_was_meant() {
         let kept = meant(given.clone()).ok();
         let told = kept.map(|limit| {
             let kind = rusd_storage::command::limit::Kind::try_from(limit.kind).expect("known");
-            told(Exceeded { kind, name: limit.name }, limit.most)
+            encode_limit(Exceeded { kind, name: limit.name }, limit.most)
         });
         assert_eq!(told, back, "{given:?}");
     }

@@ -101,6 +101,7 @@ impl Session {
                     // and permissions that were taken back.
                     Ok(_) => {
                         self.name_caller().await;
+                        self.caller.iter().for_each(|caller| caller.client().asks.note("Watch", key, false));
                         let step = steps::watch(self.branch.as_ref(), &create);
                         let id = self.stream.create(decode(create));
                         self.steps.extend(id.zip(step));

@@ -6,16 +6,19 @@
 
 use super::Sources;
 use super::page::Page;
-use crate::callers::{Callers, Cost, OTHER, TOLD_MAX};
-use crate::watch::Hub;
+use crate::callers::{Callers, Client, Cost, OTHER, TOLD_MAX};
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::sync::Arc;
 
 pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
     let names_users = sources.server.config.extensive_metrics;
     for (name, help, cost) in [
         ("rusd_client_writes_total", "Puts, deletes and transactions of the clients that send most of them.", Cost::Writes),
         ("rusd_client_written_bytes_total", "Bytes of such requests, by the clients that send most.", Cost::WrittenBytes),
+        ("rusd_client_calls_total", "Requests and streams of the clients that begin most of them.", Cost::Calls),
+        ("rusd_client_sent_bytes_total", "Bytes of answers and events, by the clients that get most.", Cost::SentBytes),
+        ("rusd_client_refused_total", "Calls that a limit has refused, by the clients that have most of them.", Cost::Refused),
         (
             "rusd_client_late_events_total",
             "Watch events that came more than a second late because their client was slow to take them.",
@@ -32,23 +35,28 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
             family.add(&[("client", OTHER), ("user", "")], others);
         }
     }
-    let (told, others) = waiting(sources.hub, names_users);
-    let mut family = page.gauges("rusd_client_waiting_events", "Watch events that wait for their clients, by those for whom most do.");
-    for ((host, user), events) in &told {
-        family.add(&[("client", host), ("user", user)], *events as f64);
-    }
-    if others > 0 {
-        family.add(&[("client", OTHER), ("user", "")], others as f64);
+    for (name, help, streams) in [
+        ("rusd_client_waiting_events", "Watch events that wait for their clients, by those for whom most do.", sources.hub.waiting()),
+        ("rusd_client_watchers", "Open watches of the clients that have most.", sources.hub.watching()),
+    ] {
+        let (told, others) = by_client(streams, names_users);
+        let mut family = page.gauges(name, help);
+        for ((host, user), count) in &told {
+            family.add(&[("client", host), ("user", user)], *count as f64);
+        }
+        if others > 0 {
+            family.add(&[("client", OTHER), ("user", "")], others as f64);
+        }
     }
 }
 
 /// Address and user of a client.
-type Client = (String, String);
+type Name = (String, String);
 
 /// Puts the streams of each client together, by its host and its user.
-fn waiting(hub: &Hub, names_users: bool) -> (Vec<(Client, usize)>, usize) {
+fn by_client(streams: Vec<(Arc<Client>, usize)>, names_users: bool) -> (Vec<(Name, usize)>, usize) {
     let mut clients: HashMap<(String, String), usize> = HashMap::new();
-    for (client, events) in hub.waiting() {
+    for (client, events) in streams {
         let user = if names_users { client.user.clone() } else { String::new() };
         *clients.entry((client.host.clone(), user)).or_default() += events;
     }

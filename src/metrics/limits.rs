@@ -6,7 +6,7 @@
 //! There are no more limits than `rusd_storage::limits::LIMITS_MAX`.
 
 use super::page::Page;
-use crate::callers::{Callers, Exceeded, told};
+use crate::callers::{Callers, Exceeded, kind_name};
 use crate::server::Server;
 use rusd_storage::command::limit::Kind;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &Callers) {
     };
     let mut refused: BTreeMap<(&str, String), u64> = BTreeMap::new();
     for (limit, count) in callers.refusals.all() {
-        *refused.entry((told(limit.kind), name(&limit))).or_default() += count;
+        *refused.entry((kind_name(limit.kind), name(&limit))).or_default() += count;
     }
     let mut family = page.counters("rusd_limit_refusals_total", "Calls that were refused because a limit is exceeded.");
     refused.iter().for_each(|((kind, name), count)| family.add(&[("kind", kind), ("name", name)], *count));
@@ -30,7 +30,7 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &Callers) {
     let mut shares: BTreeMap<(&str, String), f64> = BTreeMap::new();
     let hidden = |kind| has_users && matches!(kind, Kind::Size | Kind::Writes);
     for used in server.limits.used().iter().filter(|used| !hidden(used.limit.kind)) {
-        let share = shares.entry((told(used.limit.kind), name(&used.limit))).or_default();
+        let share = shares.entry((kind_name(used.limit.kind), name(&used.limit))).or_default();
         *share = share.max(used.used as f64 / used.most.max(1) as f64);
     }
     let help = "What is used of a limit, 1 for all of it; of limits that aren't named, the one of which most is used.";

@@ -84,6 +84,7 @@ fn promotions(page: &mut Page, promotions: &Promotions) {
 fn names(page: &mut Page, server: &Server) {
     page.gauges("etcd_server_version", "Which version is running. 1 for 'server_version' label with current version.")
         .add(&[("server_version", crate::names::ETCD_VERSION)], 1.0);
+    page.gauges("rusd_server_version", "Which version of rusd is running.").add(&[("server_version", env!("CARGO_PKG_VERSION"))], 1.0);
     // etcd leaves out the patch version ("3.7"), and the whole family until there is a version.
     if let Some((minor, _)) = server.state.cluster_version().rsplit_once('.') {
         page.gauges("etcd_cluster_version", "Which version is running. 1 for 'cluster_version' label with current cluster version")

@@ -30,7 +30,7 @@ const TIMEOUT: Duration = ROUND_EVERY;
 const LATELY: Duration = Duration::from_secs(10);
 
 /// What members have told, by their ids.
-type Told = HashMap<u64, pb::DescribeResponse>;
+type Descriptions = HashMap<u64, pb::DescribeResponse>;
 
 /// What the other members have told lately.
 #[derive(Default)]
@@ -48,7 +48,7 @@ struct Round {
 }
 
 /// Returns what each member tells of itself that has answered lately, this one included.
-pub async fn told(server: &Server) -> Told {
+pub async fn ask_members(server: &Server) -> Descriptions {
     let over = {
         let mut newest = server.others.newest.lock();
         match &*newest {
@@ -59,7 +59,7 @@ pub async fn told(server: &Server) -> Told {
     // Who is late is told as it was.
     let _ = tokio::time::timeout(PATIENCE, over.cancelled()).await;
     let presence = server.members.presence();
-    let mut told = Told::new();
+    let mut told = Descriptions::new();
     server.others.answers.lock().retain(|id, (at, answer)| {
         let is_new = at.elapsed() < LATELY;
         if is_new && presence.seen(*id).is_some() {

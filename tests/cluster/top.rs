@@ -6,7 +6,10 @@ use crate::harness::cluster::Cluster;
 use crate::harness::process::{Ended, run};
 use crate::harness::{PATIENCE, eventually, rusd, skipped};
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
-use rusd::pb::etcdserverpb::{CompactionRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op};
+use rusd::pb::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
+};
+use rusd::pb::inspect::{PrefixesRequest, inspect_client::InspectClient};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
@@ -107,15 +110,44 @@ async fn writes_and_their_client_are_seen() {
     });
     let seen = eventually("writes", || async {
         let top = top(&cluster, &["--sort=writes"]);
-        (top["prefixes"][0]["changes_per_second"].as_f64()? > 1.0 && top["clients"][0]["writes_per_second"].as_f64()? > 1.0).then_some(top)
+        let has_several = top["clients"][0]["written_bytes"].as_u64()? > 200;
+        (top["prefixes"][0]["changes_per_second"].as_f64()? > 1.0 && top["clients"][0]["writes_per_second"].as_f64()? > 1.0 && has_several)
+            .then_some(top)
     })
     .await;
     writes.abort();
     assert_eq!(seen["clients"][0]["client"], "127.0.0.1", "{seen:#}");
     assert!(seen["prefixes"][0]["prefix"].as_str().is_some_and(|prefix| prefix.starts_with("/busy/")), "{seen:#}");
+    assert_eq!(seen["clients"][0]["asks_for"], serde_json::json!(["Put /busy/*"]), "{seen:#}");
+    assert_eq!(top(&cluster, &["/other/"])["clients"][0]["asks_for"], serde_json::json!([]));
     let slow = seen["slow_calls"].as_array().expect("a list");
     let put = slow.iter().find(|call| call["method"] == "Put").unwrap_or_else(|| panic!("a slow put: {seen:#}"));
     assert!(put["content"].as_str().is_some_and(|content| content.starts_with("key:\"/busy/")), "{put}");
+}
+
+/// The deletion of a prefix is one revision among many. It doesn't stand for the others.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_deletion_hides_no_writes() {
+    let cluster = Cluster::running(1, &[]).await;
+    let client = Client::patient(&cluster.members[0].client_url());
+    fill(&client, "/big/", 5000, 1).await;
+    let long = format!("/big/{}", "k".repeat(2000));
+    fill(&client, &long, 3000, 1).await;
+    let prefix = DeleteRangeRequest { key: "/big/".into(), range_end: "/big0".into(), ..Default::default() };
+    client.kv.clone().delete_range(prefix).await.expect("a deletion");
+    let mut inspect = InspectClient::connect(cluster.members[0].client_url()).await.expect("a connection");
+    let (big, hot) = loop {
+        for _ in 0..100 {
+            client.put("/hot/key", "x").await.expect("a put");
+        }
+        let answer = inspect.prefixes(PrefixesRequest::default()).await.expect("an answer").into_inner();
+        let changes = |name: &[u8]| answer.parts.iter().filter(|part| part.name.starts_with(name)).map(|part| part.changes).sum::<u64>();
+        if let seen @ ((1.., _) | (_, 1..)) = (changes(b"/big/"), changes(b"/hot/")) {
+            break seen;
+        }
+    };
+    // There were 16,000 changes of the large prefix. The slice in which it ends is estimated.
+    assert!(big < 32_000 && hot > 0, "{big}, {hot}");
 }
 
 /// Who may not read a prefix learns nothing of it, not even its size.

@@ -92,7 +92,7 @@ async fn a_full_prefix_takes_nothing_more_and_others_go_on() {
     // A lock is a key, too. Its error has etcd's text without its code, as any other one of a lock.
     let lock = LockClient::new(member.channel.clone()).lock(LockRequest { name: "/a/lock".into(), lease: 0 }).await;
     assert_eq!(lock.expect_err("no space").message(), FULL);
-    let clients = InspectClient::new(member.channel.clone()).clients(ClientsRequest {}).await.expect("a list").into_inner().clients;
+    let clients = InspectClient::new(member.channel.clone()).clients(ClientsRequest::default()).await.expect("a list").into_inner().clients;
     assert_eq!(clients.iter().map(|client| client.refused).sum::<u64>(), 2, "{clients:?}");
     eventually("a line in the log", || async { member.cluster.log(0).contains("a limit refuses calls").then_some(()) }).await;
     let delete = etcd::DeleteRangeRequest { key: "/a/1".into(), ..Default::default() };

@@ -82,7 +82,7 @@ impl Observer {
         }
         let asking = PrefixesRequest { prefix: prefix.to_vec() };
         let prefixes = self.any.call::<_, PrefixesResponse>(method::PREFIXES, asking, self.until());
-        let asked = join_all(self.members.iter().map(|member| self.see(member)));
+        let asked = join_all(self.members.iter().map(|member| self.see(member, prefix)));
         let (prefixes, seen) = join(prefixes, asked).await;
         let (mut members, mut refusal) = (Vec::new(), None);
         for (seen, client, why) in seen {
@@ -98,7 +98,7 @@ impl Observer {
     }
 
     /// Looks at a member. Returns its client for the next time, and why it doesn't tell of clients.
-    async fn see(&self, member: &Member) -> (Seen, Option<Client>, Option<String>) {
+    async fn see(&self, member: &Member, prefix: &[u8]) -> (Seen, Option<Client>, Option<String>) {
         let silent = |why| Seen {
             member: member.clone(),
             status: None,
@@ -118,7 +118,7 @@ impl Observer {
         };
         let answered_in = begun.elapsed();
         let reading = async { page(&mut client.dial_http().await?, "/metrics").await };
-        let asking = client.call::<_, ClientsResponse>(method::CLIENTS, ClientsRequest {}, self.until());
+        let asking = client.call::<_, ClientsResponse>(method::CLIENTS, ClientsRequest { prefix: prefix.to_vec() }, self.until());
         let (read, clients) = join(timeout(self.patience, reading), asking).await;
         let (clients, refusal) = match clients {
             Ok(clients) => (Some(clients), None),

@@ -127,6 +127,13 @@ pub struct ClientRow {
     pub late_events: u64,
     /// Calls that a limit has refused.
     pub refused_per_second: Option<f64>,
+    /// Since members count.
+    pub refused: u64,
+    /// What it asks for most among the keys that are looked at, such as `Put /config/*`.
+    pub asks_for: Vec<String>,
+    /// Whether any of that may write.
+    #[serde(skip)]
+    pub writes_here: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -192,8 +199,12 @@ impl Rates {
             // Who has filled the store may have stopped.
             ByClients::Written => (most(row.written_bytes_per_second), Reverse(row.written_bytes)),
             ByClients::Watches => (Reverse(i64::try_from(row.watchers).unwrap_or(i64::MAX)), Reverse(0)),
-            ByClients::Refused => (most(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.watchers)),
+            ByClients::Refused => (most(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.refused)),
         });
+        if clients == ByClients::Written {
+            // Others may write more, but not the keys that are looked at.
+            self.clients.sort_by_key(|row| !row.writes_here);
+        }
     }
 }
 
@@ -242,10 +253,15 @@ fn total(page: &Page, family: &str) -> Option<f64> {
     series.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok()).reduce(|sum, value| sum + value)
 }
 
+/// Escapes what isn't printable.
+fn printable(name: &[u8]) -> String {
+    let quoted = quote(name);
+    quoted[1..quoted.len() - 1].to_owned()
+}
+
 fn prefix(part: &inspect::Prefix, was: Option<u64>, lately_millis: u64, seconds: f64) -> PrefixRow {
-    let quoted = quote(&part.name);
     PrefixRow {
-        prefix: quoted[1..quoted.len() - 1].to_owned(),
+        prefix: printable(&part.name),
         name: part.name.clone(),
         is_key: part.is_key,
         keys: part.keys,
@@ -277,9 +293,16 @@ fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec
     let earlier = |seen: &Seen| before?.members.iter().find(|was| was.member.id == seen.member.id)?.clients.as_ref();
     // Of a member that didn't answer before nobody knows what is new.
     let was = sums(now.members.iter().filter_map(|seen| earlier(seen).or(seen.clients.as_ref())));
+    let mut asks: HashMap<(&str, &str), Vec<&inspect::Ask>> = HashMap::new();
+    for client in now.members.iter().filter_map(|seen| seen.clients.as_ref()).flat_map(|answer| &answer.clients) {
+        let known = asks.entry((&client.host, &client.user)).or_default();
+        known.extend(client.asks.iter().filter(|ask| !known.contains(ask)).collect::<Vec<_>>());
+        known.sort_by_key(|ask| !ask.may_write);
+    }
     let rows = sums(now.members.iter().filter_map(|seen| seen.clients.as_ref())).into_iter().map(|((host, user), figures)| {
         let was = was.get(&(host, user)).copied().unwrap_or_default();
         let grown = |place: usize| rate(figures[place].saturating_sub(was[place]) as f64, seconds);
+        let asks = asks.get(&(host, user)).map_or(&[][..], Vec::as_slice);
         ClientRow {
             client: if host.is_empty() { "other".into() } else { host.to_owned() },
             user: user.to_owned(),
@@ -291,6 +314,9 @@ fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec
             written_bytes: figures[2],
             late_events: figures[5],
             refused_per_second: grown(6),
+            refused: figures[6],
+            asks_for: asks.iter().map(|ask| format!("{} {}*", ask.method, printable(&ask.prefix))).collect(),
+            writes_here: asks.iter().any(|ask| ask.may_write),
         }
     });
     rows.collect()

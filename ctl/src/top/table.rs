@@ -6,6 +6,8 @@ use crate::go::{bytes, escaped};
 
 /// How many rows of each kind are printed where no terminal says how many fit.
 const ROWS: usize = 20;
+/// How much of what a client asks for fits into its line.
+const ASKS: usize = 2;
 /// What isn't known, or not yet.
 const NOTHING: &str = "-";
 
@@ -107,13 +109,14 @@ pub fn clients(rows: &[ClientRow]) -> Table {
             bytes(row.written_bytes),
             row.watchers.to_string(),
             row.late_events.to_string(),
-            figure(row.refused_per_second),
+            row.refused.to_string(),
             escaped(&row.client),
             escaped(&row.user),
+            escaped(&row.asks_for[..row.asks_for.len().min(ASKS)].join(", ")),
         ]
     };
-    let head = ["CALLS/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE EVENTS", "REFUSED/S", "CLIENT", "USER"];
-    Table::new(&head, 2, rows.iter().map(cells).collect())
+    let head = ["CALLS/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "ASKS FOR"];
+    Table::new(&head, 3, rows.iter().map(cells).collect())
 }
 
 pub fn slow_calls(rows: &[SlowRow]) -> Table {

@@ -33,7 +33,7 @@ use self::traced::Traced;
 use super::Api;
 use super::deadline;
 use super::transport::{self, ContentType};
-use crate::access::CertificateName;
+use crate::access::{CertificateName, shown_token};
 use crate::callers::{Caller, Cost};
 use crate::metrics::Metrics;
 use crate::server::Server;
@@ -189,28 +189,38 @@ impl Front {
                 return AnswerFuture::refused(status.into_http());
             }
         };
+        let caller = self.caller_of(&request);
         if method.asks_for_caller
-            && let Some(caller) = &self.caller
+            && let Some(caller) = &caller
         {
             request.extensions_mut().insert(caller.clone());
         }
-        if let Some(caller) = &self.caller {
+        if let Some(caller) = &caller {
             caller.client().add(Cost::Calls, 1);
         }
-        let writer = self.caller.as_ref().filter(|_| method.writes).cloned();
+        let writer = caller.as_ref().filter(|_| method.writes).cloned();
         if let Some(writer) = &writer {
             writer.client().add(Cost::Writes, 1);
         }
         let deadline = deadline::of(request.headers()).ok().flatten().map(Instant::into_std);
-        let timed = Timed::new(&method, self.server.config.warning_unary_request_duration, self.caller.as_ref());
+        let timed = Timed::new(&method, self.server.config.warning_unary_request_duration, caller.as_ref());
         let asked = timed.as_ref().map(Timed::asked);
         let request = request.map(|body| Received::new(body, self.metrics.clone(), Some(method.clone()), asked).by(writer));
         let call = match in_flight::counts(&self.server.limits, &method.path) {
-            true => in_flight::call(services.clone(), request, self.caller.clone()),
+            true => in_flight::call(services.clone(), request, caller.clone()),
             false => services.call(request),
         };
         let call = if let Some(traced) = traced { traced.follow(call) } else { call };
-        AnswerFuture::from_service(call, Some(method), ending, timed, self.metrics.clone(), deadline).to(self.caller.clone())
+        AnswerFuture::from_service(call, Some(method), ending, timed, self.metrics.clone(), deadline).to(caller)
+    }
+
+    /// Returns whom a call is counted for.
+    fn caller_of(&self, request: &Request<Sent>) -> Option<Arc<Caller>> {
+        let caller = self.caller.as_ref()?;
+        Some(match self.server.state.is_auth_enabled().then(|| shown_token(request.headers())).flatten() {
+            Some(token) => caller.showing(token, || self.services.api().access.name_of(token)),
+            None => caller.clone(),
+        })
     }
 }
 

@@ -1,9 +1,10 @@
 //! Logs unary calls that took longer than `--warning-unary-request-duration`, once each, when they
 //! end; with `--log-level=debug` all of them. The line says who has called, how large the request
 //! was, and which keys it names. Values are never logged, and of services other than KV nothing
-//! that was asked, because passwords come that way.
+//! that was asked, because passwords come that way. Some calls are also noted as a sample of what
+//! their client asks for.
 
-use crate::callers::{Caller, SlowCall};
+use crate::callers::{Asks, Caller, Cost, SlowCall};
 use crate::metrics::{CallKind, Method};
 use parking_lot::Mutex;
 use std::fmt::Write;
@@ -43,6 +44,26 @@ impl Asked {
         self.bytes.saturating_sub(PREFIX_BYTES)
     }
 
+    /// Returns the beginning of the message, unless it is compressed.
+    fn message(&self) -> Option<&[u8]> {
+        self.kept[..self.bytes.min(KEPT_BYTES)].strip_prefix(&[0])?.get(PREFIX_BYTES - 1..)
+    }
+
+    /// Returns the short name of a call for keys, and the first key that it names.
+    fn first_key(&self, path: &str) -> Option<(&'static str, &[u8])> {
+        let name = path.strip_prefix("/etcdserverpb.KV/")?;
+        let (name, message) = (["Range", "Put", "DeleteRange", "Txn"].into_iter().find(|known| *known == name)?, self.message()?);
+        let key = match (name, first_bytes(message)?) {
+            ("Txn", (1, compare)) => first_bytes(compare).filter(|(number, _)| *number == 3),
+            ("Txn", (_, operation)) => {
+                let (_, request) = first_bytes(operation).filter(|(number, _)| *number <= 3)?;
+                first_bytes(request).filter(|(number, _)| *number == 1)
+            }
+            (_, field) => Some(field).filter(|(number, _)| *number == 1),
+        };
+        Some((name, key?.1))
+    }
+
     /// Describes a range, a deletion or a put as etcd does. Returns nothing for other calls.
     fn content(&self, path: &str) -> String {
         let (second, is_told) = match path {
@@ -50,10 +71,7 @@ impl Asked {
             "/etcdserverpb.KV/Put" => ("value_size", false),
             _ => return String::new(),
         };
-        let kept = &self.kept[..self.bytes.min(KEPT_BYTES)];
-        let Some(mut rest) = kept.strip_prefix(&[0]).and_then(|uncompressed| uncompressed.get(PREFIX_BYTES - 1..)) else {
-            return String::new();
-        };
+        let Some(mut rest) = self.message() else { return String::new() };
         let mut text = String::new();
         // These are the tags of the first two fields, which both hold bytes.
         for (tag, name, is_told) in [(0x0a, "key", true), (0x12, second, is_told)] {
@@ -68,6 +86,20 @@ impl Asked {
         }
         text.truncate(text.trim_end().len());
         text
+    }
+}
+
+/// Returns the number of a message's first field that holds bytes, and what has arrived of them.
+/// Small numbers may stand before it.
+fn first_bytes(mut message: &[u8]) -> Option<(u8, &[u8])> {
+    loop {
+        let (tag, rest) = message.split_first()?;
+        let (value, after) = length(rest)?;
+        match tag & 0x87 {
+            0 => message = after,
+            2 => return Some((tag >> 3, &after[..value.min(after.len())])),
+            _ => return None,
+        }
     }
 }
 
@@ -103,8 +135,19 @@ impl Timed {
         self.asked.clone()
     }
 
+    /// Notes some calls for whoever wants to know what a client asks for.
+    fn sample(&self, method: &Method) {
+        let Some(client) = self.caller.as_ref().map(|caller| caller.client()) else { return };
+        if Asks::wants(client.cost(if method.writes { Cost::Writes } else { Cost::Calls }))
+            && let Some((name, key)) = self.asked.lock().first_key(&method.path)
+        {
+            client.asks.note(name, key, method.writes);
+        }
+    }
+
     /// Logs a call of `method` that has ended, if it was slow.
     pub fn ended(self, method: &Method, code: Code) {
+        self.sample(method);
         let took = self.begin.elapsed();
         let is_slow = took > self.limit;
         if !is_slow && !tracing::enabled!(tracing::Level::DEBUG) {
@@ -148,7 +191,7 @@ impl Timed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+    use crate::pb::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
     use prost::Message;
 
     /// Notes a request as it arrives, in pieces of seven bytes.
@@ -171,6 +214,22 @@ mod tests {
         let put = PutRequest { key: "secret".into(), value: vec![b'v'; 100_000].into(), ..Default::default() };
         assert_eq!(asked(&put).content("/etcdserverpb.KV/Put"), r#"key:"secret" value_size:100000"#);
         assert_eq!(asked(&put).content("/etcdserverpb.Auth/Authenticate"), "");
+    }
+
+    #[test]
+    fn the_first_key_of_a_call_is_found() {
+        let put = PutRequest { key: "/put".into(), value: vec![b'v'; 1000].into(), ..Default::default() };
+        assert_eq!(asked(&put).first_key("/etcdserverpb.KV/Put"), Some(("Put", &b"/put"[..])));
+        assert_eq!(asked(&put).first_key("/etcdserverpb.Auth/Authenticate"), None);
+        let keyless = PutRequest { value: "secret".into(), ..Default::default() };
+        assert_eq!(asked(&keyless).first_key("/etcdserverpb.KV/Put"), None);
+        let txn =
+            |put| TxnRequest { success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }], ..Default::default() };
+        assert_eq!(asked(&txn(keyless)).first_key("/etcdserverpb.KV/Txn"), None);
+        let mut txn = txn(put);
+        assert_eq!(asked(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/put"[..])));
+        txn.compare.push(Compare { result: 1, target: 2, key: "/compared".into(), ..Default::default() });
+        assert_eq!(asked(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/compared"[..])));
     }
 
     #[test]

@@ -44,8 +44,12 @@ pub struct Prefix {
     #[prost(uint64, tag = "8")]
     pub watchers: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ClientsRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientsRequest {
+    /// Only calls for keys that begin so are told in `asks`. Empty for all.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClientsResponse {
     /// Everything is counted since the member was started, or since a client came. So two answers tell
@@ -56,7 +60,7 @@ pub struct ClientsResponse {
     #[prost(message, repeated, tag = "2")]
     pub slow: ::prost::alloc::vec::Vec<SlowCall>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Client {
     /// Its address without a port. Empty for all that have no row of their own.
     #[prost(string, tag = "1")]
@@ -82,6 +86,20 @@ pub struct Client {
     pub late_events: u64,
     #[prost(uint64, tag = "9")]
     pub refused: u64,
+    /// What it asks for most in a sample of its last calls, writes first. At most three.
+    #[prost(message, repeated, tag = "10")]
+    pub asks: ::prost::alloc::vec::Vec<Ask>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ask {
+    /// Range, Put, DeleteRange, Txn or Watch.
+    #[prost(string, tag = "1")]
+    pub method: ::prost::alloc::string::String,
+    /// How the keys of these calls begin. Of a transaction the first key counts.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub may_write: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlowCall {
