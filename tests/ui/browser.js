@@ -70,3 +70,10 @@ export async function open(test, browser, url, options) {
 	await page.goto(url);
 	return page;
 }
+
+/** @param {import("playwright-core").Page} page @param {string} name @param {string} password */
+export async function signIn(page, name, password) {
+	await page.getByLabel("Name", { exact: true }).fill(name);
+	await page.getByLabel("Password").fill(password);
+	await page.keyboard.press("Enter");
+}

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { open, start } from "./browser.js";
+import { open, signIn, start } from "./browser.js";
 import { cluster as members } from "./member.js";
 import { cluster, fill } from "./store.js";
 
@@ -24,7 +24,11 @@ function* many() {
 }
 
 test("many keys are shown as soon as a few", async (t) => {
-	const page = await open(t, browser, `${member.url}/ui`);
+	await visitAll(t, await open(t, browser, `${member.url}/ui`));
+});
+
+/** @param {import("node:test").TestContext} t @param {import("playwright-core").Page} page */
+async function visitAll(t, page) {
 	await page.getByRole("heading", { name: "All is well" }).waitFor();
 	for (const [view, ready] of [
 		["Prefixes", page.getByRole("group", { name: /^Map/ }).getByRole("link").first()],
@@ -40,7 +44,7 @@ test("many keys are shown as soon as a few", async (t) => {
 		await /** @type {import("playwright-core").Locator} */ (ready).waitFor();
 		t.diagnostic(`${view} took ${Math.round(performance.now() - begin)} ms with ${KEYS} keys`);
 	}
-});
+}
 
 test("a search goes through names and values, and can be stopped", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys`);
@@ -133,4 +137,14 @@ test("bytes that are no text are found again", async (t) => {
 	await page.getByRole("link", { name: "/\\xff\\u{0}\\n%\\\\" }).click();
 	await page.getByText("000000  00 01 fe 41").waitFor();
 	assert.match(await page.getByRole("region", { name: "Text of the value" }).innerText(), /···A\n$/);
+});
+
+// This is the last test, because from here on nobody is let in without a password.
+test("as many are shown with users", async (t) => {
+	await call("auth/user/add", { name: "root", password: "r" });
+	await call("auth/user/grant", { user: "root", role: "root" });
+	await call("auth/enable");
+	const page = await open(t, browser, `${member.url}/ui`);
+	await signIn(page, "root", "r");
+	await visitAll(t, page);
 });

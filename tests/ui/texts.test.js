@@ -122,3 +122,9 @@ test("the page asks for all its modules at once", () => {
 			.sort(),
 	);
 });
+
+test("objects that are long or odd are laid out, too", () => {
+	const long = layout(configMap("default", "long", { text: "line\n".repeat(150_000) })).lines;
+	assert.deepEqual([long.length, long.at(-1)], [20_001, "... and more, which the bytes have"]);
+	assert.equal(layout(object("v1", "constructor", [[1, "x"]])).lines[1], "kind: constructor");
+});

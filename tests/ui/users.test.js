@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { open, start } from "./browser.js";
+import { open, signIn, start } from "./browser.js";
 import { cluster } from "./member.js";
 
 const [[member], browser] = await Promise.all([cluster(["alfa"], "--rusd-ui-edit"), start()]);
@@ -23,13 +23,6 @@ for (const [name, password, role] of [
 	await member.call("auth/user/grant", { user: name, role });
 }
 await member.call("auth/enable");
-
-/** @param {import("playwright-core").Page} page @param {string} name @param {string} password */
-async function signIn(page, name, password) {
-	await page.getByLabel("Name", { exact: true }).fill(name);
-	await page.getByLabel("Password").fill(password);
-	await page.keyboard.press("Enter");
-}
 
 test("nobody sees anything before signing in, and then only what they may", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys`);

@@ -2,6 +2,7 @@
 // Who asks this member for much, and what took long.
 
 import { ask } from "./api.js";
+import { fromBase64, shown } from "./bytes.js";
 import { h } from "./dom.js";
 import { brief, count, duration, number, rate, size } from "./format.js";
 import { heading, quiet, section, table } from "./parts.js";
@@ -75,10 +76,16 @@ function figure(name, field, format, isWide) {
 	return { name, by, cell: (client) => (by(client) ? format(by(client)) : "–"), isNumber: true, isWide };
 }
 
+/** What a client asks for most, in a sample of its calls. @param {any} client @returns {string} */
+function asks(client) {
+	return (client.asks ?? []).map((/** @type {any} */ ask) => `${ask.method} ${shown(fromBase64(ask.prefix ?? ""))}*`).join(", ");
+}
+
 /** @type {Column<any>[]} */
 const COLUMNS = [
 	{ name: "Client", by: id, cell: (client) => client.host || h("i", {}, "all others") },
 	{ name: "User", by: (client) => client.user ?? "", cell: (client) => client.user, isWide: true },
+	{ name: "Asks for", by: asks, cell: (client) => h("span", { class: "name" }, asks(client)), isWide: true },
 	figure("Calls", "calls_rate", rate),
 	figure("Writes", "writes_rate", rate),
 	figure("Written", "written_bytes_rate", (value) => `${size(value)}/s`, true),

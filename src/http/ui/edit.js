@@ -2,7 +2,7 @@
 // Changes a key, for whoever has signed in to a member that was started with `--rusd-ui-edit`.
 // Nothing is written that somebody else has changed since it was read.
 
-import { Away, ask } from "./api.js";
+import { ask, Refusal } from "./api.js";
 import { fromText, shown, toBase64, toText } from "./bytes.js";
 import { h } from "./dom.js";
 import { button, focus, submitted } from "./parts.js";
@@ -10,6 +10,9 @@ import { session } from "./session.js";
 
 /** A key that isn't there. etcd takes 0 for the revision of its last change, too. @type {State} */
 const NOTHING = { value: new Uint8Array(), create: "0", mod: "0", version: "0", lease: "0" };
+
+/** The codes of gRPC that refuse a write. After others, such as a timeout, it may still be made. */
+const CERTAIN = [3, 5, 7, 8, 9, 11, 16];
 
 /** Whether somebody may try to change keys here. @param {Page} page */
 export function mayEdit(page) {
@@ -83,8 +86,9 @@ export function editor(page, name) {
 			if (succeeded) return page.reload();
 			problem = "Nothing was written, because somebody has changed the key meanwhile. Look at it again first.";
 		} catch (error) {
-			problem = `Nothing was written: ${/** @type {Error} */ (error).message}`;
-			if (error instanceof Away) problem = "The member hasn't answered, so it may have been written or not. Look at the key again.";
+			const { message } = /** @type {Error} */ (error);
+			const isCertain = error instanceof Refusal && CERTAIN.includes(error.code);
+			problem = isCertain ? `Nothing was written: ${message}` : `It may have been written or not. Look at the key again. (${message})`;
 		}
 		page.redraw();
 	}

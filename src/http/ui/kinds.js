@@ -83,8 +83,10 @@ const read = new Map();
 export function fieldsOf(type) {
 	const known = read.get(type);
 	if (known) return known;
-	const text = PLAIN.split(" ").includes(type) ? `${METADATA}, 2 spec, 3 status` : MESSAGES[type];
-	const rows = (text ?? "").split(", ").filter(Boolean);
+	// The type comes from the store, and may be a word such as "constructor".
+	const own = Object.hasOwn(MESSAGES, type) ? MESSAGES[type] : "";
+	const text = PLAIN.split(" ").includes(type) ? `${METADATA}, 2 spec, 3 status` : own;
+	const rows = text.split(", ").filter(Boolean);
 	const fields = new Map(
 		rows.map((row) => {
 			const [number, name, type = ""] = row.split(" ");

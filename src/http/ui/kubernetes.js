@@ -29,6 +29,7 @@ export function object(value) {
 	const type = fieldsOf(kind).size ? kind : "Object";
 	const lines = [`apiVersion: ${version}`, `kind: ${kind}`];
 	write(lines, fields(raw) ?? [], type, 0);
+	if (lines.length > LINES_MAX) lines.splice(LINES_MAX, lines.length, "... and more, which the bytes have");
 	return { version, kind, lines };
 }
 
@@ -64,11 +65,15 @@ function part(message, number) {
  */
 function write(lines, message, type, depth) {
 	const known = fieldsOf(type);
-	const numbers = [...new Set(message.map(({ number }) => number))];
-	for (const number of numbers) {
+	/** @type {Map<number, Field["value"][]>} */
+	const byNumber = new Map();
+	for (const { number, value } of message) {
+		if (!byNumber.has(number)) byNumber.set(number, []);
+		byNumber.get(number)?.push(value);
+	}
+	for (const [number, values] of byNumber) {
 		if (lines.length > LINES_MAX) return;
 		const { name, type, isList } = known.get(number) ?? { name: `field ${number}`, type: "", isList: false };
-		const values = message.filter((field) => field.number === number).map(({ value }) => value);
 		const label = `${"  ".repeat(depth)}${name}:`;
 		if (type === "hidden") lines.push(`${label} (not shown)`);
 		else if (type === "{}") pairs(lines, label, values, depth);
@@ -105,7 +110,8 @@ function list(lines, label, values, type, depth) {
 		const first = inner.findIndex((line) => line !== "");
 		const dash = `${"  ".repeat(depth + 1)}-`;
 		const begin = inner[first]?.trimStart() ?? '""';
-		lines.push(`${dash} ${begin}`, ...inner.slice(first + 1));
+		lines.push(`${dash} ${begin}`);
+		for (const line of inner.slice(first + 1)) lines.push(line);
 	}
 }
 
@@ -128,13 +134,9 @@ function entry(lines, label, value, type, depth) {
 		write(lines, message, type, depth);
 	} else if (text?.trimEnd().includes("\n")) {
 		const indent = "  ".repeat(depth);
-		lines.push(
-			`${label} |`,
-			...text
-				.trimEnd()
-				.split("\n")
-				.map((line) => indent + seen(line)),
-		);
+		lines.push(`${label} |`);
+		// As arguments of one call so many lines could be more than the stack holds.
+		for (const line of text.trimEnd().split("\n")) lines.push(indent + seen(line));
 	} else {
 		const plain = text === null ? dump(bytes) : quoted(text.trimEnd());
 		lines.push(label ? `${label} ${plain}` : plain);
