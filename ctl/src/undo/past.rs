@@ -117,8 +117,9 @@ pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
             }
             then => then?.pop().flatten(),
         };
+        // A compaction keeps a deletion that was made at its own revision.
+        from = if then.is_some() || teller.last == oldest { oldest + 1 } else { oldest };
         teller.compacted(oldest, then);
-        from = oldest + 1;
     }
     teller.out.end(newest, oldest, keys);
     Ok(())
