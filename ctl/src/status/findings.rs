@@ -89,6 +89,10 @@ impl Scene<'_> {
             () if reasons.contains("unknown authority") => ("Name the file of the CA that vouches for them with --cacert=FILE.", None),
             () if reasons.contains("remote error: tls") => ("They want a certificate that they trust: --cert=FILE --key=FILE.", None),
             () if reasons.contains("speaks TLS") => ("Name that URL with --endpoints.", None),
+            () if reasons.contains("it takes connections") => (
+                "So a member runs there. It probably waits for a majority, and its log says for whom.",
+                Some(Step { on: None, command: "journalctl -u rusd -n 20".into() }),
+            ),
             () => (
                 "If members run elsewhere, name them with --endpoints=URL,URL. If one should run here, its log says why it doesn't.",
                 Some(Step { on: None, command: "journalctl -u rusd -n 20".into() }),
@@ -198,7 +202,7 @@ impl Scene<'_> {
 
     fn versions(&self) -> Vec<Finding> {
         let mut versions: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-        self.answering().for_each(|member| versions.entry(member.version.as_deref().unwrap_or_default()).or_default().push(member));
+        self.answering().for_each(|member| versions.entry(member.own_version().unwrap_or_default()).or_default().push(member));
         versions.remove("");
         if versions.len() < 2 {
             return Vec::new();

@@ -60,7 +60,9 @@ pub struct Member {
     pub error: Option<String>,
     /// `rusd` or `etcd`.
     pub program: Option<&'static str>,
+    /// The version of etcd that it is, or stands in for.
     pub version: Option<String>,
+    pub rusd_version: Option<String>,
     pub revision: Option<i64>,
     pub raft_term: Option<u64>,
     pub raft_applied_index: Option<u64>,
@@ -116,6 +118,11 @@ pub struct Alarm {
 }
 
 impl Member {
+    /// The version of its program, which is what an update changes.
+    pub fn own_version(&self) -> Option<&str> {
+        self.rusd_version.as_deref().or(self.version.as_deref())
+    }
+
     pub fn new(listed: &pb::Member, seen: &Result<Seen, Silent>, again: Again) -> Self {
         let mut member = Self {
             name: listed.name.clone(),
@@ -166,6 +173,7 @@ impl Member {
         self.has_leader = is("etcd_server_has_leader");
         self.connected = page.labels("etcd_network_active_peers", "Remote").map(str::to_owned).collect();
         self.version = page.label("etcd_server_version").map(str::to_owned);
+        self.rusd_version = page.label("rusd_server_version").map(str::to_owned);
         self.revision = page.metric("etcd_debugging_mvcc_current_revision").map(|revision| revision as i64);
         self.db_size_bytes = size("etcd_mvcc_db_total_size_in_bytes");
         self.db_size_in_use_bytes = size("etcd_mvcc_db_total_size_in_use_in_bytes");

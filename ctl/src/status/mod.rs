@@ -174,7 +174,7 @@ The code is 0 if all is well, and 1 if something needs a human.
   members[]
     name, id, is_voter, peer_urls, client_urls, endpoint, error, version
     role              leader, follower, learner, unstarted or down
-    program           rusd or etcd
+    program           rusd or etcd; rusd_version is null for an etcd
     revision, raft_term, raft_applied_index, behind_entries
     db_size_bytes, db_size_in_use_bytes, quota_bytes
     disk_size_bytes, disk_free_bytes, disk_low_bytes

@@ -85,7 +85,7 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
     [
         plain(&member.name),
         role.to_owned(),
-        or_nothing(member.version.as_deref().map(plain)),
+        or_nothing(member.own_version().map(plain)),
         or_nothing(member.behind_entries.map(|behind| behind.to_string())),
         or_nothing(member.db_size_bytes.map(|size| bytes(size) + &share)),
         or_nothing(member.disk_free_bytes.map(bytes)),

@@ -58,7 +58,7 @@ fn nothing_is_found_where_all_is_well() {
 fn each_ailment_has_a_name() {
     let alarm = |name: &str, of: &str| Alarm { name: name.into(), member_id: of.into() };
     type Change<'a> = &'a dyn Fn(&mut Cluster);
-    let cases: [(&str, &str, Change<'_>); 20] = [
+    let cases: [(&str, &str, Change<'_>); 21] = [
         ("member_lags", "b", &|cluster| cluster.members[1].behind_entries = Some(3)),
         ("histories_differ", "a,b,c", &|cluster| cluster.members[2].hash = Some(Hash { hash: 2, revision: 7, compact_revision: -1 })),
         ("revisions_differ", "c,a,b", &|cluster| cluster.members[2].revision = Some(6)),
@@ -73,6 +73,7 @@ fn each_ailment_has_a_name() {
         ("certificate", "b", &|cluster| cluster.members[1].certificate_ends = Some(NOW + 29 * DAY)),
         ("certificate", "b", &|cluster| cluster.members[1].peer_certificate_ends = Some(NOW - DAY)),
         ("complaint", "b", &|cluster| cluster.members[1].complaints = vec!["x".into()]),
+        ("versions_differ", "a,b,c", &|cluster| cluster.members[2].rusd_version = Some("0.2.0".into())),
         ("versions_differ", "a,b,c", &|cluster| cluster.members[1].version = Some("3.6.4".into())),
         ("clocks_differ", "b", &|cluster| cluster.members[1].clock = Some((60.0, 62.0))),
         ("clocks_differ", "b", &|cluster| cluster.members[1].clock = Some((-60.0, -58.0))),
