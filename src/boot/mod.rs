@@ -17,6 +17,7 @@
 
 mod alone;
 mod anew;
+mod arenas;
 mod assemble;
 mod found;
 mod handover;
@@ -172,7 +173,15 @@ fn bind(config: &Config, secured: &Secured, patience: Duration) -> Result<Ports,
 }
 
 fn runtime(name: &'static str, threads: usize) -> Result<Runtime, BootError> {
-    Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build().map_err(BootError::Threads)
+    let arenas = arenas::Arenas::for_threads(threads);
+    let mut builder = Builder::new_multi_thread();
+    builder
+        .worker_threads(threads)
+        .thread_name(name)
+        .on_thread_start(move || arenas.enter())
+        .enable_all()
+        .build()
+        .map_err(BootError::Threads)
 }
 
 /// Returns a token that SIGTERM and SIGINT cancel. It is for proxies, which hold nothing: a second

@@ -4,10 +4,11 @@
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Four arenas for two cores' threads, only small pieces kept by a thread, freed pages given back
-/// within three seconds by a thread of its own. Measured in docs/performance.md.
+/// Four arenas, to which `src/boot/arenas.rs` adds more on large machines. Only small pieces are
+/// kept by a thread, and freed pages are given back within a second by a thread of its own.
+/// Measured in docs/performance.md.
 /// `_RJEM_MALLOC_CONF` in the environment overrules single ones.
-const SETTINGS: &[u8] = b"narenas:4,lg_tcache_max:12,dirty_decay_ms:3000,background_thread:true\0";
+const SETTINGS: &[u8] = b"narenas:4,lg_tcache_max:12,dirty_decay_ms:1000,background_thread:true\0";
 
 /// jemalloc looks for a C string under this name when it is first asked for memory, which
 /// is before `main`.
@@ -20,9 +21,9 @@ static CONFIGURATION: &[u8; SETTINGS.len()] = SETTINGS.first_chunk().expect("the
 #[test]
 #[allow(unsafe_code)]
 fn settings_are_in_force() {
-    let (mut arenas, mut bytes) = (0_u32, size_of::<u32>());
-    // SAFETY: the name is a C string, and jemalloc writes the four bytes that it is told of.
-    let error =
-        unsafe { tikv_jemalloc_sys::mallctl(c"opt.narenas".as_ptr(), (&raw mut arenas).cast(), &raw mut bytes, std::ptr::null_mut(), 0) };
-    assert_eq!((error, arenas), (0, 4));
+    let (mut millis, mut bytes) = (0_isize, size_of::<isize>());
+    let name = c"opt.dirty_decay_ms";
+    // SAFETY: the name is a C string, and jemalloc writes as many bytes as it is told of.
+    let error = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut millis).cast(), &raw mut bytes, std::ptr::null_mut(), 0) };
+    assert_eq!((error, millis), (0, 1000));
 }

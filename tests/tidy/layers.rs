@@ -39,6 +39,7 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/server/overview.rs",
         "src/server/requests/read.rs",
         // Tests.
+        "src/boot/arenas.rs",
         "src/server/consensus/reach.rs",
         "src/watch/tests",
     ];

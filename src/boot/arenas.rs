@@ -1,0 +1,58 @@
+//! Gives the threads that serve clients arenas of their own on a large machine.
+//!
+//! Threads that share an arena of jemalloc wait for each other's locks. But each arena in use keeps
+//! about 1.5 MB that nobody needs, so the program begins with four (`src/main/allocator.rs`), and
+//! more are made only where there are cores for them.
+
+use std::ffi::CStr;
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Up to so many threads get along with the arenas that are there from the start.
+const SHARING_MAX: usize = 4;
+
+/// Arenas that threads take in turn. Threads for blocking work come and go, so there can't be one
+/// for each thread.
+pub struct Arenas {
+    numbers: Vec<u32>,
+    taken: AtomicUsize,
+}
+
+impl Arenas {
+    /// Makes one for each of so many threads, or none if they are few.
+    pub fn for_threads(threads: usize) -> Self {
+        let wanted = if threads > SHARING_MAX { threads } else { 0 };
+        Self { numbers: (0..wanted).filter_map(|_| control(c"arenas.create", None)).collect(), taken: AtomicUsize::new(0) }
+    }
+
+    /// Lets the calling thread use the next one. If jemalloc refuses, it goes on with a shared one.
+    pub fn enter(&self) {
+        if let Some(next) = self.taken.fetch_add(1, Ordering::Relaxed).checked_rem(self.numbers.len()) {
+            control(c"thread.arena", Some(self.numbers[next]));
+        }
+    }
+}
+
+/// Returns a number of jemalloc's, and replaces it if there is a `new` one.
+#[allow(unsafe_code)]
+fn control(name: &CStr, mut new: Option<u32>) -> Option<u32> {
+    let (mut old, mut bytes) = (0_u32, size_of::<u32>());
+    let (new, new_bytes) = new.as_mut().map_or((null_mut(), 0), |new| (std::ptr::from_mut(new).cast(), size_of::<u32>()));
+    // SAFETY: the name is a C string, and both numbers have the size that jemalloc is told of.
+    let error = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut old).cast(), &raw mut bytes, new, new_bytes) };
+    (error == 0).then_some(old)
+}
+
+#[test]
+fn many_threads_get_an_arena_each() {
+    let arenas = Arenas::for_threads(6);
+    let entered = || {
+        arenas.enter();
+        control(c"thread.arena", None).expect("each thread has one")
+    };
+    let used: Vec<u32> = (0..12).map(|_| std::thread::scope(|scope| scope.spawn(entered).join().expect("no panic"))).collect();
+    assert_eq!((arenas.numbers.len(), used), (6, arenas.numbers.repeat(2)));
+    let none = Arenas::for_threads(SHARING_MAX);
+    none.enter();
+    assert!(none.numbers.is_empty());
+}
