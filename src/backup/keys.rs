@@ -4,6 +4,7 @@
 
 use super::contents::{self, ContentsError};
 use super::inspect::{InspectError, Place, locate, open_rusd, to_apply};
+use super::recognize::recognize;
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_storage::command::Range;
@@ -65,6 +66,7 @@ pub struct FoundKeys {
 pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundKeys, KeysError> {
     match locate(path)? {
         Place::File => {
+            recognize(path).map_err(InspectError::from)?;
             let database = Database::open(path, Lock::Shared)?;
             check_digest(path)?;
             in_database(database, key, end, revision)

@@ -73,7 +73,9 @@ async fn refuse_majority(dialer: &Dialer, stored: &Stored, membership: &Membersh
     let others = membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));
     let asked = others.map(|(id, node)| async move {
         let answer = remote::first(dialer, &node.peer_urls, ASK).await;
-        answer.filter(|remote| remote.cluster_id == stored.cluster_id).map(|_| format!("{id:x}"))
+        let remote = answer.filter(|remote| remote.cluster_id == stored.cluster_id)?;
+        let name = remote.members.into_iter().find(|member| member.id == *id).map(|member| member.name).unwrap_or_default();
+        Some(format!("{name} ({id:x})"))
     });
     let alive: Vec<String> = futures::future::join_all(asked).await.into_iter().flatten().collect();
     if alive.len() + 1 > voters.len() / 2 && !alive.is_empty() {

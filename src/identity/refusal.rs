@@ -57,7 +57,10 @@ pub enum BootstrapError {
     Removed(PathBuf),
     #[error("{}", set_back(*.0))]
     SetBack(u64),
-    #[error("--force-new-cluster needs the data of a member, and {} holds none; without the flag this member founds or joins a cluster", .0.display())]
+    #[error(
+        "--force-new-cluster needs the data of a member, and {} holds none. See that its disk is mounted and that --data-dir is right, \
+         or take another member that has its data. Without the flag this one could found an empty cluster", .0.display()
+    )]
     NothingToForce(PathBuf),
     #[error(
         "--force-new-cluster: member {0:x} has no vote, so writes that were acknowledged may be missing here; \

@@ -4,7 +4,7 @@
 use crate::boot::shim::Shim;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, rusd, skipped};
+use crate::harness::{PATIENCE, rusd, skipped, tool};
 use crate::security::certificates::Authority;
 use serde_json::Value;
 use std::net::TcpListener;
@@ -182,4 +182,20 @@ async fn a_slow_disk_is_measured() {
     let report = Report::of(&cluster, 0, &[]);
     report.expect("disk", &["loses its place", "--election-timeout="]);
     assert_eq!(report.code, Some(1));
+}
+
+/// Whoever comes from etcd asks while the etcds still run, and about the flags that they have.
+#[tokio::test]
+async fn running_etcds_are_examined_and_left_alone() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.members.iter_mut().for_each(|member| member.program = tool("etcd"));
+    cluster.start_all();
+    cluster.wait_all().await;
+    let report = Report::of(&cluster, 1, &[]);
+    report.expect("data", &["an etcd runs on", "--rusd-take-over"]);
+    report.expect("others", &["m0", "is an etcd", "Come from etcd"]);
+    for measured in ["disk", "clock"] {
+        assert!(report.findings.iter().any(|(about, _)| about == measured), "{:#?}", report.findings);
+    }
+    cluster.client(1).put("k", "v").await.expect("it still serves");
 }

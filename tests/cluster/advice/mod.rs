@@ -237,14 +237,7 @@ async fn an_etcd_that_was_killed_is_started_once_more() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_forced_without_need_starts_without_the_flag() {
-    // There are no data yet.
-    let mut cluster = Cluster::prepare(3, &QUICK);
-    cluster.members[0].flags.push(FORCE.into());
-    let said = last_words(&mut cluster, 0).await;
-    assert!(said.contains("without the flag this member founds or joins a cluster"), "{said}");
-    cluster.members[0].flags.retain(|flag| flag != FORCE);
-    cluster.start_all();
-    cluster.wait_all().await;
+    let mut cluster = Cluster::running(3, &QUICK).await;
     put(&cluster, 0, "kept").await;
     // The majority lives.
     cluster.kill(0);
@@ -258,6 +251,12 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     // They are not to go on.
     (0..3).for_each(|member| cluster.kill(member));
     cluster.members[0].flags.push(FORCE.into());
+    // At first its data dir is misspelled.
+    let right = cluster.members[0].data_dir.clone();
+    cluster.members[0].data_dir.set_extension("wrong");
+    let said = last_words(&mut cluster, 0).await;
+    assert!(said.contains("holds none. See that its disk is mounted and that --data-dir is right"), "{said}");
+    cluster.members[0].data_dir = right;
     cluster.start(0);
     cluster.wait_ready(0).await;
     healthy(&cluster, &[0]).await;

@@ -25,7 +25,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     ("stop it now, and don't start it again", "etcd_files/live.rs members_change_under_load"),
     ("restore it with the etcdutl of that version", "etcd_files/upgrade.rs a_cluster_goes_to_the_etcd_before"),
-    ("without the flag this member founds or joins a cluster", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
+    ("or take another member that has its data", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
     ("If they are not to go on, stop them first", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
     ("take the data dir of a member that voted", "cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on"),
     ("belong to another history of this cluster", "cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on"),
