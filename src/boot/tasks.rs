@@ -109,7 +109,7 @@ pub fn of_its_own_accord(server: &Arc<Server>, nameless: Vec<Founder>, stop: &Ca
     group.start_duty("space", server, |server| Box::pin(space::watch(server)));
     group.start_duty("smaller file", server, |server| Box::pin(space::reclaim(server)));
     group.start_duty("comparison of histories", server, |server| Box::pin(corruption::watch(server)));
-    group.start_duty("self-check", server, |server| Box::pin(corruption::examine(server)));
+    group.start_duty("comparison under an alarm", server, |server| Box::pin(corruption::examine(server)));
     group.start_duty("backups", server, |server| Box::pin(backups::run(server)));
     group.start_duty("times of revisions", server, |server| Box::pin(times::note(server)));
     if !nameless.is_empty() {

@@ -133,7 +133,7 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
 
 /// What `member list` says of one.
 #[derive(Clone, Debug, Deserialize)]
-struct Member {
+struct Listed {
     #[serde(rename = "ID")]
     id: u64,
     #[serde(default)]
@@ -145,7 +145,7 @@ struct Member {
 }
 
 /// The name of a member's pod. A member has no name before it has started, but votes all the same.
-fn pod(member: &Member) -> &str {
+fn pod(member: &Listed) -> &str {
     if !member.name.is_empty() {
         return &member.name;
     }
@@ -157,8 +157,8 @@ fn pod(member: &Member) -> &str {
 ///
 /// # Errors
 /// Nobody is to stay, so the names are those of another cluster.
-fn leaving<'m>(members: &'m [Member], names: &BTreeSet<String>) -> Result<Vec<&'m Member>, String> {
-    let (staying, mut leaving): (Vec<&Member>, Vec<&Member>) = members.iter().partition(|member| names.contains(pod(member)));
+fn leaving<'m>(members: &'m [Listed], names: &BTreeSet<String>) -> Result<Vec<&'m Listed>, String> {
+    let (staying, mut leaving): (Vec<&Listed>, Vec<&Listed>) = members.iter().partition(|member| names.contains(pod(member)));
     if staying.is_empty() {
         return Err("no member has one of these names, so they or ETCDCTL_ENDPOINTS are wrong, and nobody is removed".into());
     }
@@ -313,7 +313,7 @@ fn mark_founding(data_dir: &Path) {
 /// Returns the members of the running cluster; `None` if there seems to be none, so that this
 /// member may found it. A pod may start before its network and its names, and then others only
 /// seem to be away.
-fn find_cluster(config: &Config) -> Option<Vec<Member>> {
+fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
     let own: Vec<&str> = config.advertise_client_urls.iter().map(|url| host_and_port(url)).collect();
     let endpoints = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:2379".into());
     let others: Vec<&str> = endpoints.split(',').filter(|url| !own.contains(&host_and_port(url))).collect();
@@ -350,7 +350,7 @@ fn find_cluster(config: &Config) -> Option<Vec<Member>> {
 
 /// Repeats a change until the list of members shows it. A call that fails may have done
 /// it all the same.
-fn until_done(words: &[&str], is_done: impl Fn(&[Member]) -> bool) -> Result<(), String> {
+fn until_done(words: &[&str], is_done: impl Fn(&[Listed]) -> bool) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let said = etcdctl(words, &[]);
@@ -383,17 +383,17 @@ fn host_and_port(url: &str) -> &str {
 }
 
 /// The members, if a majority of them can be asked.
-fn members() -> Result<Vec<Member>, String> {
+fn members() -> Result<Vec<Listed>, String> {
     #[derive(Deserialize)]
     struct Answer {
-        members: Vec<Member>,
+        members: Vec<Listed>,
     }
     let answer = etcdctl(&["member", "list", "--write-out=json"], &[])?;
     serde_json::from_str::<Answer>(&answer).map(|answer| answer.members).map_err(|error| error.to_string())
 }
 
 /// Asks for the members until the cluster answers, or patience ends.
-fn members_in_time() -> Result<Vec<Member>, String> {
+fn members_in_time() -> Result<Vec<Listed>, String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match members() {
@@ -422,14 +422,14 @@ mod tests {
 
     #[test]
     fn the_last_pods_leave_first_and_other_clusters_are_left_alone() {
-        let member = |id: u64, name: &str| Member {
+        let member = |id: u64, name: &str| Listed {
             id,
             name: name.into(),
             peer_urls: [format!("https://etcd-{id}.peers:2380")].into(),
             client_urls: Vec::new(),
         };
         // The last one was added, and has never started. It votes all the same.
-        let members: Vec<Member> = (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
+        let members: Vec<Listed> = (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
         let leaving = |kept: &[String]| {
             let kept: BTreeSet<String> = kept.iter().cloned().collect();
             leaving(&members, &kept).map(|leaving| leaving.iter().map(|member| member.id).collect::<Vec<_>>())

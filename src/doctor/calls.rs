@@ -1,6 +1,6 @@
 //! One question to the peer port of another member, and what its answer, or its silence, says.
 
-use crate::identity::remote::{self, Member};
+use crate::identity::remote::{self, RemoteMember};
 use bytes::Bytes;
 use http::{Response, header};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -25,7 +25,7 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 pub struct Reply {
     pub cluster_id: u64,
     /// The members that it knows.
-    pub members: Vec<Member>,
+    pub members: Vec<RemoteMember>,
     /// Whether it is a rusd.
     pub is_rusd: bool,
     /// The time from a question to its answer, on a connection that was open.

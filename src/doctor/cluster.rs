@@ -9,7 +9,7 @@ use crate::config::{Config, Discovery, urls};
 use crate::identity::Stored;
 use crate::identity::bootstrap::{self, BootstrapError};
 use crate::identity::discovery::domain;
-use crate::identity::remote::Member;
+use crate::identity::remote::RemoteMember;
 use std::time::Duration;
 
 /// How long the others may take. A member that joins would wait for longer.
@@ -45,7 +45,7 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
     }
     let lists = replies(asked).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
     // A founder that waits for a majority knows nobody yet, and that says nothing about this one.
-    let lists: Vec<&Vec<Member>> = lists.filter(|members| !members.is_empty()).collect();
+    let lists: Vec<&Vec<RemoteMember>> = lists.filter(|members| !members.is_empty()).collect();
     match lists.iter().copied().flatten().find(|member| member.id == own) {
         None if !lists.is_empty() => {
             let urls = config.advertise_peer_urls.join(",");
@@ -169,8 +169,8 @@ fn differs(config: &Config, one: &Asked, reply: &Reply) -> Finding {
 
 /// Returns members as `--initial-cluster` has them. Those that were never started have no name, but
 /// the flags may know one.
-fn listed(config: &Config, members: &[Member]) -> urls::Cluster {
-    let name = |member: &Member| {
+fn listed(config: &Config, members: &[RemoteMember]) -> urls::Cluster {
+    let name = |member: &RemoteMember| {
         let by_flags = config.initial_cluster.iter().find(|(_, urls)| *urls == member.peer_urls).map(|(name, _)| name.clone());
         Some(member.name.clone()).filter(|name| !name.is_empty()).or(by_flags).unwrap_or_else(|| format!("{:x}", member.id))
     };
@@ -263,7 +263,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_founder_with_another_list_is_noticed() {
-        let member = |id, name: &str, url: &str| Member { id, name: name.into(), peer_urls: vec![url.into()], ..Member::default() };
+        let member =
+            |id, name: &str, url: &str| RemoteMember { id, name: name.into(), peer_urls: vec![url.into()], ..RemoteMember::default() };
         let asked = |members| {
             let answer = Ok(Reply { cluster_id: 7, members, is_rusd: true, ..Reply::default() });
             [Asked { name: "b".into(), url: "http://127.0.0.1:2".into(), answer }]

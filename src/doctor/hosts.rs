@@ -20,9 +20,9 @@ pub async fn check(patient: &Patient) -> Vec<Finding> {
     let far = others.iter().flat_map(|other| &other.urls).find(|url| !is_near(url)).cloned();
     let own_peer_urls = patient.own_peer_urls();
     let member = patient.stored().filter(|_| !patient.flags.is_set("initial-advertise-peer-urls")).map(|stored| stored.member_id);
-    let own = own_peer_urls.iter().map(|url| (Told { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls));
+    let own = own_peer_urls.iter().map(|url| (Source { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls));
     let clients = config.advertise_client_urls.iter();
-    let clients = clients.map(|url| (Told { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls));
+    let clients = clients.map(|url| (Source { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls));
     let own = join_all(own.chain(clients).map(|(told, url, listen)| check_own(told, url, listen, far.as_deref())));
     let theirs = others.iter().flat_map(|other| other.urls.iter().map(move |url| (other, url)));
     let theirs = join_all(theirs.map(|(other, url)| check_other(other, url)));
@@ -46,14 +46,14 @@ pub fn is_near(url: &str) -> bool {
 
 /// Who tells others a URL of this member.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct Source {
     flag: &'static str,
     /// The member's id, if the cluster knows the URL since the first start, whatever the flag says
     /// now.
     member: Option<u64>,
 }
 
-impl Told {
+impl Source {
     fn given(self, url: &str) -> String {
         match self.member {
             Some(_) => format!("the others call this member at {url}, which"),
@@ -70,7 +70,7 @@ impl Told {
     }
 }
 
-async fn check_own(told: Told, url: &str, listen: &[Url], far: Option<&str>) -> Option<Finding> {
+async fn check_own(told: Source, url: &str, listen: &[Url], far: Option<&str>) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
     let given = told.given(url);
     let reachable =
@@ -139,7 +139,7 @@ mod tests {
 
     async fn own(url: &str, far: Option<&str>) -> Option<Level> {
         let listen = [Url::parse("http://0.0.0.0:2380").expect("a URL")];
-        let told = Told { flag: "initial-advertise-peer-urls", member: None };
+        let told = Source { flag: "initial-advertise-peer-urls", member: None };
         check_own(told, url, &listen, far).await.map(|finding| finding.level)
     }
 

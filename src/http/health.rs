@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A member as the checks see it.
-pub trait Member: Send + Sync + 'static {
+pub trait Checked: Send + Sync + 'static {
     /// Returns the kinds of the alarms that are on.
     fn alarms(&self) -> Vec<i32>;
     /// Whether a leader is known.
@@ -28,7 +28,7 @@ pub trait Member: Send + Sync + 'static {
     fn read(&self, linearizable: bool) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
-impl Member for Server {
+impl Checked for Server {
     fn alarms(&self) -> Vec<i32> {
         self.state.alarms().into_iter().map(|alarm| alarm.r#type).collect()
     }
@@ -70,7 +70,7 @@ impl<M> Clone for Checks<M> {
 type Params = Query<Vec<(String, String)>>;
 
 /// Serves the three paths, and the single checks below two of them. Only GET is allowed.
-pub fn router<M: Member>(checks: Checks<M>) -> Router {
+pub fn router<M: Checked>(checks: Checks<M>) -> Router {
     Router::new()
         .route("/health", get(health::<M>))
         .route("/livez", get(|State(checks): State<Checks<M>>, params: Params| async move { checks.run(&LIVE, LIVE.checks, params).await }))
@@ -108,7 +108,7 @@ async fn only_get(request: Request, next: Next) -> Response {
     response
 }
 
-async fn health<M: Member>(State(checks): State<Checks<M>>, Query(params): Params) -> Response {
+async fn health<M: Checked>(State(checks): State<Checks<M>>, Query(params): Params) -> Response {
     let value = |name: &str| params.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.clone()).collect::<Vec<_>>();
     let serializable = value("serializable").first().is_some_and(|value| value == "true");
     let reason = checks.why_unhealthy(serializable, &value("exclude")).await;
@@ -162,7 +162,7 @@ impl Check {
     }
 }
 
-impl<M: Member> Checks<M> {
+impl<M: Checked> Checks<M> {
     /// Returns why the member isn't healthy; `None` if it is. Alarms count first, then the
     /// leader, then a read.
     async fn why_unhealthy(&self, serializable: bool, excluded: &[String]) -> Option<String> {
@@ -256,7 +256,7 @@ mod tests {
         learner: bool,
     }
 
-    impl Member for Fake {
+    impl Checked for Fake {
         fn alarms(&self) -> Vec<i32> {
             self.alarms.clone()
         }

@@ -21,7 +21,7 @@ pub use super::refusal::{BootstrapError, COME_BACK, contradicted, corrupt, other
 use crate::config::{Config, Discovery, Registry, urls};
 use crate::identity::discovery::domain;
 use crate::identity::discovery::registry::{self, RegistryError};
-use crate::identity::remote::{self, Remote};
+use crate::identity::remote::{self, Remote, RemoteMember};
 use crate::identity::{self, Founder, Stored};
 use crate::names::{ETCD_VERSION, major_minor};
 use rusd_transport::Dialer;
@@ -109,9 +109,9 @@ pub async fn look_for_cluster(dialer: &Dialer, stored: &Stored, token: &str) -> 
 /// before they start. If the members that were asked are of different clusters, nobody knows
 /// which one is meant.
 fn place_of<'r>(stored: &Stored, token: &str, remotes: &'r [Remote]) -> Result<Option<(&'r Remote, u64)>, BootstrapError> {
-    let has_started = |member: &remote::Member| !member.client_urls.is_empty();
+    let has_started = |member: &RemoteMember| !member.client_urls.is_empty();
     let own = stored.founders.iter().find(|founder| founder.id == stored.member_id).map_or(&[][..], |own| &own.peer_urls);
-    let is_kept = |member: &&remote::Member| {
+    let is_kept = |member: &&RemoteMember| {
         member.id != stored.member_id && member.name.is_empty() && !has_started(member) && same_urls(&member.peer_urls, own)
     };
     let running = || remotes.iter().filter(|remote| remote.members.iter().any(has_started));
@@ -125,7 +125,7 @@ fn place_of<'r>(stored: &Stored, token: &str, remotes: &'r [Remote]) -> Result<O
     let has_our_token = token == DEFAULT_TOKEN
         || running().any(|remote| remote.cluster_id == stored.cluster_id)
         || running().flat_map(|remote| &remote.members).any(|member| was_founded_with(member, token));
-    let is_this = |member: &&remote::Member| member.id == id || (place.is_none() && has_our_token && same_urls(&member.peer_urls, own));
+    let is_this = |member: &&RemoteMember| member.id == id || (place.is_none() && has_our_token && same_urls(&member.peer_urls, own));
     match running().flat_map(|remote| &remote.members).filter(|member| has_started(member)).find(is_this) {
         Some(member) => Err(BootstrapError::AlreadyBootstrapped(member.id)),
         None => Ok(place),
@@ -137,7 +137,7 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// Whether a member's id follows from this token and its URLs, as they are or as they were before
 /// the cluster moved to TLS. It doesn't for members that were added later.
-fn was_founded_with(member: &remote::Member, token: &str) -> bool {
+fn was_founded_with(member: &RemoteMember, token: &str) -> bool {
     let plain: Vec<String> = member.peer_urls.iter().map(|url| url.replacen("https://", "http://", 1)).collect();
     [&member.peer_urls, &plain].into_iter().any(|urls| super::member_id(urls, token, None) == member.id)
 }
@@ -223,7 +223,7 @@ async fn admitted(config: &Config, dialer: &Dialer, remote: Remote) -> Result<St
 /// Returns who a member is that joins a running cluster under this id.
 async fn seated(dialer: &Dialer, remote: &Remote, id: u64) -> Result<Stored, BootstrapError> {
     check_compatible(dialer, remote, id).await?;
-    let known = |member: &remote::Member| Founder { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() };
+    let known = |member: &RemoteMember| Founder { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() };
     Ok(Stored::of_running_cluster(id, remote.cluster_id, remote.members.iter().map(known).collect()))
 }
 
@@ -382,7 +382,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let flags = ["--name=b", "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2", "--initial-cluster-state=existing"];
         let config = config(directory.path(), &flags);
-        let member = |id, url: &str| remote::Member { id, peer_urls: vec![url.into()], ..remote::Member::default() };
+        let member = |id, url: &str| RemoteMember { id, peer_urls: vec![url.into()], ..RemoteMember::default() };
         let members = vec![member(5, "http://127.0.0.1:1"), member(7, "http://127.0.0.1:2")];
         let mut remote = Remote { cluster_id: 9, members, protocol: Some((1, 1)) };
         assert_eq!(our_id(&config, &remote).expect("it is there"), 7);
@@ -405,11 +405,11 @@ mod tests {
         let old = stored.member_id;
         // Members as (id, peer URL, started), of two clusters.
         let remote = |cluster_id, members: &[(u64, usize, bool)]| {
-            let member = |(id, url, started): &(u64, usize, bool)| remote::Member {
+            let member = |(id, url, started): &(u64, usize, bool)| RemoteMember {
                 id: *id,
                 peer_urls: vec![urls[*url].into()],
                 client_urls: if *started { vec!["http://127.0.0.1:9".into()] } else { Vec::new() },
-                ..remote::Member::default()
+                ..RemoteMember::default()
             };
             Remote { cluster_id, members: members.iter().map(member).collect(), protocol: Some((1, 1)) }
         };

@@ -23,14 +23,14 @@ pub struct Remote {
     /// The cluster's id.
     pub cluster_id: u64,
     /// The cluster's members.
-    pub members: Vec<Member>,
+    pub members: Vec<RemoteMember>,
     /// Oldest and newest peer protocol of the member that was asked; `None` if it isn't a rusd.
     pub protocol: Option<(u32, u32)>,
 }
 
 /// One member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Member {
+pub struct RemoteMember {
     /// Member id.
     pub id: u64,
     /// Sorted peer URLs.

@@ -22,19 +22,19 @@ const RARELY: u32 = 100;
 /// All servers.
 #[derive(Debug)]
 pub struct Pool {
-    members: Vec<Member>,
+    members: Vec<Target>,
     turn: AtomicUsize,
     interval: Duration,
 }
 
 /// One of them.
 #[derive(Debug)]
-struct Member {
+struct Target {
     server: Server,
     is_active: AtomicBool,
 }
 
-impl fmt::Display for Member {
+impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", address(&self.server))
     }
@@ -49,7 +49,7 @@ pub fn address(server: &Server) -> String {
 impl Pool {
     /// All servers are taken to be there. One that isn't is tried again after each `interval`.
     pub fn new(servers: Vec<Server>, interval: Duration) -> Self {
-        let members = servers.into_iter().map(|server| Member { server, is_active: true.into() }).collect();
+        let members = servers.into_iter().map(|server| Target { server, is_active: true.into() }).collect();
         Self { members, turn: AtomicUsize::new(0), interval }
     }
 
@@ -69,10 +69,10 @@ impl Pool {
 
     /// Chooses by RFC 2782: only those with the lowest priority count, and among them the weights.
     /// Those without weights take turns.
-    fn choose(&self) -> Option<&Member> {
+    fn choose(&self) -> Option<&Target> {
         let active = || self.members.iter().filter(|member| member.is_active.load(Ordering::Relaxed));
         let first = active().map(|member| member.server.priority).min()?;
-        let (heavy, light): (Vec<&Member>, Vec<&Member>) =
+        let (heavy, light): (Vec<&Target>, Vec<&Target>) =
             active().filter(|member| member.server.priority == first).partition(|member| member.server.weight > 0);
         let mut random = rand::rng();
         if heavy.is_empty() || (!light.is_empty() && random.random_range(0..RARELY) == 0) {
@@ -98,7 +98,7 @@ impl Pool {
         }
     }
 
-    async fn look_again(&self, member: &Member) {
+    async fn look_again(&self, member: &Target) {
         match connect(&member.server).await {
             Ok(_) => {
                 member.is_active.store(true, Ordering::Relaxed);

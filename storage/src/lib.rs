@@ -2,6 +2,11 @@
 //!
 //! The same log always makes the same state, so this crate uses no clock, no randomness, no
 //! network, and no configuration.
+//!
+//! Read it in the order in which a write passes it: [`command`] says what an entry can ask for,
+//! [`raft`] hands entries to [`apply`], which changes the parts of the state ([`mvcc`], [`lessor`],
+//! [`auth`] and others). [`statelog`] packs what has changed into frames, and [`engine`] makes
+//! frames durable. [`transfer`] brings all of it to another member.
 
 pub mod alarm;
 pub mod apply;

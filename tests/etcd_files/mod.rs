@@ -9,7 +9,7 @@
 //! | `takeover` | a rusd starts on the data dir of an etcd that was stopped, killed or restored |
 //! | `load` | clients that write, watch and keep leases alive while servers change under them |
 //! | `live` | members change from etcd to rusd one by one, under that load |
-//! | `upgrade` | members of the last release become members of this one, or of an older etcd |
+//! | `upgrade` | members of the released build become members of this one, or of an older etcd |
 //! | `kept` | stores that former releases have written |
 //! | `damaged` | files that were cut, flipped or never were snapshots |
 //! | `backups` | a member writes backups by itself |

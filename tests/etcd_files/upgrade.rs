@@ -25,7 +25,7 @@ fn release(commit: Option<&str>) -> Option<PathBuf> {
     match output.status.code() {
         Some(0) => Some(String::from_utf8(output.stdout).expect("a path").trim().into()),
         Some(3) => {
-            skipped("a rolling upgrade from the last release", "git doesn't have its commit");
+            skipped("a rolling upgrade from the released build", "git doesn't have its commit");
             None
         }
         other => panic!("scripts/last-release.sh ends with {other:?}"),
@@ -66,7 +66,7 @@ async fn becomes(cluster: &mut Cluster, load: &Load, member: usize, program: &Pa
 /// Old and new ones lead each other, send each other snapshots, and one goes back to the old
 /// release and forth again.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the last release: make upgrade"]
+#[ignore = "builds the released build: make upgrade"]
 async fn members_are_updated_one_by_one_under_load() {
     let Some(old) = release(None) else { return };
     let mut cluster = updated(&old, true).await;

@@ -78,13 +78,13 @@ struct Entrance<'a> {
 /// What the registry says.
 struct Found {
     size: usize,
-    members: Vec<Member>,
+    members: Vec<Registered>,
     revision: i64,
 }
 
 /// A member that has entered itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Member {
+struct Registered {
     since: i64,
     key: String,
     urls: String,
@@ -116,7 +116,7 @@ impl Entrance<'_> {
         if others >= size { Err(RegistryError::Full) } else { Ok(Found { size, members, revision }) }
     }
 
-    async fn members(&mut self) -> (Vec<Member>, i64) {
+    async fn members(&mut self) -> (Vec<Registered>, i64) {
         let (first, end) = self.range();
         let answer = self.service.read(&first, &end).await;
         let mut members = Vec::new();
@@ -130,7 +130,7 @@ impl Entrance<'_> {
     }
 
     /// Adds those who come after a revision, until there are enough.
-    async fn wait(&self, size: usize, members: &mut Vec<Member>, revision: i64) -> Result<(), Status> {
+    async fn wait(&self, size: usize, members: &mut Vec<Registered>, revision: i64) -> Result<(), Status> {
         let (first, end) = self.range();
         let mut answers = self.service.watch(&first, &end, revision.saturating_add(1)).await?;
         tracing::info!(clusterSize = size, found_peers = members.len(), "waiting for peers from discovery service");
@@ -147,9 +147,9 @@ impl Entrance<'_> {
 }
 
 /// Adds an entry in its place, if it is one.
-fn add(members: &mut Vec<Member>, kv: &KeyValue) {
+fn add(members: &mut Vec<Registered>, kv: &KeyValue) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    let member = Member { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };
+    let member = Registered { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };
     let wrong = if !member.urls.contains('=') {
         "invalid peer info returned from discovery service"
     } else if members.iter().any(|known| known.key == member.key) {
@@ -167,7 +167,7 @@ fn size(text: &[u8]) -> Option<usize> {
     std::str::from_utf8(text).ok()?.parse::<i64>().ok().and_then(|size| usize::try_from(size).ok()).filter(|size| *size > 0)
 }
 
-fn cluster(members: &[Member], size: usize) -> Result<String, RegistryError> {
+fn cluster(members: &[Registered], size: usize) -> Result<String, RegistryError> {
     let text = members.iter().take(size).map(|member| &member.urls[..]).collect::<Vec<_>>().join(",");
     urls::parse_cluster(&text).map(|_| text).map_err(|_| RegistryError::BadUrl)
 }

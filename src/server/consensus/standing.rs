@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Combines what openraft and the member's record say.
 #[derive(Debug, Default)]
 pub struct Standing {
-    told: Mutex<Told>,
+    told: Mutex<Signs>,
     /// The result of both, which every request reads without a lock.
     learner: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct Signs {
     by_raft: bool,
     by_record: Option<bool>,
 }
@@ -44,7 +44,7 @@ impl Standing {
 
     /// The result is stored under the lock, so that of two concurrent callers the later one sees
     /// both changes.
-    fn note(&self, change: impl FnOnce(&mut Told)) {
+    fn note(&self, change: impl FnOnce(&mut Signs)) {
         let mut told = self.told.lock();
         change(&mut told);
         self.learner.store(told.by_record.unwrap_or(told.by_raft), Ordering::Release);

@@ -42,7 +42,7 @@ impl Certificates {
 
     /// Warns at once and then whenever it is time, until `stop`.
     pub async fn watch(self, stop: CancellationToken) {
-        let mut told = Told::default();
+        let mut told = Warned::default();
         loop {
             let (certificates, now_secs) = (self.in_use(), now_secs());
             told.due_notices(&certificates, now_secs).iter().for_each(Notice::log);
@@ -87,7 +87,7 @@ fn times(left_secs: i64) -> i64 {
 
 /// How often somebody was told of each certificate.
 #[derive(Default)]
-struct Told(BTreeMap<InUse, i64>);
+struct Warned(BTreeMap<InUse, i64>);
 
 /// What is to be told.
 #[derive(Debug, PartialEq, Eq)]
@@ -97,7 +97,7 @@ struct Notice {
     left_secs: i64,
 }
 
-impl Told {
+impl Warned {
     fn due_notices(&mut self, certificates: &BTreeMap<InUse, &'static str>, now_secs: i64) -> Vec<Notice> {
         let before = std::mem::take(&mut self.0);
         let mut notices = Vec::new();
@@ -171,7 +171,7 @@ mod tests {
     /// Looks every ten seconds, from so long before the end to so long after it. Returns what was
     /// left when something was told.
     fn told(certificates: &BTreeMap<InUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
-        let (mut told, end) = (Told::default(), certificates.keys().map(|one| one.ends.0).min().expect("there is one"));
+        let (mut told, end) = (Warned::default(), certificates.keys().map(|one| one.ends.0).min().expect("there is one"));
         let looks = (end - before..=end + after).step_by(10);
         looks.flat_map(|now| told.due_notices(certificates, now)).map(|notice| notice.left_secs).collect()
     }
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_new_certificate_and_a_clock_that_was_set_are_told() {
-        let (mut told, now) = (Told::default(), 2_000_000_000);
+        let (mut told, now) = (Warned::default(), 2_000_000_000);
         let set = |ends: i64| BTreeMap::from([certificate("a", false, ends)]);
         let mut look = |ends: i64, now: i64| told.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
         assert_eq!(look(now + 100 * DAY, now), NOTHING);

@@ -1,11 +1,11 @@
-//! The data behind the index lock: the tree of keys, the journal of created and deleted keys, and
+//! The data behind the index lock: the tree of keys, the turns of created and deleted keys, and
 //! the budget for values in memory.
 
 use super::entry::Entry;
 use super::item::Item;
-use super::journal::Journal;
 use super::resident::{Budget, Resident};
 use super::tree::Tree;
+use super::turns::Turns;
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 
@@ -22,13 +22,13 @@ pub struct Index {
     pub budget: Budget,
     /// The last key that the eviction clock has passed; it goes on after it.
     clock: Option<Item>,
-    journal: Journal,
+    turns: Turns,
 }
 
 impl Index {
     /// An index of a finished tree, as of `revision`.
     pub fn new(tree: Tree, resident: Resident, budget: Budget, revision: i64) -> Self {
-        Self { tree, changes: 0, resident, budget, clock: None, journal: Journal::new(revision) }
+        Self { tree, changes: 0, resident, budget, clock: None, turns: Turns::new(revision) }
     }
 
     /// Applies a change of a key. Only the writer calls this.
@@ -53,7 +53,7 @@ impl Index {
         });
         self.changes += 1;
         if was == record.tombstone {
-            self.journal.turn(record.revision.main, key, !record.tombstone);
+            self.turns.turn(record.revision.main, key, !record.tombstone);
         }
         self.evict();
     }
@@ -116,7 +116,7 @@ impl Index {
         });
     }
 
-    /// Number of keys in a range at revision `at`; `None` if the journal doesn't go back that far.
+    /// Number of keys in a range at revision `at`; `None` if the turns don't go back that far.
     pub fn count(&self, start: &[u8], end: &[u8], at: i64) -> Option<i64> {
         if end.is_empty() {
             return Some(i64::from(self.tree.get(start).is_some_and(|entry| entry.seen_at(at).is_some())));
@@ -124,7 +124,7 @@ impl Index {
         if end != [0] && end <= start {
             return Some(0);
         }
-        let grown = self.journal.since(start, end, at)?;
+        let grown = self.turns.since(start, end, at)?;
         let upto = if end == [0] { self.tree.live() } else { self.tree.rank(end) };
         let now = i64::try_from(upto - self.tree.rank(start)).unwrap_or(i64::MAX);
         Some(now - grown)

@@ -6,6 +6,15 @@
 //! are newer than the published revision, and so invisible until `publish`. A reader that must
 //! come back to the index or read frames pins history first, so that compaction removes nothing
 //! that it may see.
+//!
+//! The life of one key, as records:
+//!
+//! | revision | call | create revision | version | after a compaction at 4 |
+//! |---|---|---|---|---|
+//! | 2 | put | 2 | 1 | gone: a later change at or before 4 replaces it |
+//! | 3 | delete | a tombstone | | gone, but never before the put, which would rise again |
+//! | 4 | put | 4 | 1 | stays: it is what the key was at 4 |
+//! | 5 | put | 4 | 2 | stays: it is newer |
 
 #[cfg(test)]
 mod at_size;
@@ -17,7 +26,6 @@ pub mod etcd_form;
 mod hash;
 mod index;
 mod item;
-mod journal;
 mod leaf;
 mod listing;
 mod order;
@@ -33,6 +41,7 @@ mod sum;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod turns;
 mod txn;
 mod walk;
 mod weight;

@@ -58,7 +58,7 @@ impl Store {
             let part = index.tree.get(&range.key).and_then(|entry| Some(Part::of(entry.key(), &entry.seen_at(at)?, values)));
             return range.count_only || part.is_none_or(|part| part.in_memory);
         }
-        // A count at a revision that the journal no longer covers takes a walk over all keys.
+        // A count at a revision that the turns no longer cover takes a walk over all keys.
         if index.count(&range.key, &range.range_end, at).is_none() {
             return false;
         }

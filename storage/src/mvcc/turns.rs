@@ -1,4 +1,4 @@
-//! The journal remembers which keys were created and deleted, the newest last. This makes it
+//! Remembers which keys were created and deleted, the newest last. This makes it
 //! cheap to count keys at an older revision: it is the count now, less the keys created since,
 //! plus those deleted since. A LIST in pages needs this count for every page, at the revision of
 //! its first page.
@@ -11,7 +11,7 @@
 use super::in_range;
 use std::collections::VecDeque;
 
-/// Approximate limit of the journal's memory.
+/// Approximate limit of the memory for turns.
 const BYTES_MAX: usize = 16 << 20;
 /// Limits of a block: the number of turns, and the bytes of their keys, since a key may be as
 /// long as a request.
@@ -40,9 +40,9 @@ struct Block {
     last: i64,
 }
 
-/// The journal. The module's comment explains it.
+/// The newest turns.
 #[derive(Debug)]
-pub struct Journal {
+pub struct Turns {
     sorted: VecDeque<Block>,
     open: Block,
     bytes: usize,
@@ -113,8 +113,8 @@ impl Block {
     }
 }
 
-impl Journal {
-    /// A journal that knows everything after `revision`.
+impl Turns {
+    /// Begins to remember everything after `revision`.
     pub fn new(revision: i64) -> Self {
         Self { sorted: VecDeque::new(), open: Block::default(), bytes: 0, floor: revision }
     }
@@ -138,7 +138,7 @@ impl Journal {
     }
 
     /// By how many keys the range with `start` < `end` has grown since revision `at`; `None` if the
-    /// journal doesn't go back that far.
+    /// turns don't go back that far.
     pub fn since(&self, start: &[u8], end: &[u8], at: i64) -> Option<i64> {
         if at < self.floor {
             return None;
@@ -155,14 +155,14 @@ mod tests {
 
     #[test]
     fn counts_like_a_list_of_turns() {
-        let (mut journal, mut all, mut seed) = (Journal::new(5), Vec::new(), 1u64);
+        let (mut turns, mut all, mut seed) = (Turns::new(5), Vec::new(), 1u64);
         let mut next = |below: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
         };
         for round in 0..5000 {
             let (main, key, birth) = (6 + round / 3, format!("k{:03}", next(700)), next(2) == 0);
-            journal.turn(main, key.as_bytes(), birth);
+            turns.turn(main, key.as_bytes(), birth);
             all.push((main, key, birth));
         }
         for _ in 0..300 {
@@ -173,34 +173,34 @@ mod tests {
             }
             let later = all.iter().filter(|(main, key, _)| *main > at && in_range(key.as_bytes(), start.as_bytes(), end));
             let expected: i64 = later.map(|(_, _, birth)| if *birth { 1 } else { -1 }).sum();
-            assert_eq!(journal.since(start.as_bytes(), end, at), Some(expected), "[{start}, {end:?}) since {at}");
+            assert_eq!(turns.since(start.as_bytes(), end, at), Some(expected), "[{start}, {end:?}) since {at}");
         }
-        assert_eq!(journal.since(b"a", b"z", 4), None);
+        assert_eq!(turns.since(b"a", b"z", 4), None);
     }
 
     #[test]
     fn what_is_too_long_ago_is_said_so() {
-        let mut journal = Journal::new(0);
+        let mut turns = Turns::new(0);
         let long = "k".repeat(10_000);
         for main in 1..=5000 {
-            journal.turn(main, long.as_bytes(), main % 2 == 1);
+            turns.turn(main, long.as_bytes(), main % 2 == 1);
         }
-        assert!(journal.bytes <= BYTES_MAX);
-        assert_eq!(journal.since(b"a", b"z", 0), None);
-        assert_eq!(journal.since(b"a", b"z", journal.floor - 1), None);
-        let even = journal.floor + journal.floor % 2;
-        assert_eq!((journal.since(b"a", b"z", even), journal.since(b"a", b"z", even + 1)), (Some(0), Some(-1)));
+        assert!(turns.bytes <= BYTES_MAX);
+        assert_eq!(turns.since(b"a", b"z", 0), None);
+        assert_eq!(turns.since(b"a", b"z", turns.floor - 1), None);
+        let even = turns.floor + turns.floor % 2;
+        assert_eq!((turns.since(b"a", b"z", even), turns.since(b"a", b"z", even + 1)), (Some(0), Some(-1)));
     }
     /// A key may be as long as a request, so a thousand of them would take a gigabyte.
     #[test]
     fn long_keys_take_bounded_memory() {
-        let mut journal = Journal::new(0);
+        let mut turns = Turns::new(0);
         let long = vec![b'k'; 1_400_000];
         for main in 1..=300 {
-            journal.turn(main, &long, main % 2 == 1);
-            let held: usize = journal.sorted.iter().chain([&journal.open]).map(|block| block.keys.capacity()).sum();
+            turns.turn(main, &long, main % 2 == 1);
+            let held: usize = turns.sorted.iter().chain([&turns.open]).map(|block| block.keys.capacity()).sum();
             assert!(held <= BYTES_MAX + 2 * long.len(), "{held} bytes after {main} turns");
         }
-        assert_eq!(journal.since(b"a", b"z", 299), Some(-1));
+        assert_eq!(turns.since(b"a", b"z", 299), Some(-1));
     }
 }
