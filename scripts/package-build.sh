@@ -17,6 +17,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
 [ $# -gt 0 ] || archs=(amd64 arm64)
+# What etcd's server alone has, so that nobody's image grows by the change.
+bytes_max=25000000
 sysroot=$(rustc --print sysroot)
 host=$(rustc -vV | sed -n 's/^host: //p')
 # Rust's own knows the files of all processors, unlike that of most systems.
@@ -49,5 +51,10 @@ for arch in "${archs[@]}"; do
     objcopy --only-keep-debug --compress-debug-sections=zlib "$built" "$out/rusd.debug"
     objcopy --strip-all "$built" "$out/rusd"
     (cd "$out" && objcopy --add-gnu-debuglink=rusd.debug rusd)
-    echo "$out/rusd: $(stat -c %s "$out/rusd") bytes"
+    bytes=$(stat -c %s "$out/rusd")
+    echo "$out/rusd: $bytes bytes"
+    if [ "$bytes" -gt "$bytes_max" ]; then
+        echo "package-build: the program may have $bytes_max bytes at most" >&2
+        exit 1
+    fi
 done

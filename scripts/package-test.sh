@@ -7,7 +7,8 @@
 #             and from a name server
 #   deb       a fresh Debian (debootstrap) with its own etcd and a systemd of its own: install,
 #             upgrade, also to a version that doesn't start, and remove; lintian
-#   image     unpacked with umoci and run with crun or runc, else in a chroot
+#   image     unpacked with umoci and run with crun or runc, else in a chroot; its
+#             programs pass multi-node-test.sh
 #   kubeadm   the static pod's command takes over from a real etcd, and what `kubeadm upgrade`
 #             does to the data dir
 #   chart     rendered by helm, checked against Kubernetes' schemas, and its pods run as
@@ -242,6 +243,8 @@ test_image() {
         serves "the image in a chroot" chroot "$root" /usr/local/bin/etcdctl
         ended "$member"
     fi
+    has "its members and its etcdctl pass multi-node-test.sh" ' passed, 0 failed' \
+        "$(RUSD_BIN=$root/usr/local/bin/etcd ETCDCTL=$root/usr/local/bin/etcdctl scripts/multi-node-test.sh 2>&1 | tail -n 40)"
 }
 
 certificate() { # certificate NAME ADDRESS: as kubeadm makes them
