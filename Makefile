@@ -71,7 +71,7 @@ k8s: ## a real Kubernetes apiserver on 1 and 3 members, which are killed under w
 	scripts/k8s-test.sh
 
 .PHONY: upgrade
-upgrade: ## members of the last release become members of this one under load, and a cluster goes to the etcd before ours; the first time takes minutes
+upgrade: ## members of the build that counts as released become members of this one under load, and a cluster goes to the etcd before ours; the first time takes minutes
 	tools/build.sh etcdctl former-etcd former-etcdutl
 	scripts/last-release.sh || [ $$? -eq 3 ]
 	$(CARGO) test --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
@@ -97,7 +97,7 @@ compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every answer comp
 	COMPARE_SECONDS=$(SECONDS) COMPARE_SEED=$(SEED) COMPARE_KEYS=$(KEYS) \
 		$(CARGO) test --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::one_story_after_the_other
 
-.PHONY: bench bench-quick bench-smoke bench-micro bench-list
+.PHONY: bench bench-quick bench-smoke bench-micro bench-list timeline
 # What of `make bench` took part names itself in the report.
 bench_command = make $@$(if $(ONLY), ONLY=$(ONLY))$(if $(filter-out 3,$(ROUNDS)), ROUNDS=$(ROUNDS))
 bench_tools = tools/build.sh etcd etcdutl benchmark bench
@@ -121,6 +121,9 @@ bench-micro: build ## criterion micro-benches of the storage, into docs/benchmar
 	$(bench_tools)
 	tools/bin/bench -micro target/criterion -out docs -command "$(bench_command)"
 
+timeline: build ## where the time of a lone put goes; needs root and perf
+	scripts/put-timeline.sh
+
 bench-list: ## what ONLY can name
 	tools/build.sh bench
 	tools/bin/bench -list
@@ -135,7 +138,7 @@ package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd
 	scripts/package.sh $(ARCH)
 
 package-test: ## installs what is in dist/ as its users do, and lets it do its main job; PART=archive,deb,image,kubeadm,chart
-	tools/build.sh etcd
+	tools/build.sh etcd grpcurl
 	scripts/package-test.sh $(subst $(comma), ,$(PART))
 
 clean: ## remove what was built
