@@ -121,6 +121,10 @@ fn warn_of_defaults(flags: &Flags, config: &Config) {
     if flags.text("data-dir").is_empty() {
         tracing::warn!(target: FOR_PROGRAMS, data_dir = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
+    // etcd takes any other word for `basic`, so it is no reason to refuse the start.
+    if !["", "basic", "extensive"].contains(&flags.text("metrics")) {
+        tracing::warn!(metrics = flags.text("metrics"), "--metrics knows basic and extensive; this counts as basic");
+    }
 }
 
 /// Raises the limit of open files as far as the system allows. Each client takes one, and the limit
