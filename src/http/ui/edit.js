@@ -88,7 +88,9 @@ export function editor(page, name) {
 		} catch (error) {
 			const { message } = /** @type {Error} */ (error);
 			const isCertain = error instanceof Refusal && CERTAIN.includes(error.code);
-			problem = isCertain ? `Nothing was written: ${message}` : `It may have been written or not. Look at the key again. (${message})`;
+			problem = isCertain
+				? `Nothing was written: ${message}`
+				: `It may have been written or not. Look at the key again. (${message})`;
 		}
 		page.redraw();
 	}
