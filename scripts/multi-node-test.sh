@@ -22,8 +22,9 @@ while [ $# -gt 0 ]; do
 done
 bin=${RUSD_BIN:-target/release/rusd}
 [ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build || exit 1
+# The real etcdctl if it was built, as `make` does it, and else the one that is part of rusd.
 ctl=${ETCDCTL:-tools/bin/etcdctl}
-[ -x "$ctl" ] || tools/build.sh etcdctl || exit 1
+[ -n "${ETCDCTL:-}" ] || [ -x "$ctl" ] || { ctl=target/etcdctl; mkdir -p target; ln -sf "$(realpath "$bin")" "$ctl"; }
 curl=${GRPCURL:-tools/bin/grpcurl}
 [ -x "$curl" ] || tools/build.sh grpcurl || exit 1
 dir=$(mktemp -d)

@@ -4,7 +4,7 @@
 # package-test.sh [archive] [deb] [image] [kubeadm] [chart]     without a word all of them
 #
 #   archive   an empty directory: every name of the program, a member, names from /etc/hosts
-#             and from a name server
+#             and from a name server; other processors' programs with qemu
 #   deb       a fresh Debian (debootstrap) with its own etcd and a systemd of its own: install,
 #             upgrade, also to a version that doesn't start, and remove; lintian
 #   image     unpacked with umoci and run with crun or runc, else in a chroot; its
@@ -100,6 +100,27 @@ test_archive() {
     serves "a name that a name server knows" env ETCDCTL_ENDPOINTS=http://from-server.example.test:2379 chroot "$root" /etcdctl
     serves "a short one, by resolv.conf's domain" env ETCDCTL_ENDPOINTS=http://from-server:2379 chroot "$root" /etcdctl
     ended "$member" "$names"
+    other_archives
+}
+
+other_archives() { # those for other processors, in an emulator
+    local archive other qemu dir member
+    for archive in "dist/rusd-v$version"-*-musl.tar.gz; do
+        other=${archive#"dist/rusd-v$version-"} other=${other%%-*}
+        [ "$other" != "$cpu" ] || continue
+        qemu=$(command -v "qemu-$other-static" "qemu-$other" | head -n 1) || true
+        [ -n "$qemu" ] || { skipped+=("the archive for $other: qemu-user-static isn't installed"); continue; }
+        dir=$WORK/archive-$other
+        mkdir "$dir"
+        tar -C "$dir" --strip-components=1 -xf "$archive"
+        # The largest pages that kernels for arm64 have. An allocator for smaller ones ends at once.
+        [ "$other" != aarch64 ] || export QEMU_PAGESIZE=65536
+        "$qemu" "$dir/rusd" --data-dir "$dir/data" >"$WORK/$other.log" 2>&1 &
+        member=$!
+        serves "a member and its etcdctl for $other" "$qemu" "$dir/rusd" ctl
+        ended "$member"
+        unset QEMU_PAGESIZE
+    done
 }
 
 boot() { # boot ROOT: starts its systemd; `inside` runs commands there

@@ -14,9 +14,10 @@ case ${1:-} in
 esac
 bin=${RUSD_BIN:-target/release/rusd}
 [ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build || exit 1
+# The real etcdctl if it was built, as `make` does it, and else the one that is part of rusd.
 ctl=${ETCDCTL:-tools/bin/etcdctl}
-[ -x "$ctl" ] || tools/build.sh etcdctl || exit 1
-bin=$(realpath "$bin") ctl=$(realpath "$ctl") dir=$(mktemp -d)
+[ -n "${ETCDCTL:-}" ] || [ -x "$ctl" ] || { ctl=target/etcdctl; mkdir -p target; ln -sf "$(realpath "$bin")" "$ctl"; }
+bin=$(realpath "$bin") ctl=$(realpath -s "$ctl") dir=$(mktemp -d)
 passed=0 failed=0 pid=""
 unset "${!ETCD_@}" "${!ETCDCTL_@}"
 

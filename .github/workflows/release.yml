@@ -79,7 +79,7 @@ jobs:
       - name: Test
         run: |
           sudo apt-get update
-          sudo apt-get install -y crun debootstrap lintian python3-yaml skopeo
+          sudo apt-get install -y crun debootstrap lintian python3-yaml qemu-user-static skopeo
           tools/build.sh etcd
           sudo --preserve-env=PATH,CI scripts/package-test.sh
 
@@ -103,7 +103,7 @@ jobs:
       - name: Test
         run: |
           sudo apt-get update
-          sudo apt-get install -y crun debootstrap lintian skopeo
+          sudo apt-get install -y crun debootstrap lintian qemu-user-static skopeo
           sudo --preserve-env=PATH,CI scripts/package-test.sh archive deb image
 
   publish:
