@@ -18,7 +18,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// All members are restored from a backup. Some may come back with their old data
-    /// first, and must end.
+    /// first, and must stay apart.
     Restore,
     /// An etcd is restored from the backup, works for a moment, and is taken over.
     TakeOver,
@@ -27,6 +27,8 @@ pub enum Kind {
 const SHORT: Duration = Duration::from_secs(2);
 /// Why a member ends whose data the others have gone on without.
 const OTHER_HISTORY: &str = "another history of this cluster";
+/// Why a member waits whose cluster has been restored under another id.
+const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
 /// The kinds that are possible here. An etcd must be there to be taken over.
 pub fn kinds() -> &'static [Kind] {
@@ -51,9 +53,7 @@ pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> 
             seats.iter().for_each(|seat| world.cluster.start(*seat));
             drop(quiet);
             for seat in &seats[..old] {
-                let status = world.cluster.members[*seat].process().wait().await;
-                let log = world.cluster.log(*seat);
-                assert!(log.contains(OTHER_HISTORY), "m{seat} came back with old data and ended with {status}:\n{log}");
+                kept_apart(world, *seat).await;
                 world.cluster.kill(*seat);
                 restore(world, *seat, rusd(), &backup);
                 world.cluster.start(*seat);
@@ -69,6 +69,18 @@ pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> 
             Some("taken over from etcd")
         }
     }
+}
+
+/// Waits until a member with old data has found out that it doesn't belong to the others. If the
+/// members have changed since the cluster was founded, the restored one has another id. Then it
+/// waits for its own cluster, as an etcd does. Otherwise it ends.
+async fn kept_apart(world: &mut World, seat: usize) {
+    let found = || std::future::ready([OTHER_HISTORY, OTHER_CLUSTER].into_iter().find(|words| world.cluster.log(seat).contains(words)));
+    if eventually("a member that knows its data to be old", found).await == OTHER_HISTORY {
+        world.cluster.members[seat].process().wait().await;
+    }
+    let log = world.cluster.log(seat);
+    assert!(!log.contains("ready to serve client requests"), "m{seat} serves old data:\n{log}");
 }
 
 /// Saves everything that was acknowledged, and kills all members. No client may write meanwhile.
