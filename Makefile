@@ -133,7 +133,7 @@ crash-sweep: ## every crash point, flipped bit and spoiled sector of small store
 
 .PHONY: package package-test
 ARCH ?= amd64 arm64
-package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd64 arm64"; builds static programs, which takes ten minutes and more for each
+package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd64 arm64"; builds static programs, which takes twenty minutes for each
 	scripts/package-build.sh $(ARCH)
 	scripts/package.sh $(ARCH)
 
