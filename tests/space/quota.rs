@@ -43,15 +43,15 @@ async fn only_makes_room(client: &Client) {
     assert!(client.get("key").await.expect("a read").is_some());
 }
 
-/// The whole story, told to the member that each call names.
-async fn story(cluster: &Cluster) {
+/// The whole story, told to the member that each call names. Fewer than `puts_max` may have room.
+async fn story(cluster: &Cluster, puts_max: usize) {
     let clients: Vec<Client> = (0..cluster.len()).map(|member| cluster.client(member)).collect();
     let (first, last) = (&clients[0], &clients[clients.len() - 1]);
     first.put("small", vec![b'v'; 64]).await.expect("the first put has room");
     for _ in 0..2 {
         let puts = fill(first).await;
         println!("{puts} puts of {VALUE_BYTES} bytes");
-        assert!(puts > 0 && puts * VALUE_BYTES < 8 * 53_248, "{puts} puts had room");
+        assert!(puts > 0 && puts < puts_max, "{puts} puts had room");
         let status = first.status().await.expect("a status");
         let alarmed = alarms(last).await;
         match clients.len() {
@@ -81,10 +81,12 @@ async fn a_quota_is_kept_and_left_as_with_etcd() {
     etcd.members[0].program = tool("etcd");
     etcd.start_all();
     etcd.wait_all().await;
-    story(&etcd).await;
+    // etcd learns its size only when it commits, ten times a second. So the faster the machine is,
+    // the more it takes.
+    story(&etcd, PUTS_MAX).await;
     drop(etcd);
     for count in [1, 3] {
-        story(&Cluster::running(count, &[QUOTA]).await).await;
+        story(&Cluster::running(count, &[QUOTA]).await, 8 * 53_248 / VALUE_BYTES).await;
     }
 }
 
