@@ -522,9 +522,9 @@ etcdctl --endpoints=$DEAD --endpoints=$E get a
 etcdctl --endpoints=http://$E get a
 etcdctl --endpoints=" $E " get a
 etcdctl --endpoints=$DEAD,$E --command-timeout=3s endpoint health -w json
-etcdctl --endpoints=$DEAD,$E --command-timeout=3s endpoint status | cut -d, -f1-11
+etcdctl --endpoints=$DEAD,$E --command-timeout=3s endpoint status | cut -d, -f1-11 | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/'
 etcdctl --endpoints=$DEAD,$E --command-timeout=3s defrag
-etcdctl --endpoints=$E,$E endpoint status | cut -d, -f1-11
+etcdctl --endpoints=$E,$E endpoint status | cut -d, -f1-11 | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/'
 ETCDCTL_ENDPOINTS=$E etcdctl get a
 ETCDCTL_ENDPOINTS=$E etcdctl --endpoints=$E get a
 ETCDCTL_ENDPOINTS= ctl get a
