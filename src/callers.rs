@@ -4,7 +4,7 @@
 //!
 //! A client is a host and a user. Its counters are looked up once for each connection, so a call
 //! pays for an addition and nothing else. Anybody may connect, under many names, so both the table
-//! and what is told of it are bounded. The rest is told together.
+//! and the lists made of it are bounded. Whoever isn't listed is added to one sum.
 
 mod asks;
 mod refused;
@@ -23,10 +23,10 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, OnceLock};
 
-/// The name under which all are told of who have no series of their own.
+/// The name under which all are counted who have no series of their own.
 pub const OTHER: &str = "other";
 /// How many clients have a series of their own for each cost.
-pub const TOLD_MAX: usize = 20;
+pub const LISTED_MAX: usize = 20;
 /// How many clients are counted separately.
 const KNOWN_MAX: usize = 1000;
 /// Characters of a user's name. Whoever issues certificates may choose any.
@@ -141,8 +141,8 @@ struct Table {
     known: HashMap<(String, String), Known>,
     /// Stands for all who have no place.
     rest: Arc<Client>,
-    /// What clients have cost while nobody told of them.
-    untold: [u64; COSTS],
+    /// What clients have cost while they weren't listed.
+    unlisted: [u64; COSTS],
 }
 
 #[derive(Debug)]
@@ -158,7 +158,7 @@ struct Share {
     seen: u64,
     /// What has come lately counts more.
     weight: u64,
-    is_told: bool,
+    is_listed: bool,
 }
 
 impl Callers {
@@ -204,13 +204,13 @@ impl Callers {
     }
 
     /// Returns the clients with most of a cost, and what all others have of it together. No number
-    /// that is told gets smaller.
+    /// that it returns gets smaller.
     pub fn most(&self, cost: Cost) -> (Vec<(Arc<Client>, u64)>, u64) {
         self.ranked(cost, |client| (client.host.clone(), client.user.clone()))
     }
 
-    /// Does the same for hosts, whoever their users are. Each is told as one of its clients. Of one
-    /// table only one of the two functions is asked, since both remember whom they have told of.
+    /// Does the same for hosts, whoever their users are. One of its clients stands for each. Of one
+    /// table only one of the two functions is asked, since both remember whom they have listed.
     pub fn most_hosts(&self, cost: Cost) -> (Vec<(Arc<Client>, u64)>, u64) {
         self.ranked(cost, |client| client.host.clone())
     }
@@ -218,7 +218,7 @@ impl Callers {
     /// Clients with the same name count together.
     fn ranked<N: Eq + Hash>(&self, cost: Cost, name: impl Fn(&Client) -> N) -> (Vec<(Arc<Client>, u64)>, u64) {
         let (mut table, at) = (self.table.lock(), cost as usize);
-        let Table { known, rest, untold } = &mut *table;
+        let Table { known, rest, unlisted } = &mut *table;
         let mut groups: HashMap<N, Group<'_>> = HashMap::new();
         for known in known.values_mut() {
             let (now, share) = (known.client.costs[at].get(), &mut known.shares[at]);
@@ -228,26 +228,26 @@ impl Callers {
                 let group = groups.entry(name(&known.client)).or_default();
                 (group.now, group.more) = (group.now + now, group.more + more);
                 group.weight = group.weight.saturating_add(share.weight);
-                group.is_told |= share.is_told;
+                group.is_listed |= share.is_listed;
                 group.clients.push(known);
             }
         }
         let mut ranked: Vec<_> = groups.into_values().collect();
         ranked.sort_by_key(|group| Reverse(group.rank()));
-        let mut told = Vec::new();
+        let mut rows = Vec::new();
         for (place, mut group) in ranked.into_iter().enumerate() {
-            let is_told = place < TOLD_MAX;
-            group.clients.iter_mut().for_each(|known| known.shares[at].is_told = is_told);
+            let is_listed = place < LISTED_MAX;
+            group.clients.iter_mut().for_each(|known| known.shares[at].is_listed = is_listed);
             match group.clients.first() {
-                Some(known) if is_told => told.push((known.client.clone(), group.now)),
-                _ => untold[at] += group.more,
+                Some(known) if is_listed => rows.push((known.client.clone(), group.now)),
+                _ => unlisted[at] += group.more,
             }
         }
-        (told, untold[at] + rest.costs[at].get())
+        (rows, unlisted[at] + rest.costs[at].get())
     }
 }
 
-/// Clients that are told of together.
+/// Clients that are listed together.
 #[derive(Default)]
 struct Group<'a> {
     clients: Vec<&'a mut Known>,
@@ -255,26 +255,26 @@ struct Group<'a> {
     now: u64,
     more: u64,
     weight: u64,
-    is_told: bool,
+    is_listed: bool,
 }
 
 impl Group<'_> {
-    /// Who was told of stays until another one does much more, or else series would come and
+    /// Who was listed stays until another one does much more, or else series would come and
     /// go all the time.
     fn rank(&self) -> (u64, bool, u64) {
-        (self.weight.saturating_mul(if self.is_told { 2 } else { 1 }), self.is_told, self.now)
+        (self.weight.saturating_mul(if self.is_listed { 2 } else { 1 }), self.is_listed, self.now)
     }
 }
 
 impl Table {
-    /// Forgets whoever has no connection and isn't told of.
+    /// Forgets whoever has no connection and isn't listed.
     fn forget_absent(&mut self) {
-        let untold = &mut self.untold;
+        let unlisted = &mut self.unlisted;
         self.known.retain(|_, known| {
-            let stays = Arc::strong_count(&known.client) > 1 || known.shares.iter().any(|share| share.is_told);
+            let stays = Arc::strong_count(&known.client) > 1 || known.shares.iter().any(|share| share.is_listed);
             if !stays {
                 let costs = known.client.costs.iter().zip(&known.shares).map(|(cost, share)| cost.get() - share.seen);
-                untold.iter_mut().zip(costs).for_each(|(untold, more)| *untold += more);
+                unlisted.iter_mut().zip(costs).for_each(|(unlisted, more)| *unlisted += more);
             }
             stays
         });
@@ -290,10 +290,10 @@ mod tests {
         callers.connected(Address::Tcp(address), address.to_string().into(), user)
     }
 
-    /// What is told of a cost, by host and user, and the rest.
-    fn told(callers: &Callers, cost: Cost) -> (Vec<(String, String, u64)>, u64) {
-        let (told, others) = callers.most(cost);
-        (told.into_iter().map(|(client, count)| (client.host.clone(), client.user.clone(), count)).collect(), others)
+    /// Who is listed for a cost, by host and user, and the rest.
+    fn listed(callers: &Callers, cost: Cost) -> (Vec<(String, String, u64)>, u64) {
+        let (rows, others) = callers.most(cost);
+        (rows.into_iter().map(|(client, count)| (client.host.clone(), client.user.clone(), count)).collect(), others)
     }
 
     #[test]
@@ -303,17 +303,17 @@ mod tests {
         first.client().add(Cost::Writes, 2);
         second.client().add(Cost::Writes, 3);
         let row = |user: &str, count: u64| ("0.0.0.1".to_owned(), user.to_owned(), count);
-        assert_eq!(told(&callers, Cost::Writes), (vec![row("", 5)], 0));
+        assert_eq!(listed(&callers, Cost::Writes), (vec![row("", 5)], 0));
         second.logged_in("ann");
         second.logged_in("bob");
         second.client().add(Cost::Writes, 7);
-        let mut both = told(&callers, Cost::Writes).0;
+        let mut both = listed(&callers, Cost::Writes).0;
         both.sort();
         assert_eq!(both, [row("", 5), row("ann", 7)]);
         let named = connected(&callers, 1, "certificate");
         named.logged_in("ann");
         assert_eq!(named.client().user, "certificate");
-        assert_eq!(told(&callers, Cost::LateEvents), (Vec::new(), 0));
+        assert_eq!(listed(&callers, Cost::LateEvents), (Vec::new(), 0));
     }
 
     #[test]
@@ -331,31 +331,31 @@ mod tests {
         for (host, user, count) in [(1, "ann", 2), (1, "bob", 3), (2, "ann", 7)] {
             connected(&callers, host, user).client().add(Cost::Writes, count);
         }
-        let (told, others) = callers.most_hosts(Cost::Writes);
-        let told: Vec<_> = told.iter().map(|(client, count)| (client.host.as_str(), *count)).collect();
-        assert_eq!((told, others), (vec![("0.0.0.2", 7), ("0.0.0.1", 5)], 0));
+        let (rows, others) = callers.most_hosts(Cost::Writes);
+        let rows: Vec<_> = rows.iter().map(|(client, count)| (client.host.as_str(), *count)).collect();
+        assert_eq!((rows, others), (vec![("0.0.0.2", 7), ("0.0.0.1", 5)], 0));
     }
 
     #[test]
     fn whoever_writes_most_now_is_told_and_no_number_gets_smaller() {
         let callers = Arc::new(Callers::default());
-        let clients: Vec<_> = (0..2 * TOLD_MAX as u32).map(|host| connected(&callers, host, "")).collect();
+        let clients: Vec<_> = (0..2 * LISTED_MAX as u32).map(|host| connected(&callers, host, "")).collect();
         let (mut seen, mut others) = (HashMap::new(), 0);
         for round in 0..8 {
             // First one half of them, then the other one.
-            let busy = if round < 3 { &clients[..TOLD_MAX] } else { &clients[TOLD_MAX..] };
+            let busy = if round < 3 { &clients[..LISTED_MAX] } else { &clients[LISTED_MAX..] };
             busy.iter().for_each(|caller| caller.client().add(Cost::Writes, 100));
             clients.iter().for_each(|caller| caller.client().add(Cost::Writes, 1));
-            let (told, rest) = told(&callers, Cost::Writes);
-            assert_eq!(told.len(), TOLD_MAX);
+            let (rows, rest) = listed(&callers, Cost::Writes);
+            assert_eq!(rows.len(), LISTED_MAX);
             assert!(rest >= others);
             others = rest;
-            for (host, _, count) in told {
+            for (host, _, count) in rows {
                 assert!(seen.insert(host, count).is_none_or(|before| before <= count));
             }
         }
-        let last: Vec<String> = told(&callers, Cost::Writes).0.into_iter().map(|(host, ..)| host).collect();
-        assert!(clients[TOLD_MAX..].iter().all(|caller| last.contains(&caller.client().host)), "{last:?}");
+        let last: Vec<String> = listed(&callers, Cost::Writes).0.into_iter().map(|(host, ..)| host).collect();
+        assert!(clients[LISTED_MAX..].iter().all(|caller| last.contains(&caller.client().host)), "{last:?}");
     }
 
     #[test]
@@ -364,8 +364,8 @@ mod tests {
         for host in 0..2 * KNOWN_MAX as u32 {
             connected(&callers, host, "").client().add(Cost::WrittenBytes, 1);
         }
-        let (told, others) = told(&callers, Cost::WrittenBytes);
-        assert_eq!(told.len() as u64 + others, 2 * KNOWN_MAX as u64);
+        let (rows, others) = listed(&callers, Cost::WrittenBytes);
+        assert_eq!(rows.len() as u64 + others, 2 * KNOWN_MAX as u64);
         let all: Vec<_> = (0..2 * KNOWN_MAX as u32).map(|host| connected(&callers, host, &"x".repeat(10_000))).collect();
         assert!(callers.table.lock().known.len() <= KNOWN_MAX);
         assert!(all.iter().all(|caller| caller.client().user.len() <= USER_CHARS_MAX));

@@ -17,7 +17,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkV2};
 use rusd_storage::raft::types::{TypeConfig, Vote, position};
-use rusd_storage::transfer::SnapshotData;
+use rusd_storage::transfer::Transferred;
 use rusd_storage::types::LogPosition;
 use std::future::Future;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ impl Connection {
 }
 
 impl RaftNetworkV2<TypeConfig> for Connection {
-    type SnapshotData = SnapshotData;
+    type SnapshotData = Transferred;
 
     async fn append_entries(
         &mut self,
@@ -209,7 +209,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+        snapshot: SnapshotOf<TypeConfig, Transferred>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

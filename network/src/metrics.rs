@@ -17,9 +17,9 @@ pub struct PeerMetrics {
     /// How long the answered pings took.
     pub round_trips: RoundTrips,
     /// Snapshots that were sent to the peer.
-    pub sent_snapshots: SnapshotTransfers,
+    pub sent_snapshots: TransferMetrics,
     /// Snapshots that came from the peer.
-    pub received_snapshots: SnapshotTransfers,
+    pub received_snapshots: TransferMetrics,
     /// How often the peer could no longer be reached.
     pub disconnects: Counter,
     /// Whether the last call to the peer succeeded.
@@ -39,7 +39,7 @@ impl Default for RoundTrips {
 
 /// Snapshots of one direction.
 #[derive(Debug)]
-pub struct SnapshotTransfers {
+pub struct TransferMetrics {
     /// Transfers under way.
     pub in_flight: Inflight,
     /// Transfers that failed.
@@ -50,14 +50,14 @@ pub struct SnapshotTransfers {
     pub resumed: Counter,
 }
 
-impl Default for SnapshotTransfers {
+impl Default for TransferMetrics {
     fn default() -> Self {
         let (in_flight, failures, resumed) = (Inflight::default(), Counter::default(), Counter::default());
         Self { in_flight, failures, transfers: Histogram::seconds(0.1, 10), resumed }
     }
 }
 
-impl SnapshotTransfers {
+impl TransferMetrics {
     /// Counts a transfer while it runs, and then by its outcome.
     pub async fn measured<T, E>(&self, transfer: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let _in_flight = self.in_flight.begin();

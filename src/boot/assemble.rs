@@ -17,7 +17,6 @@
 //!    thousand watchers must not keep a heartbeat waiting.
 //! 5. **Peers are served to the very end.** A leader that hands over still needs them.
 
-use super::found;
 use super::listening::serve_peers;
 use super::patience::Patience;
 use super::results::Results;
@@ -186,7 +185,7 @@ pub async fn assemble(
     let founders = if stored.joins { Vec::new() } else { stored.founders };
     tasks::of_its_own_accord(server, founders.clone(), stop);
     if is_new {
-        tokio::spawn(found::found(server.clone(), founders, patience.clone()));
+        tasks::for_a_new_cluster(server, founders, patience);
     }
     Ok((api, committed))
 }

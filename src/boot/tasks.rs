@@ -7,11 +7,14 @@
 //! | [`for_clients`], leases | consensus | once peers are served | after the last call |
 //! | [`for_clients`], watches, last hour | front | once peers are served | after the last call |
 //! | [`of_its_own_accord`] | consensus | once peers are served | at the first signal |
+//! | [`for_a_new_cluster`] | consensus | once peers are served | when it is done, or with openraft |
 //!
 //! Some tasks live long and belong to others: one for each port (`listening.rs`), one that ends
 //! streams without a leader (`src/grpc/front/gates.rs`), and those of the process for signals
 //! (`signals.rs`). A task for one piece of work starts where the work is.
 
+use super::found;
+use super::patience::Patience;
 use crate::grpc::Api;
 use crate::identity::Founder;
 use crate::metrics::recent;
@@ -116,4 +119,11 @@ pub fn of_its_own_accord(server: &Arc<Server>, nameless: Vec<Founder>, stop: &Ca
         let server = server.clone();
         group.start_endless("names of founders", async move { publish::name_founders(&server, &nameless).await });
     }
+}
+
+/// Starts what an empty member does once: it founds the cluster, unless another founder brings
+/// data.
+pub fn for_a_new_cluster(server: &Arc<Server>, founders: Vec<Founder>, patience: &Arc<Patience>) {
+    let group = Group { threads: &Handle::current(), end: server.consensus.stopping() };
+    group.start_endless("founding", found::found(server.clone(), founders, patience.clone()));
 }

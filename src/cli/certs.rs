@@ -80,7 +80,7 @@ enum CertsError {
          what a new one signs, for it would have another name. If there never was one, move the first file away", found.display(), certificate.display()
     )]
     NoCertificate { certificate: PathBuf, found: PathBuf },
-    #[error("{} is for {}, not for {}; --renew makes a new one", path.display(), told(.there), told(.wanted))]
+    #[error("{} is for {}, not for {}; --renew makes a new one", path.display(), described(.there), described(.wanted))]
     Others { path: PathBuf, there: Owner, wanted: Owner },
     #[error("there is nothing in {} that its CA has signed", .0.display())]
     Nothing(PathBuf),
@@ -192,7 +192,7 @@ impl Shop {
         }
         write(&certificate, &self.authority.issue(wanted, &key_in(&key_file)?, self.days)?)?;
         let ends = Certificate::of_file(&certificate).map_err(IssueError::from)?.ends();
-        let _ = writeln!(self.said, "{}: for {}, until {ends}", certificate.display(), told(wanted));
+        let _ = writeln!(self.said, "{}: for {}, until {ends}", certificate.display(), described(wanted));
         Ok(())
     }
 
@@ -219,7 +219,7 @@ impl Shop {
     }
 }
 
-fn told(owner: &Owner) -> String {
+fn described(owner: &Owner) -> String {
     if owner.hosts.is_empty() { format!("the client {}", owner.name) } else { owner.hosts.join(", ") }
 }
 

@@ -322,7 +322,7 @@ fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
     }
     let has_run = is_true(FOUNDED) || config.data_dir.join(ASIDE).exists();
     let mut busy_since: Option<Instant> = None;
-    let mut told = "";
+    let mut last_missing = "";
     loop {
         let reached: Vec<Reach> = others.iter().map(|url| reach(url)).collect();
         let missing = if reached.contains(&Reach::Listens) {
@@ -340,9 +340,9 @@ fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
         } else {
             return None;
         };
-        if told != missing {
+        if last_missing != missing {
             super::tell(&format!("rusd join: {} has no data, and waits for {missing} ({endpoints})\n", config.name));
-            told = missing;
+            last_missing = missing;
         }
         std::thread::sleep(PAUSE);
     }

@@ -23,7 +23,7 @@ pub async fn check(patient: &Patient) -> Vec<Finding> {
     let own = own_peer_urls.iter().map(|url| (Source { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls));
     let clients = config.advertise_client_urls.iter();
     let clients = clients.map(|url| (Source { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls));
-    let own = join_all(own.chain(clients).map(|(told, url, listen)| check_own(told, url, listen, far.as_deref())));
+    let own = join_all(own.chain(clients).map(|(source, url, listen)| check_own(source, url, listen, far.as_deref())));
     let theirs = others.iter().flat_map(|other| other.urls.iter().map(move |url| (other, url)));
     let theirs = join_all(theirs.map(|(other, url)| check_other(other, url)));
     let (own, theirs) = tokio::join!(own, theirs);
@@ -70,17 +70,17 @@ impl Source {
     }
 }
 
-async fn check_own(told: Source, url: &str, listen: &[Url], far: Option<&str>) -> Option<Finding> {
+async fn check_own(source: Source, url: &str, listen: &[Url], far: Option<&str>) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
-    let given = told.given(url);
+    let given = source.given(url);
     let reachable =
-        || told.instead(&url.replacen(&host, &own_address().map_or_else(|| "ADDRESS".into(), |address| address.to_string()), 1));
+        || source.instead(&url.replacen(&host, &own_address().map_or_else(|| "ADDRESS".into(), |address| address.to_string()), 1));
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
         return Some(Finding::wrong(format!("{given} names all addresses of a machine, and nobody can connect to that"), reachable()));
     }
     if let Some(far) = far.filter(|_| is_near(url)) {
         let text = format!("{given} leads every machine to itself, and there are others, such as that of {far}");
-        return Some(if told.flag.contains("peer") { Finding::wrong(text, reachable()) } else { Finding::look(text, reachable()) });
+        return Some(if source.flag.contains("peer") { Finding::wrong(text, reachable()) } else { Finding::look(text, reachable()) });
     }
     let found = match resolve(&host, port).await {
         Ok(found) => found,
@@ -94,7 +94,7 @@ async fn check_own(told: Source, url: &str, listen: &[Url], far: Option<&str>) -
     let ports: Vec<u16> = listen.iter().filter_map(Url::port_or_known_default).collect();
     let first = ports.first().filter(|_| !ports.contains(&port) && !ports.contains(&0))?;
     let text = format!("{given} leads to port {port}, but this member listens at {first}");
-    let right = told.instead(&url.replacen(&format!(":{port}"), &format!(":{first}"), 1));
+    let right = source.instead(&url.replacen(&format!(":{port}"), &format!(":{first}"), 1));
     Some(Finding::look(text, format!("fine if something passes connections on; if not, {right}")))
 }
 
@@ -139,8 +139,8 @@ mod tests {
 
     async fn own(url: &str, far: Option<&str>) -> Option<Level> {
         let listen = [Url::parse("http://0.0.0.0:2380").expect("a URL")];
-        let told = Source { flag: "initial-advertise-peer-urls", member: None };
-        check_own(told, url, &listen, far).await.map(|finding| finding.level)
+        let source = Source { flag: "initial-advertise-peer-urls", member: None };
+        check_own(source, url, &listen, far).await.map(|finding| finding.level)
     }
 
     #[tokio::test]

@@ -34,25 +34,31 @@ use tonic::Status;
 
 /// How many searches a member does at once. They share one core, so more would only be slower.
 const SEARCHES: usize = 8;
-/// Results of a search, unless it says how many it wants, and the most that it may want.
+/// How many results a search has unless it says how many it wants: a few screens full.
 const RESULTS: i64 = 100;
+/// The most results that a search may want. Nobody reads more, and a script can go on with the next
+/// search.
 const RESULTS_MAX: i64 = 1000;
-/// A search ends when it has worked so long, or has read so much. Its client may go on with the
-/// next one, so this is for those who have forgotten that they search.
+/// A search ends when it has worked this long. Its client may go on with the next one, so this is
+/// for those who have forgotten that they search.
 const WORK_MAX: Duration = Duration::from_secs(30);
+/// It also ends when it has read this much, which is twice a store at the default quota.
 const READ_BYTES_MAX: u64 = 4 << 30;
-/// So often a client hears how far its search is, unless much must be read from disk.
+/// How often a client hears how far its search is, unless much must be read from disk. To a person
+/// that looks like steady progress.
 const MESSAGE_EVERY: Duration = Duration::from_millis(200);
-/// So many values are looked up on disk at once: first few, for there may be results soon, and then
-/// many, because each time nearly every frame has some of them.
+/// How many values are looked up on disk at first. They are few, for there may be results soon.
+/// Later they are many, because each time nearly every frame has some of them.
 const DISK_KEYS: usize = 1 << 10;
-/// This is for all searches together. Each value takes 24 bytes until it is read.
+/// How many values all searches together look up at once. Each takes 24 bytes until it is read.
 const DISK_KEYS_MAX: usize = 1 << 20;
-/// So many bytes of values at most, however many keys that are.
+/// How many bytes of values are looked up at once. No result is sent meanwhile, so it is what a
+/// usual disk reads in about a second.
 const DISK_BYTES_MAX: usize = 512 << 20;
-/// If a disk takes longer for so many, they are looked up a few at a time.
+/// If one look-up takes longer than this third of [`WORK_MAX`], values are looked up a few at a
+/// time, so that the search still gets somewhere.
 const DISK_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a client may take for a message.
+/// How long a client may take for a message. Meanwhile it holds one of the few [`SEARCHES`].
 const PATIENCE: Duration = Duration::from_secs(30);
 
 static PLACES: Semaphore = Semaphore::const_new(SEARCHES);

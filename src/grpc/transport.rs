@@ -137,7 +137,7 @@ mod tests {
     use crate::pb::etcdserverpb::{RequestOp, TxnRequest, request_op};
     use prost::Message as _;
 
-    fn told(status: Status, reading: Reading) -> (Code, String) {
+    fn translated(status: Status, reading: Reading) -> (Code, String) {
         let status = unreadable(&status, reading).expect("it is understood");
         (status.code(), status.message().to_string())
     }
@@ -146,12 +146,12 @@ mod tests {
     fn a_message_over_the_limit_is_told_in_go_words() {
         let tonic = Status::out_of_range("Error, decoded message length too large: found 3000000 bytes, the limit is: 2097152 bytes");
         assert_eq!(
-            told(tonic, Reading::Request),
+            translated(tonic, Reading::Request),
             (Code::ResourceExhausted, "grpc: received message larger than max (3000000 vs. 2097152)".into())
         );
         let tonic = Status::resource_exhausted("Error decompressing: size limit, of 2097152 bytes, exceeded while decompressing message");
         assert_eq!(
-            told(tonic, Reading::Request),
+            translated(tonic, Reading::Request),
             (Code::ResourceExhausted, "grpc: received message after decompression larger than max 2097152".into())
         );
     }
@@ -160,8 +160,11 @@ mod tests {
     fn malformed_messages_are_told_in_go_words() {
         let decode = || Status::internal("failed to decode Protobuf message: RangeRequest.key: buffer underflow");
         let text = "proto: cannot parse invalid wire-format data";
-        assert_eq!(told(decode(), Reading::Request), (Code::Internal, format!("grpc: error unmarshalling request: {text}")));
-        assert_eq!(told(decode(), Reading::Stream), (Code::Internal, format!("grpc: failed to unmarshal the received message: {text}")));
+        assert_eq!(translated(decode(), Reading::Request), (Code::Internal, format!("grpc: error unmarshalling request: {text}")));
+        assert_eq!(
+            translated(decode(), Reading::Stream),
+            (Code::Internal, format!("grpc: failed to unmarshal the received message: {text}"))
+        );
         for innocent in [Status::cancelled("x"), Status::internal("x"), Status::unimplemented("auth is not implemented yet")] {
             assert!(unreadable(&innocent, Reading::Request).is_none());
         }
@@ -176,7 +179,7 @@ mod tests {
         let error = TxnRequest::decode(&request.encode_to_vec()[..]).expect_err("there is a bound");
         let status = Status::internal(format!("failed to decode Protobuf message: {error}"));
         let text = "etcdserver: too many operations in txn request";
-        assert_eq!(told(status, Reading::Request), (Code::InvalidArgument, text.into()));
+        assert_eq!(translated(status, Reading::Request), (Code::InvalidArgument, text.into()));
     }
 
     #[test]

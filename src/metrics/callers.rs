@@ -6,7 +6,7 @@
 
 use super::Sources;
 use super::page::Page;
-use crate::callers::{Callers, Client, Cost, OTHER, TOLD_MAX};
+use crate::callers::{Callers, Client, Cost, LISTED_MAX, OTHER};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -62,6 +62,6 @@ fn by_client(streams: Vec<(Arc<Client>, usize)>, names_users: bool) -> (Vec<(Nam
     }
     let mut clients: Vec<_> = clients.into_iter().collect();
     clients.sort_by_key(|(_, events)| Reverse(*events));
-    let others = clients.split_off(TOLD_MAX.min(clients.len())).iter().map(|(_, events)| events).sum();
+    let others = clients.split_off(LISTED_MAX.min(clients.len())).iter().map(|(_, events)| events).sum();
     (clients, others)
 }

@@ -3,7 +3,7 @@
 use super::page::Page;
 use crate::server::Server;
 use rusd_network::PeerMetrics;
-use rusd_network::metrics::SnapshotTransfers;
+use rusd_network::metrics::TransferMetrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -72,12 +72,12 @@ fn calls(page: &mut Page, local: &str, peers: &[Peer]) {
 
 fn snapshots(page: &mut Page, peers: &[Peer]) {
     for (name, what, label, of) in [
-        ("send", "sends", "To", (|metrics| &metrics.sent_snapshots) as fn(&PeerMetrics) -> &SnapshotTransfers),
+        ("send", "sends", "To", (|metrics| &metrics.sent_snapshots) as fn(&PeerMetrics) -> &TransferMetrics),
         ("receive", "receives", "From", |metrics| &metrics.received_snapshots),
     ] {
-        let used: Vec<(&String, &SnapshotTransfers)> = peers.iter().map(|(remote, metrics)| (remote, of(metrics))).collect();
+        let used: Vec<(&String, &TransferMetrics)> = peers.iter().map(|(remote, metrics)| (remote, of(metrics))).collect();
         let family = |end: &str| format!("etcd_network_snapshot_{name}_{end}");
-        let done = |snapshots: &SnapshotTransfers| snapshots.transfers.observed().count;
+        let done = |snapshots: &TransferMetrics| snapshots.transfers.observed().count;
         let mut success = page.counters(&family("success"), &format!("Total number of successful snapshot {what}"));
         for (remote, snapshots) in used.iter().filter(|(_, snapshots)| done(snapshots) > 0) {
             success.add(&[(label, remote)], done(snapshots));

@@ -3,7 +3,7 @@
 //! while there are users.
 
 use super::page::Page;
-use crate::callers::{OTHER, TOLD_MAX};
+use crate::callers::{LISTED_MAX, OTHER};
 use crate::server::{Server, census};
 use rusd_storage::mvcc::Sum;
 use std::cmp::Reverse;
@@ -21,7 +21,7 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     // A key and those that begin with its name count together.
     let mut told: BTreeMap<String, Sum> = BTreeMap::new();
     for (place, part) in parts.into_iter().enumerate() {
-        let name = if place < TOLD_MAX { part.name.escape_ascii().to_string() } else { OTHER.to_owned() };
+        let name = if place < LISTED_MAX { part.name.escape_ascii().to_string() } else { OTHER.to_owned() };
         *told.entry(name).or_default() += part.sum;
     }
     let families: [(&str, &str, Figure); 3] = [

@@ -9,20 +9,20 @@ const TICKS_PER_SEC: f64 = 100.0;
 
 /// The CPU time that this process has taken; 0 if the system doesn't tell it.
 pub(super) fn cpu_micros() -> u64 {
-    Usage::of(&told("/proc/self/stat")).map_or(0, |usage| (usage.cpu_secs * 1e6) as u64)
+    Usage::of(&text_of("/proc/self/stat")).map_or(0, |usage| (usage.cpu_secs * 1e6) as u64)
 }
 
 /// The memory that this process has now; 0 if the system doesn't tell it.
 pub(super) fn resident() -> u64 {
-    resident_bytes(&told("/proc/self/status")).map_or(0, |bytes| bytes as u64)
+    resident_bytes(&text_of("/proc/self/status")).map_or(0, |bytes| bytes as u64)
 }
 
-fn told(name: &str) -> String {
+fn text_of(name: &str) -> String {
     std::fs::read_to_string(name).unwrap_or_default()
 }
 
 pub(super) fn read(page: &mut Page) {
-    let limits = told("/proc/self/limits");
+    let limits = text_of("/proc/self/limits");
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
         let open = open.count() as f64;
         page.gauge("os_fd_used", "The number of used file descriptors.", open);
@@ -35,7 +35,7 @@ pub(super) fn read(page: &mut Page) {
     if let Some(limit) = limit(&limits, "Max address space") {
         page.gauge("process_virtual_memory_max_bytes", "Maximum amount of virtual memory available in bytes.", limit);
     }
-    if let Some(usage) = Usage::of(&told("/proc/self/stat")) {
+    if let Some(usage) = Usage::of(&text_of("/proc/self/stat")) {
         page.counters("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.").add_part(&[], usage.cpu_secs);
         page.gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", usage.virtual_bytes);
         page.gauge("go_threads", "Number of threads.", usage.threads);
@@ -43,10 +43,10 @@ pub(super) fn read(page: &mut Page) {
             page.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.", boot + usage.began_secs);
         }
     }
-    if let Some(bytes) = resident_bytes(&told("/proc/self/status")) {
+    if let Some(bytes) = resident_bytes(&text_of("/proc/self/status")) {
         page.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", bytes);
     }
-    let traffic = told("/proc/self/net/netstat");
+    let traffic = text_of("/proc/self/net/netstat");
     if let (Some(received), Some(sent)) = (octets(&traffic, "InOctets"), octets(&traffic, "OutOctets")) {
         page.count("process_network_receive_bytes_total", "Number of bytes received by the process over the network.", received);
         page.count("process_network_transmit_bytes_total", "Number of bytes sent by the process over the network.", sent);

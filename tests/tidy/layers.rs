@@ -31,9 +31,8 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/boot/listening.rs",
         "src/boot/signals.rs",
         "src/boot/mod.rs",
-        // What is done once: the cluster is founded, elections begin, an entry is proposed, a round
-        // ends, others are asked how they are.
-        "src/boot/assemble.rs",
+        // What is done once: elections begin, an entry is proposed, a round ends, others are asked
+        // how they are.
         "src/server/consensus/start.rs",
         "src/server/leases/",
         "src/server/overview.rs",

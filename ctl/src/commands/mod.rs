@@ -52,12 +52,12 @@ impl Call {
 }
 
 /// Whether reads may be answered by one member alone. A wrong word is refused with the one that
-/// `get` has, as in etcdctl: `told`.
-fn is_serializable(word: &str, told: &str) -> Outcome<bool> {
+/// `get` has, as in etcdctl: `named`.
+fn is_serializable(word: &str, named: &str) -> Outcome<bool> {
     match word {
         "s" => Ok(true),
         "l" => Ok(false),
-        _ => refuse(crate::exit::BAD_VALUE, format!("unknown consistency flag {}", quote(told.as_bytes()))),
+        _ => refuse(crate::exit::BAD_VALUE, format!("unknown consistency flag {}", quote(named.as_bytes()))),
     }
 }
 

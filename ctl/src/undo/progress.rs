@@ -12,19 +12,19 @@ const TELL: Duration = Duration::from_secs(2);
 pub struct Progress {
     verb: &'static str,
     count: u64,
-    told: Instant,
+    printed_at: Instant,
 }
 
 impl Progress {
     pub fn new(verb: &'static str) -> Self {
-        Self { verb, count: 0, told: Instant::now() }
+        Self { verb, count: 0, printed_at: Instant::now() }
     }
 
     pub fn step(&mut self, count: u64) {
         self.count += count;
-        if self.told.elapsed() > TELL {
+        if self.printed_at.elapsed() > TELL {
             crate::print::tell(format_args!("{} keys {} so far", self.count, self.verb));
-            self.told = Instant::now();
+            self.printed_at = Instant::now();
         }
     }
 }

@@ -18,7 +18,7 @@ use openraft::alias::SnapshotOf;
 pub use partial::Partial;
 pub use receive::{Taking, receive};
 use rusd_storage::raft::types::TypeConfig;
-use rusd_storage::transfer::SnapshotData;
+use rusd_storage::transfer::Transferred;
 pub use send::{Interrupted, send};
 use std::time::Duration;
 
@@ -36,4 +36,4 @@ fn make_way() {
     std::thread::yield_now();
 }
 
-type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
+type Snapshot = SnapshotOf<TypeConfig, Transferred>;

@@ -7,7 +7,7 @@ use futures::{Stream, StreamExt, future, stream};
 use parking_lot::Mutex;
 use pb::snapshot_part::Part;
 use rusd_storage::raft::types::Vote;
-use rusd_storage::transfer::{Hold, Outgoing, Progress, SnapshotData};
+use rusd_storage::transfer::{Hold, Outgoing, Progress, Transferred};
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Sent {
 
 /// Sends the whole snapshot, or what the receiver lacks of it. Returns the receiver's vote.
 pub async fn send(links: &Links, target: u64, client: Client, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
-    let SnapshotData::Outgoing(outgoing) = snapshot.snapshot else {
+    let Transferred::Outgoing(outgoing) = snapshot.snapshot else {
         return Err(Status::internal("a received snapshot can't be sent on"));
     };
     let head = pb::SnapshotHead { bytes: outgoing.weight(), pruned: true, ..codec::head_to(&vote, &snapshot.meta) };

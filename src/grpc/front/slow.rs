@@ -66,7 +66,7 @@ impl Asked {
 
     /// Describes a range, a deletion or a put as etcd does. Returns nothing for other calls.
     fn content(&self, path: &str) -> String {
-        let (second, is_told) = match path {
+        let (second, is_logged) = match path {
             "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" | "/etcdserverpb.KV/DeleteRange" => ("range_end", true),
             "/etcdserverpb.KV/Put" => ("value_size", false),
             _ => return String::new(),
@@ -74,11 +74,11 @@ impl Asked {
         let Some(mut rest) = self.message() else { return String::new() };
         let mut text = String::new();
         // These are the tags of the first two fields, which both hold bytes.
-        for (tag, name, is_told) in [(0x0a, "key", true), (0x12, second, is_told)] {
+        for (tag, name, is_logged) in [(0x0a, "key", true), (0x12, second, is_logged)] {
             let Some((length, after)) = rest.strip_prefix(&[tag]).and_then(length) else { continue };
             let here = &after[..length.min(after.len())];
             // Writing to a String can't fail.
-            let _ = match is_told {
+            let _ = match is_logged {
                 true => write!(text, "{name}:\"{}{}\" ", here.escape_ascii(), if here.len() < length { "..." } else { "" }),
                 false => write!(text, "{name}:{length} "),
             };

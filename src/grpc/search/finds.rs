@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Approximate size of a result, besides key and value.
 const OVERHEAD_BYTES: usize = 64;
-/// How much of a value is shown, and how much of that stands before what was looked for.
+/// How much of a value is shown: about two lines.
 const SHOWN_BYTES: usize = 200;
+/// How much of that stands before what was looked for, which so comes in the first line.
 const BEFORE_BYTES: usize = 60;
 
 /// What a text must contain. A to Z stand for a to z, too.

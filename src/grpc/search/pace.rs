@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a search works at a time. Whoever wants its core waits so long at most.
 const WORK: Duration = Duration::from_millis(4);
+/// How long nobody searches after a turn. A put takes less, and searches lose only a fifth.
 const REST: Duration = Duration::from_millis(1);
 
 static TURN: Mutex<()> = Mutex::new(());

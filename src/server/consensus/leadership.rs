@@ -1,11 +1,11 @@
 //! Tells in the words of etcd's Raft who leads, and that nobody does. Alerts and scripts count
 //! these lines.
 
-/// The leader of whom was told last.
+/// The leader that was announced last.
 #[derive(Debug, Default)]
 pub struct Leadership {
     /// 0 if there is none.
-    told: u64,
+    announced: u64,
     /// Whether there was none at the last look. A process that was paused for a moment seems to
     /// have lost its leader when it goes on.
     doubted: bool,
@@ -35,14 +35,14 @@ impl Leadership {
     /// Nobody is elected before the last leader is lost, so both are told where this member has
     /// seen nothing in between.
     fn events(&mut self, leader: u64) -> [Option<Event>; 2] {
-        if leader == 0 && self.told != 0 && !std::mem::replace(&mut self.doubted, true) {
+        if leader == 0 && self.announced != 0 && !std::mem::replace(&mut self.doubted, true) {
             return [None, None];
         }
         self.doubted = false;
-        if leader == self.told {
+        if leader == self.announced {
             return [None, None];
         }
-        let before = std::mem::replace(&mut self.told, leader);
+        let before = std::mem::replace(&mut self.announced, leader);
         [Some(before).filter(|id| *id != 0).map(Event::Lost), Some(leader).filter(|id| *id != 0).map(Event::Elected)]
     }
 }
@@ -54,11 +54,11 @@ mod tests {
     #[test]
     fn a_loss_is_told_at_the_second_look_and_an_election_at_once() {
         let mut leadership = Leadership::default();
-        let told: Vec<Vec<Event>> =
+        let events: Vec<Vec<Event>> =
             [0, 0, 1, 1, 0, 1, 0, 0, 0, 2, 3, 0, 4].map(|leader| leadership.events(leader).into_iter().flatten().collect()).into();
         let (lost, elected) = (Event::Lost, Event::Elected);
         assert_eq!(
-            told,
+            events,
             [
                 vec![],
                 vec![],

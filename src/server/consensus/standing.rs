@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Combines what openraft and the member's record say.
 #[derive(Debug, Default)]
 pub struct Standing {
-    told: Mutex<Signs>,
+    signs: Mutex<Signs>,
     /// The result of both, which every request reads without a lock.
     learner: AtomicBool,
 }
@@ -29,12 +29,12 @@ struct Signs {
 impl Standing {
     /// Sets whether openraft takes this member for a learner.
     pub fn by_raft(&self, learner: bool) {
-        self.note(|told| told.by_raft = learner);
+        self.note(|signs| signs.by_raft = learner);
     }
 
     /// Sets whether the member's record calls it a learner; `None` if there is no record.
     pub fn by_record(&self, learner: Option<bool>) {
-        self.note(|told| told.by_record = learner);
+        self.note(|signs| signs.by_record = learner);
     }
 
     /// Whether this member serves as a learner.
@@ -45,9 +45,9 @@ impl Standing {
     /// The result is stored under the lock, so that of two concurrent callers the later one sees
     /// both changes.
     fn note(&self, change: impl FnOnce(&mut Signs)) {
-        let mut told = self.told.lock();
-        change(&mut told);
-        self.learner.store(told.by_record.unwrap_or(told.by_raft), Ordering::Release);
+        let mut signs = self.signs.lock();
+        change(&mut signs);
+        self.learner.store(signs.by_record.unwrap_or(signs.by_raft), Ordering::Release);
     }
 }
 

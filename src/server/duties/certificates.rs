@@ -42,10 +42,10 @@ impl Certificates {
 
     /// Warns at once and then whenever it is time, until `stop`.
     pub async fn watch(self, stop: CancellationToken) {
-        let mut told = Warned::default();
+        let mut warned = Warned::default();
         loop {
             let (certificates, now_secs) = (self.in_use(), now_secs());
-            told.due_notices(&certificates, now_secs).iter().for_each(Notice::log);
+            warned.due_notices(&certificates, now_secs).iter().for_each(Notice::log);
             let pause = pause(certificates.keys().map(|certificate| certificate.ends.0 - now_secs));
             if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
@@ -170,10 +170,10 @@ mod tests {
 
     /// Looks every ten seconds, from so long before the end to so long after it. Returns what was
     /// left when something was told.
-    fn told(certificates: &BTreeMap<InUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
-        let (mut told, end) = (Warned::default(), certificates.keys().map(|one| one.ends.0).min().expect("there is one"));
+    fn notices(certificates: &BTreeMap<InUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
+        let (mut warned, end) = (Warned::default(), certificates.keys().map(|one| one.ends.0).min().expect("there is one"));
         let looks = (end - before..=end + after).step_by(10);
-        looks.flat_map(|now| told.due_notices(certificates, now)).map(|notice| notice.left_secs).collect()
+        looks.flat_map(|now| warned.due_notices(certificates, now)).map(|notice| notice.left_secs).collect()
     }
 
     #[test]
@@ -186,18 +186,18 @@ mod tests {
     fn each_warning_comes_once_and_the_end_is_told_daily() {
         let end = 2_000_000_000;
         let own = BTreeMap::from([certificate("a", false, end)]);
-        assert_eq!(told(&own, 40 * DAY, DAY + 100), [30 * DAY, 7 * DAY, DAY, -10, -DAY - 10]);
-        assert_eq!(told(&own, 50, 100), [50, -10], "who starts late is told at once, and once");
+        assert_eq!(notices(&own, 40 * DAY, DAY + 100), [30 * DAY, 7 * DAY, DAY, -10, -DAY - 10]);
+        assert_eq!(notices(&own, 50, 100), [50, -10], "who starts late is told at once, and once");
         // A CA whose successor is there is no reason to worry for ever.
         let cas = BTreeMap::from([certificate("ca", true, end), certificate("ca", true, end + 1000 * DAY)]);
-        assert_eq!(told(&cas, 8 * DAY, 5 * DAY), [8 * DAY, 7 * DAY, DAY, -10]);
+        assert_eq!(notices(&cas, 8 * DAY, 5 * DAY), [8 * DAY, 7 * DAY, DAY, -10]);
     }
 
     #[test]
     fn a_new_certificate_and_a_clock_that_was_set_are_told() {
-        let (mut told, now) = (Warned::default(), 2_000_000_000);
+        let (mut warned, now) = (Warned::default(), 2_000_000_000);
         let set = |ends: i64| BTreeMap::from([certificate("a", false, ends)]);
-        let mut look = |ends: i64, now: i64| told.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
+        let mut look = |ends: i64, now: i64| warned.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
         assert_eq!(look(now + 100 * DAY, now), NOTHING);
         assert_eq!(look(now + 2 * DAY, now), [2 * DAY], "it was replaced by one that ends sooner");
         assert_eq!(look(now + 90 * DAY, now), [90 * DAY], "it was renewed");

@@ -46,7 +46,7 @@ const SPARE_BYTES: u64 = 32 << 20;
 /// Measures the store and its disk, warns, and raises the NOSPACE alarm when either has no more
 /// room. Others may fill the disk, so this doesn't wait for writes.
 pub async fn watch(server: &Server) {
-    let (mut told, mut fullness, mut need) = (u64::MAX, 0, Need::default());
+    let (mut free_at_warning, mut fullness, mut need) = (u64::MAX, 0, Need::default());
     loop {
         let engine = server.engine.clone();
         // A disk may hang.
@@ -55,7 +55,7 @@ pub async fn watch(server: &Server) {
             engine.space()
         });
         if let Some(space) = space.await.flatten() {
-            told = warn(server, space, told);
+            free_at_warning = warn(server, space, free_at_warning);
         }
         server.quota.measure(&server.state);
         if let Some(limit) = server.config.quota_bytes {
@@ -94,13 +94,13 @@ impl Need {
     }
 }
 
-/// Warns if much less is free than when somebody was `told` last; returns what was free then.
-fn warn(server: &Server, space: Space, told: u64) -> u64 {
+/// Warns if much less is free than at the last warning; returns what was free at the newest one.
+fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
     if space.free >= WARNING * space.low() {
         return u64::MAX;
     }
-    if space.free > told / 2 || space.free >> 20 == told >> 20 {
-        return told;
+    if space.free > free_at_warning / 2 || space.free >> 20 == free_at_warning >> 20 {
+        return free_at_warning;
     }
     let alarm = space.low();
     tracing::warn!(
@@ -118,13 +118,13 @@ fn warn(server: &Server, space: Space, told: u64) -> u64 {
     space.free
 }
 
-/// Warns when more of the quota is used than when somebody was `told` last, in tenths; returns what
-/// is to be remembered.
-fn warn_of_quota(server: &Server, limit: u64, told: u64) -> u64 {
+/// Warns when more tenths of the quota are used than at the last warning; returns what is to be
+/// remembered.
+fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
     let size = server.state.held_bytes();
     let tenths = size.saturating_mul(10) / limit.max(1);
-    if tenths < QUOTA_WARNING || tenths <= told {
-        return if tenths + 1 < QUOTA_WARNING { 0 } else { told };
+    if tenths < QUOTA_WARNING || tenths <= tenths_at_warning {
+        return if tenths + 1 < QUOTA_WARNING { 0 } else { tenths_at_warning };
     }
     if tenths < 10 {
         tracing::warn!(

@@ -75,8 +75,8 @@ struct Failures {
     failed: AtomicU64,
     /// When a slow one was counted last.
     counted: Mutex<Option<Instant>>,
-    /// When was told last that an attempt takes long.
-    told: Mutex<Option<Instant>>,
+    /// When the log last warned that an attempt takes long.
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Failures {
@@ -91,7 +91,7 @@ impl Failures {
 
     /// A reader has waited as long as an attempt may take, and waits for the next one.
     fn retrying(&self) {
-        if is_due(&self.told, ATTEMPT) {
+        if is_due(&self.warned_at, ATTEMPT) {
             tracing::warn!(retry_timeout = ?ATTEMPT, "waiting for ReadIndex response took too long, retrying");
         }
     }

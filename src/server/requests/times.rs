@@ -54,9 +54,9 @@ impl Requests {
     /// Begins to measure a proposal that is handed over.
     pub fn propose(&self, command: Option<&Command>) -> Proposing<'_> {
         let kind = command.and_then(CommandKind::of);
-        let told = kind.filter(|_| command.is_some_and(comes_from_a_client)).map(CommandKind::name);
+        let logged_as = kind.filter(|_| command.is_some_and(comes_from_a_client)).map(CommandKind::name);
         let kind = kind.map(|kind| &self.proposals[kind as usize]);
-        Proposing { requests: self, kind, told, _pending: self.pending.begin(), watch: Stopwatch::start(), success: false }
+        Proposing { requests: self, kind, logged_as, _pending: self.pending.begin(), watch: Stopwatch::start(), success: false }
     }
 
     /// Begins to measure a client's range, before it waits for its read index.
@@ -89,7 +89,7 @@ pub struct Proposing<'a> {
     requests: &'a Requests,
     kind: Option<&'a Outcomes>,
     /// The name for the log; `None` if a refusal isn't logged.
-    told: Option<&'static str>,
+    logged_as: Option<&'static str>,
     _pending: rusd_storage::measure::Begun<'a>,
     watch: Stopwatch,
     success: bool,
@@ -99,7 +99,7 @@ impl Proposing<'_> {
     /// Records the answer. A rejection by the state counts as success.
     pub fn ended<T>(mut self, answer: Result<T, Error>) -> Result<T, Error> {
         self.success = matches!(answer, Ok(_) | Err(Error::Rejected(_)));
-        if let (Err(Error::Rejected(rejection)), Some(request)) = (&answer, self.told)
+        if let (Err(Error::Rejected(rejection)), Some(request)) = (&answer, self.logged_as)
             && *rejection != Rejection::Compacted
         {
             tracing::warn!(took = ?self.watch.elapsed(), request, error = %rejection, "failed to apply request");

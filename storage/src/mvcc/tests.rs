@@ -48,7 +48,7 @@ fn range(key: &str, end: &str) -> Range {
 }
 
 /// The keys of a finding, read now if they weren't read yet.
-fn told(store: &Store, found: Finding<Vec<KeyValue>>) -> Vec<KeyValue> {
+fn resolved(store: &Store, found: Finding<Vec<KeyValue>>) -> Vec<KeyValue> {
     match found {
         Finding::Here(kvs) => kvs,
         Finding::Later(question) => store.answer(&question).expect("readable").kvs,
@@ -140,7 +140,7 @@ impl Bench {
         self.log.end();
         // Each answer shows the state at its own change, whenever it is read.
         for (got, expected) in answers {
-            assert_eq!(told(&self.store, got), expected);
+            assert_eq!(resolved(&self.store, got), expected);
         }
     }
 

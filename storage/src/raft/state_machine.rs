@@ -15,7 +15,7 @@ use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use crate::mvcc::Pin;
 use crate::statelog::StateLog;
-use crate::transfer::{Moment, Outgoing, Received, Receiver, SnapshotData};
+use crate::transfer::{Moment, Outgoing, Received, Receiver, Transferred};
 use crate::types::LogPosition;
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
@@ -26,7 +26,7 @@ use prost::Message;
 use std::io;
 use std::sync::{Arc, Weak};
 
-type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
+type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Transferred>;
 
 /// How many entries are applied at most before readers see them and other tasks may run.
 const BATCH_ENTRIES: usize = 256;
@@ -118,8 +118,8 @@ impl StateMachine {
             receiver.chunk(chunk)?;
         }
         match receiver.finish()? {
-            SnapshotData::Received(received) => Ok(received),
-            SnapshotData::Outgoing(_) | SnapshotData::Local => Err(StorageError::Assertion("a receiver gave something to send".into())),
+            Transferred::Received(received) => Ok(received),
+            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("a receiver gave something to send".into())),
         }
     }
 
@@ -156,7 +156,7 @@ impl StateMachine {
             && let Some(pin) = taken.pin.upgrade()
         {
             let outgoing = Outgoing::new(store, pin, taken.image.clone(), taken.position, weight);
-            return Snapshot { meta: taken.meta.clone(), snapshot: SnapshotData::Outgoing(outgoing) };
+            return Snapshot { meta: taken.meta.clone(), snapshot: Transferred::Outgoing(outgoing) };
         }
         let (meta, applied) = self.meta();
         // An empty state has an empty snapshot, without a position.
@@ -165,7 +165,7 @@ impl StateMachine {
         let image: Bytes = self.state.parts().image().encode_to_vec().into();
         *taken = Some(Taken { meta: meta.clone(), position, image: image.clone(), pin: Arc::downgrade(&pin) });
         let outgoing = Outgoing::new(store, pin, image, position, weight);
-        Snapshot { meta, snapshot: SnapshotData::Outgoing(outgoing) }
+        Snapshot { meta, snapshot: Transferred::Outgoing(outgoing) }
     }
 }
 
@@ -206,7 +206,7 @@ pub struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = SnapshotData;
+    type SnapshotData = Transferred;
 
     /// After it returns, the log may be purged up to the snapshot's position; if nothing was
     /// applied, none of it. An error would end openraft.
@@ -219,12 +219,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         measures.snapshots.synced.took(sync.elapsed());
         measures.snapshots.made.took(whole.elapsed());
         tracing::info!(snapshot_index = self.meta.last_log_id.as_ref().map(|id| position(id).index), "saved snapshot to disk");
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Local })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: Transferred::Local })
     }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = SnapshotData;
+    type SnapshotData = Transferred;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -268,15 +268,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Builder { log: Arc::clone(&self.state.parts().log), engine: self.engine.clone(), meta }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Transferred) -> Result<(), io::Error> {
         let measures = self.engine.measures();
         let _installing = measures.installing.begin();
         let received = match data {
-            SnapshotData::Received(received) => received,
+            Transferred::Received(received) => received,
             // This snapshot was handed over inside this process instead of being received. It is
             // installed in the same way.
-            SnapshotData::Outgoing(outgoing) => aside(|| self.transfer(outgoing))?,
-            SnapshotData::Local => return Err(io::Error::other("our own state can't be installed")),
+            Transferred::Outgoing(outgoing) => aside(|| self.transfer(outgoing))?,
+            Transferred::Local => return Err(io::Error::other("our own state can't be installed")),
         };
         let last = meta.last_log_id.as_ref().map(position);
         if last.unwrap_or_default() != received.position {

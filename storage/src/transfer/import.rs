@@ -1,7 +1,7 @@
 //! A state that comes from elsewhere, record by record, and becomes that of a new store. It is
 //! taken in like a leader's snapshot.
 
-use super::{FRAME_BYTES, Received, Receiver, SnapshotData, garbled};
+use super::{FRAME_BYTES, Received, Receiver, Transferred, garbled};
 use crate::command::state::Image;
 use crate::engine::Engine;
 use crate::error::StorageError;
@@ -64,8 +64,8 @@ impl Import {
         self.end_revision(0)?;
         (self.receiver.head, self.receiver.done) = (Some((position, image)), true);
         match self.receiver.finish()? {
-            SnapshotData::Received(received) => Ok(received),
-            SnapshotData::Outgoing(_) | SnapshotData::Local => Err(StorageError::Assertion("a receiver gave something to send".into())),
+            Transferred::Received(received) => Ok(received),
+            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("a receiver gave something to send".into())),
         }
     }
 

@@ -61,18 +61,18 @@ const IMAGE_BYTES_MAX: usize = 60 << 20;
 /// The largest frame that a receiver accepts. It limits what one revision may change.
 const BODY_BYTES_MAX: usize = 1 << 30;
 
-/// The snapshot data that openraft carries.
-pub enum SnapshotData {
-    /// A snapshot to be sent.
+/// What openraft carries as its snapshot data.
+pub enum Transferred {
+    /// A state to be sent.
     Outgoing(Outgoing),
     /// Our own durable state, which openraft's snapshot builder returns. Only its position counts;
     /// it is never sent.
     Local,
-    /// A snapshot that was received and is ready to be installed.
+    /// A state that was received and is ready to be installed.
     Received(Box<Received>),
 }
 
-/// A snapshot being sent.
+/// A state that is being sent.
 pub struct Outgoing {
     store: Arc<Store>,
     pin: Arc<Pin>,
@@ -417,7 +417,7 @@ impl Receiver {
     ///
     /// # Errors
     /// The end is missing, or the disk fails.
-    pub fn finish(mut self) -> Result<SnapshotData, StorageError> {
+    pub fn finish(mut self) -> Result<Transferred, StorageError> {
         let (Some((position, image)), true) = (self.head.take(), self.done) else { return Err(garbled("end of the snapshot")) };
         let mut open = Open::new(None);
         open.begin(position);
@@ -433,6 +433,6 @@ impl Receiver {
         let (applied, deltas, directory) = self.recovery.finish()?;
         let log = StateLog::new(self.engine.clone(), directory, applied);
         let parts = self.state.finish(log, deltas)?;
-        Ok(SnapshotData::Received(Box::new(Received { incoming: self.incoming, parts, position })))
+        Ok(Transferred::Received(Box::new(Received { incoming: self.incoming, parts, position })))
     }
 }

@@ -4,16 +4,16 @@ use super::Member;
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
 use rusd_storage::raft::types::{SnapshotMeta, TypeConfig};
-use rusd_storage::transfer::{Outgoing, Receiver, SnapshotData};
+use rusd_storage::transfer::{Outgoing, Receiver, Transferred};
 use rusd_storage::{LogPosition, Record};
 
 /// The largest allowed chunk. It fits into the largest message that members exchange.
 const CHUNK_BYTES_MAX: usize = 600 << 10;
 
 pub async fn outgoing(member: &mut Member) -> (SnapshotMeta, Outgoing) {
-    let snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotData> =
+    let snapshot: openraft::alias::SnapshotOf<TypeConfig, Transferred> =
         member.opened.state_machine.get_current_snapshot().await.expect("no error").expect("something was applied");
-    let SnapshotData::Outgoing(outgoing) = snapshot.snapshot else { panic!("something to send") };
+    let Transferred::Outgoing(outgoing) = snapshot.snapshot else { panic!("something to send") };
     (snapshot.meta, outgoing)
 }
 

@@ -11,7 +11,7 @@ use rusd_storage::engine;
 use rusd_storage::raft::log_store::encode_vote;
 use rusd_storage::raft::types::{Entry, Membership, Node, Payload, TypeConfig, Vote, log_id};
 use rusd_storage::raft::{LogStore, Opened, Options, ResultSink, StateMachine, open};
-use rusd_storage::transfer::{Receiver, SnapshotData};
+use rusd_storage::transfer::{Receiver, Transferred};
 use rusd_storage::{LogPosition, StorageError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -75,7 +75,7 @@ async fn a_snapshot_carries_everything() {
     let entries = (1..2000).map(|index| put(index, &format!("key{}", index % 300), &format!("value{index}")));
     apply(&mut sender.state_machine, entries.collect()).await;
     let snapshot = sender.state_machine.get_current_snapshot().await.expect("readable").expect("something was applied");
-    let SnapshotData::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
+    let Transferred::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
 
     let mut receiver = opened(to.path()).expect("a new store");
     let mut incoming = Receiver::begin(receiver.engine.clone()).expect("a partial store");
@@ -101,7 +101,7 @@ async fn a_garbled_snapshot_is_refused() {
     let mut sender = opened(from.path()).expect("a new store");
     apply(&mut sender.state_machine, (1..50).map(|index| put(index, "key", "value")).collect()).await;
     let snapshot = sender.state_machine.get_current_snapshot().await.expect("readable").expect("something was applied");
-    let SnapshotData::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
+    let Transferred::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
     let receiver = opened(to.path()).expect("a new store");
     let mut incoming = Receiver::begin(receiver.engine.clone()).expect("a partial store");
     while let Some(chunk) = outgoing.next_chunk().expect("readable") {

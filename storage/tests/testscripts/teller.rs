@@ -10,7 +10,7 @@ use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::{ChangeMember, change_member::Change};
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::raft::types::{Membership, Node, Payload};
-use rusd_storage::transfer::{Receiver, SnapshotData};
+use rusd_storage::transfer::{Receiver, Transferred};
 use std::collections::{BTreeMap, BTreeSet};
 use tempfile::TempDir;
 
@@ -51,7 +51,7 @@ impl Teller {
     pub async fn moves(&mut self) {
         let snapshot = self.member().opened.state_machine.get_current_snapshot().await.expect("no error");
         let Some(snapshot) = snapshot else { return };
-        let SnapshotData::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("something to send") };
+        let Transferred::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("something to send") };
         let directory = tempfile::tempdir().expect("a directory");
         let mut member = Member::open_with(directory.path(), self.memory_bytes);
         let mut receiver = Receiver::begin(member.opened.engine.clone()).expect("a partial store");

@@ -17,12 +17,12 @@ impl Writer {
     /// go on after that.
     pub(super) fn wait_for_disk_space(&mut self) -> Result<(), StorageError> {
         let shared = Arc::clone(&self.shared);
-        let mut told = None;
+        let mut waits_since = None;
         // What a journal adds to the Db at a start is small, and without it nobody could read.
         let is_open = shared.is_open.load(Ordering::Relaxed);
         while is_open && shared.disk_watch.fill_headroom(&shared.directory, &self.disk) == Headroom::Spent {
-            if told.is_none() {
-                told = Some(Instant::now());
+            if waits_since.is_none() {
+                waits_since = Some(Instant::now());
                 let (path, free) = (shared.directory.path(), disk_space(shared.directory.path()).map_or(0, |space| space.free));
                 tracing::error!(
                     path = %path.display(),
@@ -41,7 +41,7 @@ impl Writer {
             }
             std::thread::sleep(FULL_LOOK);
         }
-        if let Some(begun) = told {
+        if let Some(begun) = waits_since {
             shared.metrics.synced(begun.elapsed());
             tracing::info!("there is room on the disk again");
         }
