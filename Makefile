@@ -1,6 +1,6 @@
 # Everything a developer or CI runs. `make help` lists the targets.
 
-.PHONY: help build test verify fix tools single-node multi-node fault fault-stories crash-sweep clean
+.PHONY: help build build-quick test verify fix tools single-node multi-node fault fault-stories crash-sweep clean
 MINUTES ?= 10
 SEED ?=
 ROUNDS ?= 3
@@ -16,6 +16,9 @@ help: ## list the targets
 
 build: ## the release binary, target/release/rusd
 	$(CARGO) build --release --bin rusd
+
+build-quick: ## the same, a little slower, but compiled again in a fraction of the time after a change
+	$(CARGO) build --release --bin rusd --config .cargo/quick.toml
 
 test: tools ## all Rust tests but the longest fault stories; names those that were skipped
 	@mkdir -p target && rm -f $(skipped)
