@@ -7,7 +7,7 @@ use prost::Message;
 use rusd_storage::raft::aside;
 use std::marker::PhantomData;
 use tonic::Status;
-use tonic::codec::{self, DecodeBuf, EncodeBuf};
+use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBuf};
 use tonic_prost::ProstDecoder;
 
 /// A message of at least this size is decoded aside. A txn of that size may have ten
@@ -16,6 +16,12 @@ const READ_ASIDE_BYTES: usize = 128 << 10;
 /// A message of at least this size is encoded aside. The limit is higher, because answers are
 /// longer as a rule.
 const WRITE_ASIDE_BYTES: usize = 512 << 10;
+
+/// The size that the two buffers of a call begin with; they grow as a message needs it. tonic's own
+/// 8 KiB are more than a thread of the allocator keeps at hand, so each would take a lock.
+const BUFFER_BYTES: usize = 1 << 10;
+/// A stream hands its messages to the connection when it has this many bytes, as by tonic's default.
+const GATHERED_BYTES: usize = 32 << 10;
 
 /// The codec of a method that sends `T` and receives `U`.
 pub struct Codec<T, U>(PhantomData<(T, U)>);
@@ -58,6 +64,10 @@ impl<T: Message> codec::Encoder for Encoder<T> {
         }
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, GATHERED_BYTES)
+    }
 }
 
 /// Encodes the message and drops it. To drop a message of many keys takes as long as to encode it.
@@ -74,5 +84,9 @@ impl<U: Message + Default> codec::Decoder for Decoder<U> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         if buffer.remaining() >= READ_ASIDE_BYTES { aside(|| self.0.decode(buffer)) } else { self.0.decode(buffer) }
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, GATHERED_BYTES)
     }
 }
