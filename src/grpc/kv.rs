@@ -1,5 +1,9 @@
 //! The KV service: ranges, puts, deletions, txns and compactions.
 
+// Every call allocates and copies its future, with all that it might ever wait for. `clippy.toml`
+// says how large that may be.
+#![warn(clippy::large_futures)]
+
 use super::answer_memory::{LARGE_BYTES, Reserved};
 use super::listing::{self, RangeAnswer};
 use super::{Api, blocking, holding, range_stream, reading, status, steps, unpack, weight};

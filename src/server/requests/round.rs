@@ -69,7 +69,7 @@ impl<T: Clone> Rounds<T> {
                 if state.running { Err(round) } else { self.claim(&mut state, &round).ok_or(round) }
             };
             let round = match mine {
-                Ok(running) => return running.run(run()).await,
+                Ok(running) => return running.run(&run).await,
                 Err(round) => round,
             };
             loop {
@@ -85,7 +85,7 @@ impl<T: Clone> Rounds<T> {
                     if state.running { None } else { self.claim(&mut state, &round) }
                 };
                 if let Some(running) = running {
-                    return running.run(run()).await;
+                    return running.run(&run).await;
                 }
                 woken.await;
             }
@@ -101,8 +101,10 @@ impl<T: Clone> Rounds<T> {
 }
 
 impl<T: Clone> Running<'_, T> {
-    async fn run(self, work: impl Future<Output = T>) -> T {
-        let result = work.await;
+    async fn run<F: Future<Output = T>>(self, work: impl Fn() -> F) -> T {
+        // The work takes kilobytes. On the heap they are paid once for a round, and not by every
+        // request that might have to run one.
+        let result = Box::pin(work()).await;
         let _ = self.round.result.set(Some(result.clone()));
         result
     }
