@@ -1,7 +1,10 @@
 //! The key index: a B+tree in key order whose inner nodes know how many existing keys each child
 //! has, and how much they hold, so that counting and summing up a range takes O(log n).
 
+mod iter;
 mod self_check;
+
+pub use iter::Iter;
 
 use super::entry::Entry;
 use super::leaf::{LEAF_ENTRIES, Leaf};
@@ -150,7 +153,7 @@ impl Tree {
             match node {
                 Node::Leaf(leaf) => {
                     let at = leaf.find(key).unwrap_or_else(|at| at);
-                    return Iter { inner, leaf: leaf.entries()[at..].iter() };
+                    return Iter::new(inner, &leaf.entries()[at..]);
                 }
                 Node::Inner(children) => {
                     let at = child_of(children, key);
@@ -349,32 +352,6 @@ fn join_neighbour(children: &mut Vec<Child>, at: usize) {
             left.append(&mut children);
         }
         _ => unreachable!("neighbours are of one level"),
-    }
-}
-
-/// Iterates over entries in key order.
-pub struct Iter<'a> {
-    inner: Vec<std::slice::Iter<'a, Child>>,
-    leaf: std::slice::Iter<'a, Entry>,
-}
-
-impl<'a> Iterator for Iter<'a> {
-    type Item = &'a Entry;
-
-    fn next(&mut self) -> Option<&'a Entry> {
-        loop {
-            if let Some(entry) = self.leaf.next() {
-                return Some(entry);
-            }
-            let Some(child) = self.inner.last_mut()?.next() else {
-                self.inner.pop();
-                continue;
-            };
-            match &child.node {
-                Node::Leaf(leaf) => self.leaf = leaf.entries().iter(),
-                Node::Inner(children) => self.inner.push(children.iter()),
-            }
-        }
     }
 }
 

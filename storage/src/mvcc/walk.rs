@@ -18,8 +18,11 @@ use std::path::PathBuf;
 const CHUNK_KEYS: usize = 512;
 /// How many values are taken into memory per lock hold.
 const ADMITTED_AT_ONCE: usize = 64;
-/// How many values are gathered before they are taken into memory.
-const ADMITTED_KEYS: usize = 16 << 10;
+/// How many values are gathered before they are taken into memory. The more they are, the more of
+/// them share a leaf of the index.
+const ADMITTED_KEYS: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
+/// The same in bytes, because the budget doesn't count them until then.
+const ADMITTED_BYTES: usize = 64 << 20;
 /// How many values are looked up on disk at once in order to take them into memory.
 const WARMED_KEYS: usize = 1 << 20;
 /// Approximate overhead of a key that is held for an answer, besides key and value.
@@ -245,15 +248,17 @@ impl Store {
     /// Reads the newest values of their keys into memory, each frame once. `see` gets each with its
     /// index in `wanted`.
     fn take_in(&self, wanted: &[Revision], see: &mut dyn FnMut(usize, &Item)) -> Result<(), StorageError> {
-        let mut batch: Vec<(usize, Item)> = Vec::new();
+        let (mut batch, mut bytes): (Vec<(usize, Item)>, usize) = (Vec::new(), 0);
         self.log.visit(wanted, &mut |place, record| {
             let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
             let meta = Meta { revision: record.revision, create_revision, version, lease };
             let item = Item::put(record.key, &meta, record.value).asked_for();
             see(place, &item);
             batch.push((place, item));
-            if batch.len() == ADMITTED_KEYS {
+            bytes += record.key.len() + record.value.len();
+            if batch.len() == ADMITTED_KEYS || bytes >= ADMITTED_BYTES {
                 self.admit(&mut batch);
+                bytes = 0;
             }
         })?;
         self.admit(&mut batch);
