@@ -5,10 +5,10 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Four arenas, to which `src/boot/arenas.rs` adds more on large machines. Only small pieces are
-/// kept by a thread, and freed pages are given back within a second by a thread of its own.
-/// Measured in docs/performance.md.
+/// kept by a thread, and freed pages are given back within a quarter of a second by a thread of its
+/// own. Measured in docs/performance.md.
 /// `_RJEM_MALLOC_CONF` in the environment overrules single ones.
-const SETTINGS: &[u8] = b"narenas:4,lg_tcache_max:12,dirty_decay_ms:1000,background_thread:true\0";
+const SETTINGS: &[u8] = b"narenas:4,lg_tcache_max:12,dirty_decay_ms:250,background_thread:true\0";
 
 /// jemalloc looks for a C string under this name when it is first asked for memory, which
 /// is before `main`.
@@ -25,5 +25,5 @@ fn settings_are_in_force() {
     let name = c"opt.dirty_decay_ms";
     // SAFETY: the name is a C string, and jemalloc writes as many bytes as it is told of.
     let error = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut millis).cast(), &raw mut bytes, std::ptr::null_mut(), 0) };
-    assert_eq!((error, millis), (0, 1000));
+    assert_eq!((error, millis), (0, 250));
 }
