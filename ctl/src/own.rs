@@ -68,8 +68,14 @@ pub fn start(
             perform(Call { path, flags, words, typed, environment }, run)
         }
         Err(sentence) => {
-            tell(format_args!("Error: {sentence}"));
+            tell(format_args!("Error: {}", with_spelling(&sentence)));
             ExitCode::from(MISUSED)
         }
     }
+}
+
+/// Adds the right spelling to Go's sentence about a duration that it can't read.
+pub fn with_spelling(sentence: &str) -> String {
+    let spelling = if sentence.contains(" flag: time: ") { ". Write it as 90s, 5m or 24h; there is no larger unit" } else { "" };
+    format!("{sentence}{spelling}")
 }

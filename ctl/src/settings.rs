@@ -3,6 +3,7 @@
 
 use crate::exit::{self, BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
 use crate::line::text;
+use crate::own;
 use crate::print::{Format, Printer, tell};
 use crate::{Call, go, log};
 use rusd_transport::dns;
@@ -74,7 +75,11 @@ impl Call {
         let endpoints = self.endpoints().await?;
         let secure = self.secure()?;
         let user = self.user()?;
-        let Some(format) = Format::named(&self.flags.text("write-out")) else { return refuse(BAD_VALUE, "unsupported output format") };
+        let Some(format) = Format::named(&self.flags.text("write-out")) else {
+            // etcdctl says no more, and scripts may compare its words.
+            let is_own = self.path.0[0].name() == own::PROGRAM.name();
+            return refuse(BAD_VALUE, format!("unsupported output format{}", if is_own { ": say -w simple or -w json" } else { "" }));
+        };
         let flags = &self.flags;
         Ok(Settings {
             endpoints,

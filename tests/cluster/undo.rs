@@ -286,3 +286,17 @@ async fn members_know_which_revision_they_had_when() {
     })
     .await;
 }
+
+#[test]
+fn wrong_spellings_are_answered_with_right_ones() {
+    for (words, spelling) in [
+        (&["undo", "--prefix=/a", "--before=1day"][..], "5m or 24h"),
+        (&["status", "--command-timeout=5"], "5m or 24h"),
+        (&["status", "-w", "foo"], "-w json"),
+    ] {
+        let mut command = Command::new(rusd());
+        command.args(words);
+        let ended = run(command, PATIENCE);
+        assert!(ended.code != Some(0) && ended.stderr.contains(spelling), "{words:?}: {ended:?}");
+    }
+}

@@ -67,7 +67,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterato
     let words = match flags.parse(&typed) {
         Ok(words) => words,
         Err(sentence) => {
-            crate::print::tell(format_args!("Error: {sentence}. `rusd status --help` shows all flags."));
+            crate::print::tell(format_args!("Error: {}. `rusd status --help` shows all flags.", crate::own::with_spelling(&sentence)));
             return ExitCode::from(MISUSED);
         }
     };
