@@ -89,6 +89,17 @@ func TestTurns(t *testing.T) {
 	}
 }
 
+func TestLongScenariosHaveOneRoundUnlessNamed(t *testing.T) {
+	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "rusd"}}, Rounds: 3}
+	if long, short := len(env.turns(Scenario{Long: true})), len(env.turns(Scenario{})); long != 2 || short != 6 {
+		t.Errorf("%d and %d turns in a run of everything", long, short)
+	}
+	env.Only = []string{"s"}
+	if named := len(env.turns(Scenario{ID: "s", Long: true})); named != 6 {
+		t.Errorf("%d turns of a long one that was named", named)
+	}
+}
+
 func TestInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	s := Scenario{ID: "s", Workloads: []Workload{{ID: "a", Run: func(*Round) (report.Sample, error) {

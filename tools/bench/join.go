@@ -24,7 +24,7 @@ const (
 // joining measures how an empty member joins a cluster that holds 1 GB.
 func joining() Scenario {
 	return Scenario{
-		ID: "joining", Members: 3, Flags: []string{"--quota-backend-bytes=8589934592"},
+		ID: "joining", Long: true, Members: 3, Flags: []string{"--quota-backend-bytes=8589934592"},
 		Prepare: func(r *Round) error {
 			// The transactions are small, so there are enough entries that the new member needs a snapshot, as in a cluster that has run
 			// for a while.

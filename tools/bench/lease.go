@@ -20,7 +20,7 @@ const (
 
 // leasing measures keep-alives, and a very large number of leases.
 func leasing() Scenario {
-	return Scenario{ID: "leasing", Members: 1, Setup: warmUp, Workloads: []Workload{
+	return Scenario{ID: "leasing", Long: true, Members: 1, Setup: warmUp, Workloads: []Workload{
 		keepAlive(64, 40000), keepAlive(1000, 50000),
 		{ID: "lease-grant", Title: "100,000 leases with a key each", Note: "64 clients grant the leases, and transactions of 100 operations put the keys. Memory is per lease with its key.", Run: grantLeases},
 		{ID: "lease-restart", Title: "restart after kill -9 with 100,000 leases, to the first linearizable get", Needs: "lease-grant", Run: restartLeases},

@@ -30,7 +30,7 @@ const (
 func million() Scenario {
 	probes := "Meanwhile another process puts and gets every 5 ms."
 	return Scenario{
-		ID: "million", Members: 1, Flags: []string{"--quota-backend-bytes=8589934592"}, Prepare: fillMillion,
+		ID: "million", Long: true, Members: 1, Flags: []string{"--quota-backend-bytes=8589934592"}, Prepare: fillMillion,
 		Workloads: []Workload{
 			{ID: "fill", Title: "1M keys of 50 + 512 B: memory and disk once they are in",
 				Note: "The keys are put in random order, by transactions of 10 operations, and the last 20,000 one by one. This is done once per server.", Run: fillCost},

@@ -67,11 +67,19 @@ func (env *Env) selected(s Scenario) []Workload {
 	return some
 }
 
-// turns returns which server runs when. They alternate, so that a slow drift of the machine affects both. With a single round etcd runs
-// again at the end, to measure the noise floor.
-func (env *Env) turns() []proc.Server {
+// rounds returns how often each server runs a scenario. Who names a long one gets as many rounds as of any other.
+func (env *Env) rounds(s Scenario) int {
+	if s.Long && len(env.Only) == 0 {
+		return 1
+	}
+	return env.Rounds
+}
+
+// turns returns which server runs when. They alternate, so that a slow drift of the machine affects both. If a single round was asked for,
+// etcd runs again at the end, to measure the noise floor.
+func (env *Env) turns(s Scenario) []proc.Server {
 	var turns []proc.Server
-	for range env.Rounds {
+	for range env.rounds(s) {
 		turns = append(turns, env.Servers...)
 	}
 	if env.Rounds == 1 && len(env.Servers) > 1 {
@@ -106,7 +114,7 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 			failAll(server.Name, err)
 		}
 	}
-	for i, server := range env.turns() {
+	for i, server := range env.turns(s) {
 		if ctx.Err() != nil {
 			return
 		}
@@ -114,7 +122,7 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 			continue // filling failed
 		}
 		env.listen(ctx, workloads)
-		env.say("%s: round %d of %d, %s", s.ID, min(i/len(env.Servers)+1, env.Rounds), env.Rounds, server.Name)
+		env.say("%s: round %d of %d, %s", s.ID, min(i/len(env.Servers)+1, env.rounds(s)), env.rounds(s), server.Name)
 		round := &Round{ctx: ctx, env: env, server: server, turn: i / len(env.Servers)}
 		if err := env.turn(round, s, seeds[server.Name], workloads); err != nil && ctx.Err() == nil {
 			env.say("%s: %s: %v", s.ID, server.Name, err)

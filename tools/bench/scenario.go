@@ -19,6 +19,7 @@ type Scenario struct {
 	Members   int
 	Flags     []string // in addition to names, ports and directories
 	TLS       bool     // beside the plain client port there is one that asks for certificates
+	Long      bool     // a round takes minutes, so a run of everything has only one
 	Prepare   func(*Round) error
 	Setup     func(*Round) error
 	Workloads []Workload

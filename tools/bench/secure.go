@@ -16,7 +16,7 @@ const crowd = 1000
 
 // overTLS measures the same calls with and without TLS, on the same member.
 func overTLS() Scenario {
-	s := Scenario{ID: "tls", Members: 1, TLS: true, Setup: warmUp}
+	s := Scenario{ID: "tls", Long: true, Members: 1, TLS: true, Setup: warmUp}
 	for _, w := range []Workload{
 		putWorkload("", 64, 20000), putWorkload("", 1000, 25000), rangeWorkload("", "l", 64, 30000), fanOutShort(), keepAlive(64, 20000),
 	} {
@@ -37,7 +37,7 @@ const aboutProbes = "A probe puts every 5 ms, before and meanwhile."
 
 // withUsers measures the same calls with auth on and off, on the same member.
 func withUsers() Scenario {
-	s := Scenario{ID: "auth", Members: 1, Setup: setUpUsers, Flags: []string{"--bcrypt-cost=4"}} // logins shall not count
+	s := Scenario{ID: "auth", Long: true, Members: 1, Setup: setUpUsers, Flags: []string{"--bcrypt-cost=4"}} // logins shall not count
 	for _, w := range []Workload{
 		putWorkload("", 64, 40000), putWorkload("", 1000, 50000), rangeWorkload("", "l", 64, 60000), fanOutShort(), keepAliveStreams(),
 	} {
@@ -48,7 +48,7 @@ func withUsers() Scenario {
 
 // loggingIn measures logins with the default cost of bcrypt.
 func loggingIn() Scenario {
-	return Scenario{ID: "logins", Members: 1, Setup: setUpUsers, Workloads: []Workload{{
+	return Scenario{ID: "logins", Long: true, Members: 1, Setup: setUpUsers, Workloads: []Workload{{
 		ID: "auth-login", Title: "1,000 clients connect and log in at once",
 		Note: "All are the same user. The time until each has its answer to a linearizable get. " + aboutProbes,
 		Run: func(r *Round) (report.Sample, error) {

@@ -18,7 +18,7 @@ const (
 // space measures what a store takes on disk whose keys are overwritten again and again. In production that is most of what happens to it.
 func space() Scenario {
 	return Scenario{
-		ID: "space", Members: 1, Flags: []string{"--quota-backend-bytes=8589934592"},
+		ID: "space", Long: true, Members: 1, Flags: []string{"--quota-backend-bytes=8589934592"},
 		Workloads: []Workload{
 			{ID: "churn", Title: "200k keys of 50 + 512 B, overwritten twelve times: disk",
 				Note: "Each time the keys are overwritten in another random order, by transactions of 100, and then everything is compacted. " +

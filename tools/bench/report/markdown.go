@@ -19,9 +19,9 @@ rusd and etcd ran in turns on one machine, with the same flags, and each time wi
 const legend = `
 ![how much better than etcd](benchmarks.svg)
 
-- **Ratio** is rusd's value divided by etcd's in the same round: the median over the rounds, and the lowest and the highest.
-  Where a budget names something else, the ratio is to that: "plain" is without TLS or users, "before" is while nothing else
-  runs.
+- **Ratio** is rusd's value divided by etcd's in the same round: the median over the rounds, and the lowest and the highest,
+  unless there was only one. Where a budget names something else, the ratio is to that: "plain" is without TLS or users,
+  "before" is while nothing else runs.
 - A **bold** budget is missed. The number behind it is that of [the reason](#why-budgets-are-missed).
 - CPU is that of all members for 1,000 operations. The load runs on the same cores as the members.
 
