@@ -66,6 +66,10 @@ async fn a_key_tells_what_has_become_of_it() {
         let history = object(&cluster, &["history", "/k"]);
         let first = json!([second, true]);
         assert_eq!(fields(&history["changes"], &["revision", "is_first_known"])[0], first, "{name}");
+        // A compaction keeps a deletion that was made at its own revision.
+        compact(&client, second + 1).await;
+        let changes = fields(&object(&cluster, &["history", "/k"])["changes"], &["revision", "change"]);
+        assert_eq!(changes, [json!([second + 1, "delete"]), json!([last, "put"])], "{name}");
         compact(&client, last).await;
         assert_eq!(fields(&object(&cluster, &["history", "/k"])["changes"], &["revision"]), [json!([last])], "{name}");
     }
