@@ -7,7 +7,7 @@
 //! | [`for_clients`], leases | consensus | once peers are served | after the last call |
 //! | [`for_clients`], watches, last hour | front | once peers are served | after the last call |
 //! | [`of_its_own_accord`] | consensus | once peers are served | at the first signal |
-//! | [`for_a_new_cluster`] | consensus | once peers are served | when it is done, or with openraft |
+//! | [`for_a_new_cluster`] | consensus | once peers are served | when done, or with openraft |
 //!
 //! Some tasks live long and belong to others: one for each port (`listening.rs`), one that ends
 //! streams without a leader (`src/grpc/front/gates.rs`), and those of the process for signals

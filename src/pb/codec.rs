@@ -20,7 +20,7 @@ const WRITE_ASIDE_BYTES: usize = 512 << 10;
 /// The size that the two buffers of a call begin with; they grow as a message needs it. tonic's own
 /// 8 KiB are more than a thread of the allocator keeps at hand, so each would take a lock.
 const BUFFER_BYTES: usize = 1 << 10;
-/// A stream hands its messages to the connection when it has this many bytes, as by tonic's default.
+/// A stream hands its messages to the connection once it has this many bytes, tonic's default.
 const GATHERED_BYTES: usize = 32 << 10;
 
 /// The codec of a method that sends `T` and receives `U`.

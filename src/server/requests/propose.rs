@@ -356,8 +356,8 @@ impl Parts {
 
     async fn write_here(&self, waiter: &mut Waiter, command: Encoded) -> Result<ApplyResult, Unanswered> {
         let responder = Responder::new(self.waiters.clone(), waiter.sequence());
-        // openraft's future is large, and done in a moment. On the heap it is no part of the request
-        // while that waits.
+        // openraft's future is large, and done in a moment. On the heap it is no part of the
+        // request while that waits.
         match Box::pin(self.consensus.raft().client_write_ff(Command::from(command), Some(responder))).await {
             Ok(()) => waiter.outcome().await,
             Err(_) => Err(Unanswered::Stopped),
