@@ -100,7 +100,7 @@ compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every answer comp
 	COMPARE_SECONDS=$(SECONDS) COMPARE_SEED=$(SEED) COMPARE_KEYS=$(KEYS) \
 		$(CARGO) test --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::one_story_after_the_other
 
-.PHONY: bench bench-quick bench-smoke bench-micro bench-list timeline
+.PHONY: bench bench-quick bench-smoke bench-micro bench-list timeline small-machine
 # What of `make bench` took part names itself in the report.
 bench_command = make $@$(if $(ONLY), ONLY=$(ONLY))$(if $(filter-out 3,$(ROUNDS)), ROUNDS=$(ROUNDS))
 bench_tools = tools/build.sh etcd etcdutl benchmark bench
@@ -126,6 +126,9 @@ bench-micro: build ## criterion micro-benches of the storage, into docs/benchmar
 
 timeline: build ## where the time of a lone put goes; needs root and perf
 	scripts/put-timeline.sh
+
+small-machine: build ## the load of a small Kubernetes for an hour in 1 GB: does the member grow? Needs root
+	scripts/small-machine.sh
 
 bench-list: ## what ONLY can name
 	tools/build.sh bench

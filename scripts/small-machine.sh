@@ -1,0 +1,54 @@
+#!/usr/bin/env bash
+# Gives a member 1 GB and the load of a small Kubernetes such as k3s: 500 updates in a second of
+# 5,000 small objects, a watcher that wants previous values, and a compaction every five minutes.
+# Prints memory and disk once a minute, and fails if either is still growing. Needs root.
+#
+# small-machine.sh [MINUTES]     60 by default, and 30 at least. RUSD_BIN chooses the binary.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+bin=${RUSD_BIN:-target/release/rusd} minutes=${1:-60} rate=500
+fail() { echo "$0: $*" >&2; exit 1; }
+# The store is full after two compactions, and what follows is compared in two halves.
+[ "$minutes" -ge 30 ] || fail "less than 30 minutes don't show whether anything grows"
+tools/build.sh benchmark
+if [ -d /sys/fs/cgroup/memory ]; then
+    group=/sys/fs/cgroup/memory/rusd-$$ limit=memory.limit_in_bytes
+else
+    group=/sys/fs/cgroup/rusd-$$ limit=memory.max
+fi
+mkdir "$group" || fail "only root can limit the memory"
+# The data lie on the disk of the checkout, because /tmp may be memory.
+mkdir -p target
+dir=$(mktemp -d -p target) clients=http://127.0.0.1:32579 peers=http://127.0.0.1:32580
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rmdir "$group"; rm -rf "$dir"' EXIT
+echo 1000000000 >"$group/$limit"
+(
+    echo $BASHPID >"$group/cgroup.procs"
+    exec "$bin" --data-dir "$dir/data" --listen-client-urls $clients --advertise-client-urls $clients --listen-peer-urls $peers \
+        --initial-advertise-peer-urls $peers --initial-cluster default=$peers >"$dir/log" 2>&1
+) &
+member=$!
+"$bin" ctl --endpoints $clients --dial-timeout=20s --command-timeout=20s put ready yes >/dev/null
+"$bin" ctl --endpoints $clients watch --prefix --prev-kv "" >/dev/null &
+watcher=$!
+# As Kubernetes does, each compaction leaves the history since the one before.
+tools/bin/benchmark --endpoints $clients put --clients=16 --conns=2 --rate=$rate --total=$((rate * 60 * minutes)) \
+    --key-size=50 --val-size=512 --key-space-size=5000 --compact-interval=5m --compact-index-delta=$((rate * 300)) \
+    >"$dir/load" 2>/dev/null &
+load=$!
+
+echo "minute, resident MiB, MiB on disk"
+for minute in $(seq "$minutes"); do
+    sleep 60
+    kill -0 $member $watcher || fail "the member or its watcher has ended: $(tail -n 3 "$dir/log")"
+    echo "$minute $(awk '/VmRSS/ { print int($2 / 1024) }' /proc/$member/status) $(du -sm "$dir/data" | cut -f1)" | tee -a "$dir/samples"
+done
+wait $load || fail "the load has ended badly: $(tail -n 3 "$dir/load")"
+! grep -A5 "Error distribution" "$dir/load" || fail "some updates were refused"
+grep -E "Requests/sec|  (50|99)% in" "$dir/load"
+awk '/VmHWM/ { print "at most " int($2 / 1024) " MiB were resident" }' /proc/$member/status
+# Both rise and fall with compactions, so the peaks are compared. A tenth more is chance.
+awk -v middle=$(((minutes + 10) / 2)) '
+    $1 > 10 { for (column = 2; column <= 3; column++) if ($column > peak[$1 > middle, column]) peak[$1 > middle, column] = $column }
+    END { exit peak[1, 2] > 1.1 * peak[0, 2] || peak[1, 3] > 1.1 * peak[0, 3] }' "$dir/samples" || fail "the member grows"
+echo "the member doesn't grow"
