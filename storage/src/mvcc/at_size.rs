@@ -226,6 +226,7 @@ fn what_is_asked_for_stays_in_memory() {
     let part = Range { range_end: key(5000).into(), ..all() };
     assert_eq!(bench.store.range(&part).expect("readable").kvs.len(), 5000);
     assert!(bench.frames.reads() > 0);
+    assert_eq!(bench.store.held.load(Ordering::Relaxed), 0, "what it has reserved meanwhile is given back");
     let resident = bench.store.resident_bytes();
     assert!(resident > 5000 * VALUE_BYTES as u64);
     assert_eq!(bench.store.range(&part).expect("readable").kvs.len(), 5000);

@@ -8,18 +8,9 @@ use super::{ReadError, Store};
 use crate::command::Range;
 use crate::types::{KeyValue, Revision};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// How many keys with an older change are read at once to be measured. Nothing of them is kept.
 const MEASURED_KEYS: usize = if cfg!(test) { 12_000 } else { 256 << 10 };
-
-/// Approximate limit for what all listings together hold of what they have read from disk. Each
-/// piece takes half of what is left, but never less than the minimum, however many listings there
-/// are, because each piece may have to look at every frame.
-const HELD_BYTES: usize = 128 << 20;
-/// The least that is read from disk at once. A listing that reads from disk holds at
-/// least this much.
-pub const PIECE_BYTES_MIN: usize = 1 << 20;
 
 /// Everything that determines the size of a key in an answer.
 #[derive(Clone, Copy, Debug)]
@@ -86,13 +77,6 @@ impl Store {
         let count = self.count_of(&question);
         let warms = evicted > 0 && evicted <= self.keepable_bytes();
         Ok(Listing { store: Arc::clone(self), question, count, walk, left, ahead: Vec::new().into_iter(), held: 0, warms })
-    }
-
-    /// Reserves memory for the next piece.
-    fn reserve(&self) -> usize {
-        let most = HELD_BYTES.min(self.index.read().budget.part());
-        let piece = |held: usize| (most.saturating_sub(held) / 2).max(PIECE_BYTES_MIN);
-        piece(self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(held + piece(held))).unwrap_or(0))
     }
 
     /// Measures the range. It reads only keys that were changed since the revision, because the
@@ -186,7 +170,7 @@ impl Listing {
     }
 
     fn give_back(&mut self) {
-        self.store.held.fetch_sub(std::mem::take(&mut self.held), Ordering::Relaxed);
+        self.store.give_back(std::mem::take(&mut self.held));
     }
 }
 

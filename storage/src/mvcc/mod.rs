@@ -24,6 +24,7 @@ mod compact;
 mod entry;
 pub mod etcd_form;
 mod hash;
+mod held;
 mod index;
 mod item;
 mod leaf;
@@ -50,7 +51,8 @@ mod whole;
 pub use builder::Builder;
 pub use check::Check;
 pub use compact::Pin;
-pub use listing::{Listing, PIECE_BYTES_MIN, Shape};
+pub use held::PIECE_BYTES_MIN;
+pub use listing::{Listing, Shape};
 pub use parts::{Part, behind};
 pub use read::{Finding, Question, RangeCursor};
 pub use search::{Search, Sight};
@@ -100,7 +102,7 @@ pub struct Store {
     work: Mutex<Work>,
     hashes: Mutex<VecDeque<Hashing>>,
     pages: Mutex<Pages>,
-    /// Bytes that listings have reserved (`listing.rs`).
+    /// Bytes that large reads have reserved (`held.rs`).
     held: AtomicUsize,
 }
 

@@ -7,6 +7,7 @@
 
 use super::Store;
 use super::entry::Seen;
+use super::held::PIECE_BYTES_MIN;
 use super::in_range;
 use super::item::{Item, Meta};
 use crate::error::StorageError;
@@ -21,8 +22,9 @@ const ADMITTED_AT_ONCE: usize = 64;
 /// How many values are gathered before they are taken into memory. The more they are, the more of
 /// them share a leaf of the index.
 const ADMITTED_KEYS: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
-/// The same in bytes, because the budget doesn't count them until then.
-const ADMITTED_BYTES: usize = 64 << 20;
+/// Who wants no more values than this reserves no memory for them, and gathers the least there is.
+/// Many small reads would otherwise leave nothing for the pieces of listings.
+const FEW_KEYS: usize = 1 << 10;
 /// How many values are looked up on disk at once in order to take them into memory.
 const WARMED_KEYS: usize = 1 << 20;
 /// Approximate overhead of a key that is held for an answer, besides key and value.
@@ -249,20 +251,23 @@ impl Store {
     /// index in `wanted`.
     fn take_in(&self, wanted: &[Revision], see: &mut dyn FnMut(usize, &Item)) -> Result<(), StorageError> {
         let (mut batch, mut bytes): (Vec<(usize, Item)>, usize) = (Vec::new(), 0);
-        self.log.visit(wanted, &mut |place, record| {
+        // The budget doesn't count values until they are admitted.
+        let reserved = if wanted.len() > FEW_KEYS { self.reserve() } else { 0 };
+        let visited = self.log.visit(wanted, &mut |place, record| {
             let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
             let meta = Meta { revision: record.revision, create_revision, version, lease };
             let item = Item::put(record.key, &meta, record.value).asked_for();
             see(place, &item);
             batch.push((place, item));
             bytes += record.key.len() + record.value.len();
-            if batch.len() == ADMITTED_KEYS || bytes >= ADMITTED_BYTES {
+            if batch.len() == ADMITTED_KEYS || bytes >= reserved.max(PIECE_BYTES_MIN) {
                 self.admit(&mut batch);
                 bytes = 0;
             }
-        })?;
+        });
         self.admit(&mut batch);
-        Ok(())
+        self.give_back(reserved);
+        visited
     }
 
     /// Takes values into memory in key order, because neighbours in the index share the
