@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Gives a member 1 GB and the load of a small Kubernetes such as k3s: 500 updates in a second of
-# 5,000 small objects, a watcher that wants previous values, and a compaction every five minutes.
-# Prints memory and disk once a minute, and fails if either is still growing. Needs root.
+# 5,000 small objects, a watcher that wants previous values, a LIST every minute, and a compaction
+# every five. Prints memory and disk once a minute, and fails if either is still growing. Needs root.
 #
 # small-machine.sh [MINUTES]     60 by default, and 30 at least. RUSD_BIN chooses the binary.
 set -euo pipefail
@@ -28,22 +28,26 @@ echo 1000000000 >"$group/$limit"
         --initial-advertise-peer-urls $peers --initial-cluster default=$peers >"$dir/log" 2>&1
 ) &
 member=$!
-"$bin" ctl --endpoints $clients --dial-timeout=20s --command-timeout=20s put ready yes >/dev/null
+"$bin" ctl --endpoints $clients --dial-timeout=20s --command-timeout=20s put ready yes >/dev/null ||
+    fail "the member doesn't start: $(tail -n 3 "$dir/log")"
 "$bin" ctl --endpoints $clients watch --prefix --prev-kv "" >/dev/null &
 watcher=$!
 # As Kubernetes does, each compaction leaves the history since the one before.
 tools/bin/benchmark --endpoints $clients put --clients=16 --conns=2 --rate=$rate --total=$((rate * 60 * minutes)) \
     --key-size=50 --val-size=512 --key-space-size=5000 --compact-interval=5m --compact-index-delta=$((rate * 300)) \
-    >"$dir/load" 2>/dev/null &
+    >"$dir/load" 2>&1 &
 load=$!
 
 echo "minute, resident MiB, MiB on disk"
 for minute in $(seq "$minutes"); do
     sleep 60
-    kill -0 $member $watcher || fail "the member or its watcher has ended: $(tail -n 3 "$dir/log")"
+    kill -0 $member || fail "the member has ended: $(tail -n 3 "$dir/log")"
+    kill -0 $watcher || fail "the watcher has ended"
+    kill -0 $load 2>/dev/null || [ "$minute" = "$minutes" ] || fail "the load has ended early: $(tail -c 600 "$dir/load")"
+    "$bin" ctl --endpoints $clients --command-timeout=60s get --prefix "" >/dev/null
     echo "$minute $(awk '/VmRSS/ { print int($2 / 1024) }' /proc/$member/status) $(du -sm "$dir/data" | cut -f1)" | tee -a "$dir/samples"
 done
-wait $load || fail "the load has ended badly: $(tail -n 3 "$dir/load")"
+wait $load || fail "the load has ended badly: $(tail -c 600 "$dir/load")"
 ! grep -A5 "Error distribution" "$dir/load" || fail "some updates were refused"
 grep -E "Requests/sec|  (50|99)% in" "$dir/load"
 awk '/VmHWM/ { print "at most " int($2 / 1024) " MiB were resident" }' /proc/$member/status
