@@ -80,7 +80,7 @@ pub struct Taken {
     pub events: usize,
 }
 
-/// How a stream stands to the clock.
+/// Measures how long the events of one stream wait, and logs when they begin to be late.
 #[derive(Debug)]
 pub struct Reader {
     caller: Option<Arc<Caller>>,
@@ -110,7 +110,8 @@ impl Reader {
             self.is_late = false;
             return;
         }
-        // Before it was idle it was busy with sending others, and its client with taking them.
+        // The client is to blame if the stream was still sending earlier events for more than half
+        // of the wait.
         let by_client = self.idle.saturating_duration_since(since.at) > waited / 2;
         let reason = match (by_client, since.kept_up) {
             (true, _) => "the client takes them slowly",

@@ -10,7 +10,8 @@ pub use kind::CommandKind;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// The key operations of one request. They are added to the counters when the request is over.
+/// The key operations of one request. `mvcc/txn.rs` counts them, and adds them to the counters when
+/// the request is over.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     /// Number of range reads, including those of compares.

@@ -51,8 +51,8 @@ impl Call {
     }
 }
 
-/// Whether reads may be answered by one member alone. A wrong word is refused with the one that
-/// `get` has, as in etcdctl: `named`.
+/// Whether reads may be answered by one member alone. As in etcdctl, the error for a wrong `word`
+/// quotes `named`, which is the value of the flag of `get`.
 fn is_serializable(word: &str, named: &str) -> Outcome<bool> {
     match word {
         "s" => Ok(true),
