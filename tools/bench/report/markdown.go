@@ -42,6 +42,7 @@ func Markdown(r *Results, reasons map[string]string) (text string, unexplained [
 	p.origin(r.ordered())
 	p.WriteString(legend)
 	p.countBudgets(r)
+	p.disturbed(r.ordered())
 	p.WriteString("\n| workload | what | etcd | rusd | ratio | budget |\n|---|---|---:|---:|---:|---|\n")
 	for _, w := range r.ordered() {
 		p.workload(w)
@@ -95,6 +96,20 @@ func (p *page) countBudgets(r *Results) {
 	fmt.Fprintf(p, "Of %d budgets %d are met, %d missed, and %d not measured.\n", len(Budgets), met, missed, len(Budgets)-met-missed)
 }
 
+// disturbed says which workloads ran on a machine that wasn't quiet.
+func (p *page) disturbed(all []*Workload) {
+	var ids []string
+	most := 0.0
+	for _, w := range all {
+		if w.Disturbed > DisturbedMax {
+			ids, most = append(ids, "`"+w.ID+"`"), max(most, w.Disturbed)
+		}
+	}
+	if len(ids) > 0 {
+		fmt.Fprintf(p, "Just before a round, other programs used up to %.0f %% of the CPUs: %s.\n", 100*most, strings.Join(ids, ", "))
+	}
+}
+
 // workload writes a row for each metric that has a budget, or one for the first metric if none has.
 func (p *page) workload(w *Workload) {
 	rows := Rows(w)
@@ -141,9 +156,6 @@ func (p *page) reason(missed Budget) int {
 // describe returns the title and the id of a workload, and what went wrong with it.
 func describe(w *Workload) string {
 	text := fmt.Sprintf("%s (`%s`)", w.Title, w.ID)
-	if w.Disturbed > DisturbedMax {
-		text += fmt.Sprintf("; other programs used up to %.0f %% of the CPUs just before", 100*w.Disturbed)
-	}
 	for _, server := range []string{"etcd", "rusd"} {
 		if why := w.Failed[server]; why != "" {
 			text += fmt.Sprintf("; %s failed: %s", server, firstLine(why))
