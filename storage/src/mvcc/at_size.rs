@@ -235,6 +235,25 @@ fn what_is_asked_for_stays_in_memory() {
     assert_eq!(bench.store.resident_bytes(), resident, "what there is no room for is not kept");
 }
 
+/// With a small budget a batch of values ends by its bytes, with a large one by their number.
+#[test]
+fn a_listing_that_fits_admits_its_values_batch_by_batch() {
+    for memory in [16 << 20, 1 << 30] {
+        let bench = Bench::filled(memory, 1);
+        for is_first in [true, false] {
+            let mut listing = bench.store.listing(&all(), &mut |_| {}).expect("readable");
+            let pieces = std::iter::repeat_with(|| listing.next(50_000).expect("readable"));
+            let kvs: Vec<KeyValue> = pieces.take_while(|piece| !piece.is_empty()).flatten().collect();
+            check(&kvs, 0, 0);
+            assert_eq!(kvs.len(), KEYS);
+            let (reads, frames) = (bench.frames.reads(), bench.frame_count());
+            assert!(if is_first { (1..=frames).contains(&reads) } else { reads == 0 }, "{reads} reads of {frames} frames");
+            assert_eq!(bench.store.held.load(Ordering::Relaxed), 0);
+        }
+        assert_eq!(bench.store.resident_bytes(), (0..KEYS).map(|number| value(number, 0).len() as u64).sum::<u64>());
+    }
+}
+
 /// The changes of a key are put in order once, at the end. Frames may be shown newest first, and
 /// each may hold changes of the same key.
 #[test]
