@@ -1,6 +1,9 @@
 //! The Lease service. What needs the leader's clock goes through `Api::leader_leases`, the rest
 //! through the log or this member's state.
 
+// These calls are as frequent as those of `kv.rs`, which says why their futures must be small.
+#![warn(clippy::large_futures)]
+
 use super::keep_alive::{KeepAlives, keep_alive};
 use super::{Api, steps, unpack};
 use crate::pb::etcdserverpb as pb;
