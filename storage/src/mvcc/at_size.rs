@@ -254,6 +254,21 @@ fn a_listing_that_fits_admits_its_values_batch_by_batch() {
     }
 }
 
+#[test]
+fn a_read_that_fails_among_admissions_is_told_and_leaves_nothing_wrong() {
+    let bench = Bench::filled(1 << 30, 1);
+    let before = bench.store.resident_bytes();
+    bench.frames.fail_after(bench.frame_count() / 2);
+    let failed = bench.store.listing(&all(), &mut |_| {}).expect("the index alone is read").next(50_000);
+    assert!(matches!(failed, Err(ReadError::Storage(_))), "{failed:?}");
+    assert_eq!(bench.store.held.load(Ordering::Relaxed), 0);
+    let whole: u64 = (0..KEYS).map(|number| value(number, 0).len() as u64).sum();
+    assert!((before + 1..whole).contains(&bench.store.resident_bytes()), "it failed in the middle");
+    let kvs = bench.store.range(&all()).expect("readable again").kvs;
+    check(&kvs, 0, 0);
+    assert_eq!((kvs.len(), bench.store.resident_bytes()), (KEYS, whole));
+}
+
 /// The changes of a key are put in order once, at the end. Frames may be shown newest first, and
 /// each may hold changes of the same key.
 #[test]

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(crate) struct FakeFrames {
     inner: Mutex<(u64, BTreeMap<u64, StateFrame>)>,
     reads: AtomicUsize,
+    /// After how many reads, as [`Self::reads`] counts them, one read fails.
+    fails_after: Mutex<Option<usize>>,
 }
 
 impl FakeFrames {
@@ -26,6 +28,11 @@ impl FakeFrames {
         let mut inner = self.inner.lock();
         let id = *inner.1.keys().nth(inner.1.len() / 2).expect("there are frames");
         inner.1.remove(&id);
+    }
+
+    /// Lets one read fail after this many.
+    pub(crate) fn fail_after(&self, reads: usize) {
+        *self.fails_after.lock() = Some(self.reads.load(Ordering::Relaxed) + reads);
     }
 
     /// How many frames were read since the last call.
@@ -57,7 +64,10 @@ impl Frames for FakeFrames {
         new.map(|frame| Self::put(&mut inner, frame))
     }
     fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
+        let reads = self.reads.fetch_add(1, Ordering::Relaxed);
+        if self.fails_after.lock().take_if(|after| *after == reads).is_some() {
+            return Err(StorageError::Ended("a test disk"));
+        }
         Ok(self.inner.lock().1.get(&id.0).map(|frame| frame.body.clone()))
     }
 }
