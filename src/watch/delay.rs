@@ -101,11 +101,17 @@ impl Reader {
         self.idle = now;
     }
 
-    /// It takes events.
-    pub fn takes(&mut self, taken: &Taken, now: Instant, delays: &Delays) {
-        let Taken { since, events } = taken;
-        let waited = now.saturating_duration_since(since.at);
-        if since.kept_up { &delays.kept_up } else { &delays.caught_up }.took(waited);
+    /// It takes the events of these rounds at once. The first round has waited longest, and decides
+    /// whether the stream is late.
+    pub fn takes(&mut self, taken: &[Taken], now: Instant, delays: &Delays) {
+        let waited = |since: &Since| now.saturating_duration_since(since.at);
+        let mut late_events = 0;
+        for Taken { since, events } in taken {
+            if since.kept_up { &delays.kept_up } else { &delays.caught_up }.took(waited(since));
+            late_events += if waited(since) > LATE { *events } else { 0 };
+        }
+        let Some(Taken { since, .. }) = taken.first() else { return };
+        let waited = waited(since);
         if waited <= LATE {
             self.is_late = false;
             return;
@@ -118,7 +124,7 @@ impl Reader {
             (false, true) => "this member was slow to hand them out",
             (false, false) => "they had to be read from history",
         };
-        self.late(waited, *events, by_client, reason);
+        self.late(waited, late_events, by_client, reason);
     }
 
     /// It ends, and leaves these behind.
@@ -146,6 +152,20 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::callers::Callers;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_stays_late_while_the_oldest_of_what_it_takes_is() {
+        let caller = Arc::new(Callers::default()).connected(rusd_transport::Address::Unix, "slow".into(), "");
+        let (begin, delays) = (Instant::now(), Delays::default());
+        let (mut reader, now) = (Reader::new(Some(caller), begin), begin + 3 * LATE);
+        let taken = [begin, now].map(|at| Taken { since: Since { at, kept_up: true }, events: 1 });
+        reader.takes(&taken, now, &delays);
+        reader.takes(&[], now, &delays);
+        assert_eq!((reader.is_late, delays.kept_up.observed().count), (true, 2));
+        reader.takes(&taken[1..], now, &delays);
+        assert!(!reader.is_late);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn times_of_publication_are_found_again() {

@@ -21,7 +21,7 @@
 //! | an idle watcher | about 300 bytes and its key range, here and in the index |
 //! | a stream's queue | [`watcher::QUEUE_ITEMS`] rounds, [`watcher::QUEUE_BYTES`] and one round |
 //! | all events together | a sixteenth of the memory that this process may use |
-//! | a stream's outbox | one round taken from the queue; all that it held when a watch is created |
+//! | a stream's outbox | 256 KiB of the queue and one round; all of it when a watch is created |
 //! | the hub | [`recent::RECENT_BYTES`] of recent events, one round, one catch-up chunk |
 //!
 //! The bytes of a queue are those of distinct events, and a round has [`hub::ROUND_BYTES`], or one
@@ -36,6 +36,7 @@ pub mod event;
 pub mod history;
 pub mod hub;
 pub mod interest;
+mod merge;
 pub mod range;
 pub mod recent;
 mod response;

@@ -5,6 +5,7 @@
 
 use super::delay::{Reader, Taken};
 use super::hub::{Hub, NewWatcher};
+use super::merge::Merger;
 use super::range::KeyRange;
 use super::response::Response;
 use super::sending::Sending;
@@ -28,6 +29,9 @@ pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 /// Id of a watch that was refused, and of answers that concern the whole stream.
 pub const INVALID_ID: i64 = -1;
+/// With this many items in its queue a client counts as slow, until it has caught up. The responses
+/// of a slow client are merged. Any other gets one for each round, as it does from etcd.
+pub(super) const SLOW_ITEMS: usize = 8;
 
 /// A request to watch, as it came.
 #[derive(Clone, Debug, Default)]
@@ -78,8 +82,10 @@ pub struct WatchStream {
     /// The response that was taken last.
     sending: Option<Sending>,
     /// What has just been taken out of the queue, and how long it waited isn't counted yet.
-    taken: Option<Taken>,
+    taken: Vec<Taken>,
     reader: Reader,
+    /// See [`SLOW_ITEMS`].
+    is_slow: bool,
     /// How many watches want progress notifications. Without any there is no timer.
     notified: usize,
     next_tick: Instant,
@@ -100,8 +106,23 @@ impl WatchStream {
         let tick = options.progress_interval.mul_f64(1.0 + jitter);
         let now = Instant::now();
         let (watches, outbox, next_tick) = (HashMap::new(), VecDeque::new(), now + tick);
-        let (sending, taken, reader) = (None, None, Reader::new(caller, now));
-        Self { hub, options, outlet, queue, watches, next_id: 0, outbox, sending, taken, reader, notified: 0, next_tick, tick }
+        let (sending, taken, reader) = (None, Vec::new(), Reader::new(caller, now));
+        Self {
+            hub,
+            options,
+            outlet,
+            queue,
+            watches,
+            next_id: 0,
+            outbox,
+            sending,
+            taken,
+            reader,
+            is_slow: false,
+            notified: 0,
+            next_tick,
+            tick,
+        }
     }
 
     /// Starts a watch and returns its id, or answers why it can't. The answer precedes every
@@ -187,9 +208,8 @@ impl WatchStream {
     pub async fn pop(&mut self) -> Option<Response> {
         let now = Instant::now();
         let before = self.sending.take().and_then(|sending| self.hub.send_times.sent(sending, now));
-        if let Some(taken) = self.taken.take() {
-            self.reader.takes(&taken, now, &self.hub.delays);
-        }
+        self.reader.takes(&self.taken, now, &self.hub.delays);
+        self.taken.clear();
         let Some(response) = self.outbox.pop_front() else {
             self.reader.waits(now);
             return None;
@@ -206,7 +226,9 @@ impl WatchStream {
     pub async fn wait(&mut self) {
         tokio::select! {
             item = self.queue.recv() => if let Some(item) = item {
-                self.take(item);
+                let behind = self.queue.len();
+                self.is_slow = behind + 1 >= SLOW_ITEMS || (self.is_slow && behind > 0);
+                if self.is_slow { self.take_merged(item, behind) } else { self.take(item) }
             },
             () = tokio::time::sleep_until(self.next_tick), if self.notified > 0 => self.tick(),
         }
@@ -220,13 +242,28 @@ impl WatchStream {
         }
     }
 
+    /// Takes an item, and merges its responses with those of the items `behind` it.
+    fn take_merged(&mut self, first: Queued, mut behind: usize) {
+        let (earlier, mut merger, mut next) = (self.outbox.len(), Merger::default(), Some(first));
+        while let Some(item) = next.take_if(|item| merger.makes_room(item)) {
+            self.take(item);
+            self.outbox.drain(earlier..).for_each(|response| merger.push(response));
+            if behind > 0 {
+                (next, behind) = (self.queue.try_recv().ok(), behind - 1);
+            }
+        }
+        self.outbox.extend(merger.finish());
+        if let Some(unmerged) = next {
+            self.take(unmerged);
+        }
+    }
+
     fn take(&mut self, item: Queued) {
         if self.outlet.taken(&item) {
             self.hub.unblock(&self.outlet);
         }
         self.hub.sent.add(item.events() as u64);
-        // If there are several at once, the first one has waited longest.
-        self.taken = self.taken.take().or_else(|| taken(&item));
+        self.taken.extend(taken(&item));
         self.unpack(item);
     }
 

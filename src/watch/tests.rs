@@ -3,6 +3,7 @@
 
 mod compaction;
 mod late;
+mod merged;
 mod previous;
 mod progress;
 mod random;

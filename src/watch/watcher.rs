@@ -160,7 +160,8 @@ pub enum Queued {
 }
 
 impl Queued {
-    fn bytes(&self) -> usize {
+    /// Returns how many bytes the item takes in the queue.
+    pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Round(round) => round.bytes,
             Self::Compacted { .. } => 0,
