@@ -40,14 +40,17 @@ fn full() -> bool {
 /// Which part of a full sweep is to be done, out of how many: `RUSD_PART=3/20`.
 fn part() -> (u64, u64) {
     let part = std::env::var("RUSD_PART").unwrap_or_default();
-    part.split_once('/').and_then(|(part, of)| Some((part.parse().ok()?, of.parse().ok()?))).unwrap_or((0, 1))
+    part.split_once('/').and_then(|(part, of)| Some((part.parse().ok()?, of.parse().ok()?))).unwrap_or(WHOLE)
 }
+
+/// The only part of a sweep that isn't divided.
+const WHOLE: (u64, u64) = (0, 1);
 
 /// Keeps all items for a full sweep, or those of its part; otherwise exactly `some` of them,
 /// whatever the seed, so that a test may rely on the number.
-fn choose<T>(all: &mut Vec<T>, some: u64, rng: &mut Rng) {
+fn choose<T>(all: &mut Vec<T>, some: u64, (part, of): (u64, u64), rng: &mut Rng) {
     let (mut left, mut wanted) = (all.len() as u64, number("RUSD_SWEEP").unwrap_or(some));
-    let ((part, of), mut at) = (part(), 0);
+    let mut at = 0;
     all.retain(|_| {
         at += 1;
         let taken = rng.below(left) < wanted;
@@ -71,7 +74,12 @@ struct Point {
 
 /// The points to be tested when `ops` are applied to `disk`: all that differ from the previous one,
 /// or `some` of them.
-fn points(mut disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point> {
+fn points(disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point> {
+    points_of(part(), disk, ops, seed, some)
+}
+
+/// The same for a given part of a full sweep.
+fn points_of(part: (u64, u64), mut disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point> {
     let mut all = Vec::new();
     for at in 0..=ops.len() {
         if !matches!(ops.get(at), Some(record::Op::Mark(_))) {
@@ -82,7 +90,7 @@ fn points(mut disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point
     }
     match number("RUSD_POINT") {
         Some(only) => all.retain(|point| point.at as u64 == only),
-        None => choose(&mut all, some, &mut Rng::new(seed)),
+        None => choose(&mut all, some, part, &mut Rng::new(seed)),
     }
     all
 }
@@ -228,7 +236,8 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
         let result = engine_judge::judge(image, &trace, &progress, false);
         let ops = record::stop();
         result?;
-        let mut second = points(before.clone(), &ops, point.seed, 5);
+        // The first cuts are divided already. If these were, too, most would be in no part at all.
+        let mut second = points_of(WHOLE, before.clone(), &ops, point.seed, 5);
         second.retain(|point| !full() || Rng::new(point.seed).below(2) == 0);
         record::skip_syncs(true);
         judged += sweep(before, &ops, &second, |image, _, _| engine_judge::judge(image, &trace, &progress, true));
@@ -281,7 +290,7 @@ fn spoil(bits: bool, some: u64) {
     record::skip_syncs(true);
     for (at, file) in files.iter().enumerate() {
         let mut damages = flips::damages(file, bits);
-        choose(&mut damages, some, &mut rng);
+        choose(&mut damages, some, part(), &mut rng);
         damages.into_iter().for_each(|damage| flips::damage(&directory, &files, at, damage, &expected, &mut count));
     }
     record::skip_syncs(false);
