@@ -47,17 +47,18 @@ impl Maintenance for Api {
             errors.push("etcdserver: no leader".to_string());
         }
         errors.extend(alarms.iter().map(|alarm| format!("memberID:{} alarm:{}", alarm.member_id, alarm_name(alarm.r#type))));
+        let sizes = server.state.sizes();
         Ok(Response::new(pb::StatusResponse {
             // The leader may change meanwhile, but one answer must name one.
             header: self.header(0).map(|header| pb::ResponseHeader { leader_id: if self.for_later { raft.leader } else { 0 }, ..header }),
             version: crate::names::ETCD_VERSION.into(),
-            db_size: size(server.state.held_bytes()),
+            db_size: size(sizes.held),
             leader: raft.leader,
             raft_index: raft.committed,
             raft_term: raft.term,
             raft_applied_index: raft.applied,
             errors,
-            db_size_in_use: size(server.state.live_bytes()),
+            db_size_in_use: size(sizes.live),
             is_learner: raft.is_learner,
             // The storage follows the cluster version at once.
             storage_version: server.state.cluster_version(),

@@ -52,9 +52,10 @@ pub async fn keep(metrics: &Metrics, server: &Server, hub: &Hub) {
     loop {
         ticks.tick().await;
         let now = Totals::now(metrics, server);
+        let sizes = server.state.sizes();
         let state = Sample {
-            db_size: server.state.held_bytes(),
-            db_in_use: server.state.live_bytes(),
+            db_size: sizes.held,
+            db_in_use: sizes.live,
             keys: server.state.store().key_count() as u64,
             watchers: hub.counts().watchers as u64,
             resident_bytes: process::resident(),

@@ -34,7 +34,8 @@ fn keys(page: &mut Page, sources: &Sources<'_>, measures: &Measures) {
     page.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", store.key_count() as f64);
     let reads = store.pin_count() as f64;
     page.gauge("etcd_mvcc_db_open_read_transactions", "The number of currently open read transactions", reads);
-    let (held, live) = (sources.server.state.held_bytes() as f64, sources.server.state.live_bytes() as f64);
+    let sizes = sources.server.state.sizes();
+    let (held, live) = (sizes.held as f64, sizes.live as f64);
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes.", held);
     page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Total size of the underlying database logically in use in bytes.", live);
     files(page, &sources.server.engine);

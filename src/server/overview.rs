@@ -105,12 +105,12 @@ async fn ask(links: Arc<Links>, id: u64) -> (u64, Option<pb::DescribeResponse>) 
 /// What this member tells of itself. It goes through the table of frames, which takes some
 /// milliseconds if there are a million.
 pub fn describe(server: &Server) -> pb::DescribeResponse {
-    let raft = server.consensus.status();
+    let (raft, sizes) = (server.consensus.status(), server.state.sizes());
     pb::DescribeResponse {
         rusd_version: env!("CARGO_PKG_VERSION").into(),
         applied_index: raft.applied,
         committed_index: raft.committed,
-        held_bytes: server.state.held_bytes(),
-        live_bytes: server.state.live_bytes(),
+        held_bytes: sizes.held,
+        live_bytes: sizes.live,
     }
 }

@@ -27,7 +27,7 @@ const AMPLE_BYTES: u64 = 16 << 20;
 
 /// How much log is worth keeping beside this state, if nobody who can be reached lacks it.
 pub fn ample_bytes(state: &State) -> u64 {
-    AMPLE_BYTES.max(state.live_bytes() / 8)
+    AMPLE_BYTES.max(state.sizes().live / 8)
 }
 
 /// Log is kept for other members only up to this size.

@@ -165,7 +165,7 @@ fn want_of_quota(server: &Server, size: u64) -> String {
     let limit = server.config.quota_bytes.unwrap_or(u64::MAX);
     let full = format!("the database has {} and may have {} (--quota-backend-bytes)", megabytes(size), megabytes(limit));
     // Without its history it would still be nearly full, so that advice would lead in a circle.
-    match server.state.live_bytes() > limit / 10 * 9 {
+    match server.state.sizes().live > limit / 10 * 9 {
         true => format!(
             "{full}. It holds hardly any history, so delete keys or raise the quota of all members, and run {}",
             less_history(server)

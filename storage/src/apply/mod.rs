@@ -33,7 +33,7 @@ use crate::lessor::Lessor;
 use crate::limits::Limits;
 use crate::measure::{CommandKind, Stopwatch, Unread};
 use crate::mvcc::Store;
-use crate::statelog::StateLog;
+use crate::statelog::{Sizes, StateLog};
 use crate::types::{LogPosition, REVISION_MAX};
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -147,9 +147,9 @@ impl State {
     pub fn held_bytes(&self) -> u64 {
         self.parts.read().log.held_bytes()
     }
-    /// What etcd calls the db size in use: bytes of what isn't dead.
-    pub fn live_bytes(&self) -> u64 {
-        self.parts().log.live_bytes()
+    /// The db size, and how much of it is in use. It looks at every frame.
+    pub fn sizes(&self) -> Sizes {
+        self.parts().log.sizes()
     }
     /// Makes the next sweep of the store rewrite parts of which little is dead, too.
     /// `Store::compact_step` does it.

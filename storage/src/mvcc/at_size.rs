@@ -269,6 +269,19 @@ fn a_read_that_fails_among_admissions_is_told_and_leaves_nothing_wrong() {
     assert_eq!((kvs.len(), bench.store.resident_bytes()), (KEYS, whole));
 }
 
+#[test]
+fn no_more_is_in_use_than_there_is_while_the_store_grows() {
+    let mut bench = Bench::new(LITTLE);
+    let log = bench.log.clone();
+    let writer = std::thread::spawn(move || scattered().for_each(|number| drop(bench.put(&key(number), value(number, 0)))));
+    while !writer.is_finished() {
+        let sizes = log.sizes();
+        assert!(sizes.live <= sizes.held, "{sizes:?}");
+    }
+    writer.join().expect("all is written");
+    assert!(log.sizes().live > (KEYS * VALUE_BYTES) as u64);
+}
+
 /// The changes of a key are put in order once, at the end. Frames may be shown newest first, and
 /// each may hold changes of the same key.
 #[test]

@@ -80,6 +80,15 @@ pub struct StateLog {
     measures: Arc<Measures>,
 }
 
+/// How large the state is, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Sizes {
+    /// All records, dead ones included, which etcd calls the db size.
+    pub held: u64,
+    /// The live records, which etcd calls the db size in use. It is never more than `held`.
+    pub live: u64,
+}
+
 impl StateLog {
     /// A state log on an opened engine.
     pub fn new(engine: Engine, table: FrameTable, applied: Option<LogPosition>) -> Self {
@@ -219,10 +228,12 @@ impl StateLog {
         }
     }
 
-    /// Bytes of live records, which etcd calls the db size in use.
-    pub fn live_bytes(&self) -> u64 {
+    /// Both sizes at one moment. Asked for one after the other, with a write in between, more might
+    /// be in use than there is.
+    pub fn sizes(&self) -> Sizes {
         let open = self.open.lock().live_bytes() as u64;
-        open + self.table.read().live_bytes()
+        let table = self.table.read();
+        Sizes { held: open + table.held_bytes(), live: open + table.live_bytes() }
     }
 
     /// Bytes of all records that are on disk or on their way there, which etcd calls the db size.

@@ -98,11 +98,11 @@ fn compaction_frees_frames_and_erases_tombstones() {
     }
     let before = bench.log.frame_count();
     assert!(before > 5, "{before} frames");
-    let bytes = bench.log.live_bytes();
+    let bytes = bench.log.sizes().live;
     bench.compact(bench.revision);
     bench.work();
     assert!(bench.log.frame_count() <= 3, "{} frames of {before}", bench.log.frame_count());
-    assert!(bench.log.live_bytes() * 5 < bytes);
+    assert!(bench.log.sizes().live * 5 < bytes);
     let all = bench.store.range(&range("k", "l")).expect("readable");
     bench.restart();
     assert_eq!(bench.store.range(&range("k", "l")).expect("readable"), all);
