@@ -379,6 +379,9 @@ ctl lock l --ttl=5 true
 mkfifo $D/p; ctl lock l >$D/p & exec 3<$D/p; head -n 1 <&3; kill $!; wait $!
 mkfifo $D/p; ctl lock l -w fields >$D/p & exec 3<$D/p; head -n 12 <&3 >$D/out; cat $D/out; kill -INT $!; wait $!
 mkfifo $D/p $D/q; ctl lock l >$D/p & one=$!; exec 3<$D/p; head -n 1 <&3; ctl lock l echo second & kill $one; wait $one; wait $!
+# The signal comes while the key is printed, because the key doesn't fit into the pipe.
+mkfifo $D/p; ctl lock l$(printf %0100000d 0) >$D/p & exec 3<$D/p; head -c 1 <&3; kill $!; wc -l <&3; wait $!
+ctl lock l sh -c 'kill $PPID; echo goes on'
 ctl get l --prefix
 ctl elect
 ctl elect e
@@ -386,6 +389,7 @@ ctl elect e x y
 ctl elect e x -l
 mkfifo $D/p; ctl elect e me >$D/p & exec 3<$D/p; head -n 2 <&3; kill $!; wait $!
 mkfifo $D/p $D/q; ctl elect e me >$D/p & one=$!; exec 3<$D/p; head -n 2 <&3; ctl elect e -l >$D/q & exec 4<$D/q; head -n 2 <&4; kill $one $!; wait $one; wait $!
+mkfifo $D/p; ctl elect e $(printf %0100000d 0) >$D/p & exec 3<$D/p; head -c 1 <&3; kill $!; wc -l <&3; wait $!
 ctl get e --prefix
 
 # ---- users and roles

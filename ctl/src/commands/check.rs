@@ -1,7 +1,7 @@
 //! `check perf` and `check datascale`: whether a cluster keeps up with a load, and how much
 //! memory keys take.
 
-use super::lock::stopped;
+use super::stop::Stop;
 use crate::Call;
 use crate::client::{Client, Failure, Until, client, method, page, prefix_end};
 use crate::exit::{BAD_VALUE, Exit, FAILED, INVALID_INPUT, Outcome, refuse};
@@ -176,10 +176,11 @@ pub async fn perf(mut call: Call) -> Outcome {
     let settings = call.settings().await?;
     let load = Load::new(&settings, clients, call.flags.bytes("prefix"), (256, 1024), "'etcdctl del --prefix PREFIX'").await?;
     let load = Load { count: u64::MAX, per_second: Some(per_second), ..load };
+    let mut stop = Stop::listen();
     let start = Instant::now();
     let outcomes = tokio::select! {
         outcomes = load.run(Some(start + PERF)) => outcomes,
-        () = stopped() => Outcomes::default(),
+        () = stop.came() => Outcomes::default(),
     };
     let took = start.elapsed().as_secs_f64();
     let revision = match load.delete().await {

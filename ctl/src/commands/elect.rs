@@ -1,12 +1,13 @@
 //! `elect`: who has the lock is the leader, and the key's value is what they propose.
 
-use super::lock::{Own, is_created_at, oldest, stopped};
+use super::lock::{Own, is_created_at, oldest};
+use super::stop::Stop;
 use crate::Call;
 use crate::client::{Client, Session, Watcher, prefix_end};
-use crate::exit::{BAD_WORDS, FAILED, Outcome, refuse};
+use crate::exit::{BAD_WORDS, Exit, FAILED, Outcome, refuse};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
-use crate::pb::{DeleteRangeRequest, KeyValue, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, WatchCreateRequest};
+use crate::pb::{DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest, WatchCreateRequest};
 use crate::print::{Keys, Printer};
 
 /// How long a leader's key outlives a leader that has died.
@@ -24,28 +25,33 @@ pub async fn elect(mut call: Call) -> Outcome {
         None if !listen => refuse(BAD_WORDS, "no proposal argument but -l not set"),
         Some(_) if listen => refuse(BAD_WORDS, "proposal given but -l is set"),
         Some(proposal) => campaign(&client, printer, &prefix, proposal).await,
-        None => tokio::select! {
-            () = stopped() => Ok(()),
-            outcome = observe(&client, printer, &prefix) => outcome,
-        },
+        None => {
+            let mut stop = Stop::listen();
+            tokio::select! {
+                () = stop.came() => Ok(()),
+                outcome = observe(&client, printer, &prefix) => outcome,
+            }
+        }
     }
 }
 
 async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[u8]) -> Outcome {
     let mut session = Session::new(client, TTL_SECS).await?;
-    let mut stop = std::pin::pin!(stopped());
-    let (own, _) = Own::create(client, prefix, &session, proposal.to_vec()).await?;
-    let elected = tokio::select! {
-        elected = own.wait(client, prefix) => elected,
-        () = &mut stop => refuse(FAILED, "context canceled"),
+    let mut stop = Stop::listen();
+    let (own, _) = stop.unless(Own::create(client, prefix, &session, proposal.to_vec())).await?;
+    let elected = async {
+        own.wait(client, prefix).await?;
+        Ok::<_, Exit>(own.get(client).await?)
     };
-    if elected.is_err() {
-        resign(client, &own).await?;
-        return elected;
+    match stop.unless(elected).await {
+        Ok(kept) => kept.print(printer)?,
+        Err(exit) => {
+            resign(client, &own).await?;
+            return Err(exit);
+        }
     }
-    client.range(RangeRequest { key: own.key.clone(), ..RangeRequest::default() }, None).await?.print(printer)?;
     tokio::select! {
-        () = stop => resign(client, &own).await,
+        () = stop.came() => resign(client, &own).await,
         () = session.lost() => refuse(FAILED, "elect: session expired"),
     }
 }

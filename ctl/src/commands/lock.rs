@@ -1,5 +1,6 @@
 //! `lock`: a key for each who wants the lock. Whose key is the oldest has it.
 
+use super::stop::Stop;
 use super::watch::failure;
 use crate::Call;
 use crate::client::{Client, Failure, Session, Watcher};
@@ -18,21 +19,9 @@ use crate::print::Keys;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::Stdio;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// How long a lock lives after its owner, if the flag says nothing that makes sense.
 const TTL_SECS: i64 = 60;
-
-/// A request to stop, by Ctrl-C or from whoever ends the process.
-pub async fn stopped() {
-    let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
-}
 
 /// A key of one's own below a name: the lease's id, so that it is nobody else's.
 pub struct Own {
@@ -82,6 +71,11 @@ impl Own {
         }
     }
 
+    /// Reads the key.
+    pub async fn get(&self, client: &Client) -> Result<RangeResponse, Failure> {
+        client.range(RangeRequest { key: self.key.clone(), ..RangeRequest::default() }, None).await
+    }
+
     pub async fn delete(&self, client: &Client) -> Result<(), Failure> {
         client.delete(DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() }, None).await.map(|_| ())
     }
@@ -124,51 +118,53 @@ pub async fn lock(mut call: Call) -> Outcome {
     let ttl = Some(call.flags.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(TTL_SECS);
     let mut session = Session::new(&client, ttl).await?;
     let prefix = [&call.words[0][..], b"/"].concat();
-    let mut stop = std::pin::pin!(stopped());
-    let (own, answer) = Own::create(&client, &prefix, &session, Word::new()).await?;
-    let owner = found(&answer.responses, 1).and_then(|owner| owner.kvs.first());
-    let mut revision = answer.header.map_or(0, |header| header.revision);
-    if owner.is_some_and(|owner| owner.create_revision != own.revision) {
-        let waited = tokio::select! {
-            waited = own.wait(&client, &prefix) => waited,
-            () = &mut stop => refuse(FAILED, "context canceled"),
-        };
-        if waited.is_err() {
-            own.delete(&client).await?;
-            return waited;
-        }
-        let kept = client.range(RangeRequest { key: own.key.clone(), ..RangeRequest::default() }, None).await?;
-        if kept.kvs.is_empty() {
-            return refuse(FAILED, "mutex: session is expired");
-        }
-        revision = kept.header.map_or(0, |header| header.revision);
-    }
+    let mut stop = Stop::listen();
+    let (own, answer) = stop.unless(Own::create(&client, &prefix, &session, Word::new())).await?;
+    let revision = or_give_up(stop.unless(turn(&client, &own, &prefix, &answer)).await, &client, &own).await?;
     if call.words.len() > 1 {
-        return run(&client, &own, revision, &call.words[1..], stop).await;
+        return run(&client, &own, revision, &call.words[1..]).await;
     }
-    let kept = client.range(RangeRequest { key: own.key.clone(), ..RangeRequest::default() }, None).await?;
+    let kept = or_give_up(stop.unless(own.get(&client)).await, &client, &own).await?;
     if kept.kvs.is_empty() {
         return refuse(FAILED, "lock lost on init");
     }
     kept.print(printer)?;
     tokio::select! {
-        () = stop => Ok(own.delete(&client).await?),
+        () = stop.came() => Ok(own.delete(&client).await?),
         () = session.lost() => refuse(FAILED, "session expired"),
     }
 }
 
+/// Waits until the key that `created` tells of has the lock. Returns the revision of that moment.
+async fn turn(client: &Client, own: &Own, prefix: &[u8], created: &TxnResponse) -> Result<i64, Exit> {
+    let owner = found(&created.responses, 1).and_then(|owner| owner.kvs.first());
+    if owner.is_none_or(|owner| owner.create_revision == own.revision) {
+        return Ok(created.header.map_or(0, |header| header.revision));
+    }
+    own.wait(client, prefix).await?;
+    let kept = own.get(client).await?;
+    if kept.kvs.is_empty() {
+        return refuse(FAILED, "mutex: session is expired");
+    }
+    Ok(kept.header.map_or(0, |header| header.revision))
+}
+
+/// Deletes the key after a step that failed, so that nobody has to wait for the end of its lease.
+async fn or_give_up<T>(step: Result<T, Exit>, client: &Client, own: &Own) -> Result<T, Exit> {
+    if step.is_err() {
+        own.delete(client).await?;
+    }
+    step
+}
+
 /// Runs a command that finds the lock in its environment, and ends as it ends. Signals are left to
 /// the command, so that the lock is given back after it.
-async fn run(client: &Client, own: &Own, revision: i64, words: &[Word], stop: impl Future<Output = ()>) -> Outcome {
+async fn run(client: &Client, own: &Own, revision: i64, words: &[Word]) -> Outcome {
     let words: Vec<OsString> = words.iter().cloned().map(OsString::from_vec).collect();
     let mut command = tokio::process::Command::new(&words[0]);
     command.args(&words[1..]).stdin(Stdio::null());
     command.env("ETCD_LOCK_KEY", OsString::from_vec(own.key.clone())).env("ETCD_LOCK_REV", revision.to_string());
-    let mut running = std::pin::pin!(command.status());
-    let ended = tokio::select! {
-        ended = &mut running => ended,
-        () = stop => running.await,
-    };
+    let ended = command.status().await;
     let unlocked = own.delete(client).await;
     match failure(&words[0], ended) {
         Some((code, why)) => refuse(code, why),

@@ -13,6 +13,7 @@ pub mod member;
 pub mod mirror;
 pub mod role;
 pub mod snapshot;
+mod stop;
 pub mod txn;
 pub mod watch;
 

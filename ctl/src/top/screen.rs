@@ -47,13 +47,7 @@ impl Screen {
     /// Takes it. Keys come until the program ends.
     pub fn open() -> io::Result<(Self, Receiver<Key>)> {
         let before = tcgetattr(io::stdin())?;
-        let mut ours = before.clone();
-        ours.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
-        // Whoever stops it would get back a terminal that isn't theirs.
-        ours.special_codes[SpecialCodeIndex::VSUSP] = 0;
-        tcsetattr(io::stdin(), OptionalActions::Now, &ours)?;
-        let screen = Self(before);
-        write(ENTER);
+        // Signals come first, because one that ended the process would leave the terminal changed.
         let (keys, received) = mpsc::channel(WAITING_MAX);
         for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
             let (mut signals, keys) = (signal(kind)?, keys.clone());
@@ -62,6 +56,13 @@ impl Screen {
                 let _ = keys.send(Key::Quit).await;
             });
         }
+        let mut ours = before.clone();
+        ours.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
+        // Whoever stops it would get back a terminal that isn't theirs.
+        ours.special_codes[SpecialCodeIndex::VSUSP] = 0;
+        tcsetattr(io::stdin(), OptionalActions::Now, &ours)?;
+        let screen = Self(before);
+        write(ENTER);
         tokio::spawn(read(keys));
         Ok((screen, received))
     }
