@@ -191,13 +191,13 @@ ctl txn extra </dev/null
 
 # ---- watches
 ctl put w 1 && ctl put w 2 && ctl del w && ctl put w 3
-ctl watch w --rev=2 -- sh -c 'echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; kill $PPID'
-ctl watch w --rev=2 --prev-kv -w json -- sh -c 'kill $PPID'
-ctl watch w --rev=2 --prev-kv -w fields -- sh -c 'kill $PPID'
-ctl watch w --rev=2 --prev-kv --hex -- sh -c 'kill $PPID'
-ctl watch w --rev=2 -w protobuf -- sh -c 'kill $PPID'
-ctl watch --prefix w --rev=2 -- sh -c 'kill $PPID'
-ctl watch w x --rev=2 -- sh -c 'kill $PPID'
+ctl watch w --rev=2 -- sh -c 'echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; exit 3'
+ctl watch w --rev=2 --prev-kv -w json -- sh -c 'exit 3'
+ctl watch w --rev=2 --prev-kv -w fields -- sh -c 'exit 3'
+ctl watch w --rev=2 --prev-kv --hex -- sh -c 'exit 3'
+ctl watch w --rev=2 -w protobuf -- sh -c 'exit 3'
+ctl watch --prefix w --rev=2 -- sh -c 'exit 3'
+ctl watch w x --rev=2 -- sh -c 'exit 3'
 ctl watch w --rev=2 -- sh -c 'exit 3'
 ctl watch w --rev=2 -- no-such-program
 ctl watch w --rev=2 -w table
@@ -208,16 +208,16 @@ ctl watch --rev 3
 ctl watch w --
 ctl watch --prefix a b
 ctl watch w --nope
-ETCDCTL_WATCH_KEY=w ctl watch --rev=2 -- sh -c 'kill $PPID'
-ETCDCTL_WATCH_KEY=w ETCDCTL_WATCH_RANGE_END=x ctl watch --rev=2 -- sh -c 'kill $PPID'
+ETCDCTL_WATCH_KEY=w ctl watch --rev=2 -- sh -c 'exit 3'
+ETCDCTL_WATCH_KEY=w ETCDCTL_WATCH_RANGE_END=x ctl watch --rev=2 -- sh -c 'exit 3'
 ETCDCTL_WATCH_KEY=w ctl watch w
 ETCDCTL_WATCH_RANGE_END=w ctl watch
 printf 'foo\nwatch\n\n"x\nwatch --prefix a b\n' | ctl watch -i
 printf 'watch a --nope\n' | ctl watch -i
 printf 'watch a --\n' | ctl watch -i
 ctl watch -i </dev/null
-mkfifo $D/p; exec 3<>$D/p; printf 'watch w --rev=2 -- sh -c "kill \$PPID"\n' >&3; ctl watch -i <$D/p
-mkfifo $D/p; exec 3<>$D/p; printf 'watch w --rev=2 --prev-kv -- sh -c "kill \$PPID"\n' >&3; ctl watch -i -w json <$D/p
+mkfifo $D/p; exec 3<>$D/p; printf 'watch w --rev=2 -- sh -c "exit 3"\n' >&3; ctl watch -i <$D/p
+mkfifo $D/p; exec 3<>$D/p; printf 'watch w --rev=2 --prev-kv -- sh -c "exit 3"\n' >&3; ctl watch -i -w json <$D/p
 
 # ---- compaction
 ctl compaction
@@ -320,7 +320,7 @@ ctl endpoint status | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/; s/([Bb]Size
 ctl endpoint status -w json | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/; s/([Bb]Size(InUse)?" ?: ?)[0-9]+/\1SIZE/g'
 ctl endpoint status -w fields | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/; s/([Bb]Size(InUse)?" ?: ?)[0-9]+/\1SIZE/g'
 ctl endpoint status -w fields --hex | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/; s/([Bb]Size(InUse)?" ?: ?)[0-9]+/\1SIZE/g'
-ctl endpoint status -w table | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/; s/([Bb]Size(InUse)?" ?: ?)[0-9]+/\1SIZE/g'
+ctl endpoint status -w table | tr -s ' -' | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/; s/([Bb]Size(InUse)?" ?: ?)[0-9]+/\1SIZE/g'
 ctl endpoint status --cluster | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/; s/([Bb]Size(InUse)?" ?: ?)[0-9]+/\1SIZE/g'
 ctl endpoint hashkv | cut -d, -f1
 ctl endpoint hashkv --rev 99999
@@ -369,7 +369,8 @@ ctl snapshot nope
 # ---- locks and elections
 ctl lock l echo inside
 ctl lock l sh -c 'exit 3'
-ctl lock l sh -c 'kill -9 $$'
+ctl lock l -- sh -c 'exit 3'
+ctl lock l -- sh -c 'kill -9 $$'
 ctl lock l no-such-program
 ctl lock l /no/such/program
 ctl lock l -- sh -c 'test -n "$ETCD_LOCK_KEY" && test "$ETCD_LOCK_REV" -gt 1 && echo both'
@@ -381,14 +382,14 @@ mkfifo $D/p; ctl lock l -w fields >$D/p & exec 3<$D/p; head -n 12 <&3 >$D/out; c
 mkfifo $D/p $D/q; ctl lock l >$D/p & one=$!; exec 3<$D/p; head -n 1 <&3; ctl lock l echo second & kill $one; wait $one; wait $!
 # The signal comes while the key is printed, because the key doesn't fit into the pipe.
 mkfifo $D/p; ctl lock l$(printf %0100000d 0) >$D/p & exec 3<$D/p; head -c 1 <&3; kill $!; wc -l <&3; wait $!
-ctl lock l sh -c 'kill $PPID; echo goes on'
+ctl lock l -- sh -c 'kill -TERM $PPID; echo goes on'
 ctl get l --prefix
 ctl elect
 ctl elect e
 ctl elect e x y
 ctl elect e x -l
 mkfifo $D/p; ctl elect e me >$D/p & exec 3<$D/p; head -n 2 <&3; kill $!; wait $!
-mkfifo $D/p $D/q; ctl elect e me >$D/p & one=$!; exec 3<$D/p; head -n 2 <&3; ctl elect e -l >$D/q & exec 4<$D/q; head -n 2 <&4; kill $one $!; wait $one; wait $!
+mkfifo $D/p $D/q; ctl elect e me >$D/p & one=$!; exec 3<$D/p; head -n 2 <&3; ctl elect e -l >$D/q & exec 4<$D/q; head -n 2 <&4; kill $!; wait $!; echo $?; kill $one; wait $one
 mkfifo $D/p; ctl elect e $(printf %0100000d 0) >$D/p & exec 3<$D/p; head -c 1 <&3; kill $!; wc -l <&3; wait $!
 ctl get e --prefix
 

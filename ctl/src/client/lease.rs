@@ -1,7 +1,9 @@
 //! Leases that are kept alive as long as somebody needs them.
 
 use super::{Client, Failure, method};
-use crate::pb::{LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use crate::pb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+};
 use std::time::Duration;
 use tokio::sync::mpsc::{self, Receiver, Sender, error::TrySendError};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -23,6 +25,11 @@ impl Session {
         let request = LeaseGrantRequest { ttl: ttl_secs, ..LeaseGrantRequest::default() };
         let granted: LeaseGrantResponse = client.call(method::LEASE_GRANT, request, None).await?;
         Ok(Self { lease: granted.id, answers: keep_alive(client, granted.id) })
+    }
+
+    /// Ends the lease, and so its keys, even one that is still on its way to the cluster.
+    pub async fn revoke(&self, client: &Client) -> Result<LeaseRevokeResponse, Failure> {
+        client.call(method::LEASE_REVOKE, LeaseRevokeRequest { id: self.lease }, None).await
     }
 
     /// Waits until the lease is lost.

@@ -16,7 +16,7 @@ use crate::settings::Settings;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -52,6 +52,8 @@ struct Load {
     /// How many there are, and how many a second at most.
     count: u64,
     per_second: Option<u32>,
+    /// No more puts begin once this is set.
+    is_over: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
@@ -71,7 +73,7 @@ impl Load {
             let (quoted, plain) = (quote(&prefix), text(&prefix));
             return refuse(INVALID_INPUT, format!("prefix {quoted} has keys. Delete with {} first", advice.replace("PREFIX", &plain)));
         }
-        Ok(Self { clients: connected, prefix, sizes, count: 0, per_second: None })
+        Ok(Self { clients: connected, prefix, sizes, count: 0, per_second: None, is_over: Arc::default() })
     }
 
     /// Runs until all is done, or until the time is over. Each client takes the next put when it
@@ -80,7 +82,7 @@ impl Load {
         let (next, start, mut tasks) = (Arc::new(AtomicU64::new(0)), Instant::now(), JoinSet::new());
         for client in &self.clients {
             let (client, next, prefix, (key_size, value_size)) = (client.clone(), next.clone(), self.prefix.clone(), self.sizes);
-            let (count, per_second) = (self.count, self.per_second);
+            let (count, per_second, is_over) = (self.count, self.per_second, self.is_over.clone());
             tasks.spawn(async move {
                 let mut outcomes = Outcomes::default();
                 loop {
@@ -91,7 +93,7 @@ impl Load {
                     if let Some(per_second) = per_second {
                         sleep_until(start + Duration::from_secs(1).mul_f64(place as f64 / f64::from(per_second))).await;
                     }
-                    if until.is_some_and(|until| Instant::now() >= until) {
+                    if is_over.load(Ordering::Relaxed) || until.is_some_and(|until| Instant::now() >= until) {
                         return outcomes;
                     }
                     let mut key = prefix.clone();
@@ -178,9 +180,14 @@ pub async fn perf(mut call: Call) -> Outcome {
     let load = Load { count: u64::MAX, per_second: Some(per_second), ..load };
     let mut stop = Stop::listen();
     let start = Instant::now();
+    let mut running = std::pin::pin!(load.run(Some(start + PERF)));
     let outcomes = tokio::select! {
-        outcomes = load.run(Some(start + PERF)) => outcomes,
-        () = stop.came() => Outcomes::default(),
+        outcomes = &mut running => outcomes,
+        () = stop.came() => {
+            // A put that is under way could come after the delete, and its key would stay.
+            load.is_over.store(true, Ordering::Relaxed);
+            stop.clean_up(async { Outcome::Ok(running.await) }).await?
+        }
     };
     let took = start.elapsed().as_secs_f64();
     let revision = match load.delete().await {

@@ -1,10 +1,10 @@
 //! `elect`: who has the lock is the leader, and the key's value is what they propose.
 
-use super::lock::{Own, is_created_at, oldest};
+use super::lock::{Own, is_created_at, oldest, step};
 use super::stop::Stop;
 use crate::Call;
 use crate::client::{Client, Session, Watcher, prefix_end};
-use crate::exit::{BAD_WORDS, Exit, FAILED, Outcome, refuse};
+use crate::exit::{BAD_WORDS, FAILED, Outcome, refuse};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
 use crate::pb::{DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest, WatchCreateRequest};
@@ -38,20 +38,15 @@ pub async fn elect(mut call: Call) -> Outcome {
 async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[u8]) -> Outcome {
     let mut session = Session::new(client, TTL_SECS).await?;
     let mut stop = Stop::listen();
-    let (own, _) = stop.unless(Own::create(client, prefix, &session, proposal.to_vec())).await?;
     let elected = async {
+        let (own, _) = Own::create(client, prefix, &session, proposal.to_vec()).await?;
         own.wait(client, prefix).await?;
-        Ok::<_, Exit>(own.get(client).await?)
+        Ok((own.get(client).await?, own))
     };
-    match stop.unless(elected).await {
-        Ok(kept) => kept.print(printer)?,
-        Err(exit) => {
-            resign(client, &own).await?;
-            return Err(exit);
-        }
-    }
+    let (kept, own) = step(&mut stop, client, &session, elected).await?;
+    kept.print(printer)?;
     tokio::select! {
-        () = stop.came() => resign(client, &own).await,
+        () = stop.came() => stop.clean_up(resign(client, &own)).await,
         () = session.lost() => refuse(FAILED, "elect: session expired"),
     }
 }

@@ -119,18 +119,21 @@ pub async fn lock(mut call: Call) -> Outcome {
     let mut session = Session::new(&client, ttl).await?;
     let prefix = [&call.words[0][..], b"/"].concat();
     let mut stop = Stop::listen();
-    let (own, answer) = stop.unless(Own::create(&client, &prefix, &session, Word::new())).await?;
-    let revision = or_give_up(stop.unless(turn(&client, &own, &prefix, &answer)).await, &client, &own).await?;
+    let taking = async {
+        let (own, created) = Own::create(&client, &prefix, &session, Word::new()).await?;
+        Ok((turn(&client, &own, &prefix, &created).await?, own))
+    };
+    let (revision, own) = step(&mut stop, &client, &session, taking).await?;
     if call.words.len() > 1 {
-        return run(&client, &own, revision, &call.words[1..]).await;
+        return run(&client, &own, revision, &call.words[1..], stop).await;
     }
-    let kept = or_give_up(stop.unless(own.get(&client)).await, &client, &own).await?;
+    let kept = step(&mut stop, &client, &session, async { Ok(own.get(&client).await?) }).await?;
     if kept.kvs.is_empty() {
         return refuse(FAILED, "lock lost on init");
     }
     kept.print(printer)?;
     tokio::select! {
-        () = stop.came() => Ok(own.delete(&client).await?),
+        () = stop.came() => stop.clean_up(own.delete(&client)).await,
         () = session.lost() => refuse(FAILED, "session expired"),
     }
 }
@@ -149,25 +152,28 @@ async fn turn(client: &Client, own: &Own, prefix: &[u8], created: &TxnResponse) 
     Ok(kept.header.map_or(0, |header| header.revision))
 }
 
-/// Deletes the key after a step that failed, so that nobody has to wait for the end of its lease.
-async fn or_give_up<T>(step: Result<T, Exit>, client: &Client, own: &Own) -> Result<T, Exit> {
-    if step.is_err() {
-        own.delete(client).await?;
+/// Takes a step on the way to a lock. If that fails, or a signal ends it, the session's key is
+/// removed, so that nobody has to wait for the end of its lease.
+pub async fn step<T>(stop: &mut Stop, client: &Client, session: &Session, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let outcome = stop.unless(work).await;
+    if outcome.is_err() {
+        // The user must hear of the first failure.
+        let _ = stop.clean_up(session.revoke(client)).await;
     }
-    step
+    outcome
 }
 
 /// Runs a command that finds the lock in its environment, and ends as it ends. Signals are left to
 /// the command, so that the lock is given back after it.
-async fn run(client: &Client, own: &Own, revision: i64, words: &[Word]) -> Outcome {
+async fn run(client: &Client, own: &Own, revision: i64, words: &[Word], mut stop: Stop) -> Outcome {
     let words: Vec<OsString> = words.iter().cloned().map(OsString::from_vec).collect();
     let mut command = tokio::process::Command::new(&words[0]);
     command.args(&words[1..]).stdin(Stdio::null());
     command.env("ETCD_LOCK_KEY", OsString::from_vec(own.key.clone())).env("ETCD_LOCK_REV", revision.to_string());
     let ended = command.status().await;
-    let unlocked = own.delete(client).await;
+    let unlocked = stop.clean_up(own.delete(client)).await;
     match failure(&words[0], ended) {
         Some((code, why)) => refuse(code, why),
-        None => Ok(unlocked?),
+        None => unlocked,
     }
 }

@@ -49,7 +49,7 @@ impl Screen {
         let before = tcgetattr(io::stdin())?;
         // Signals come first, because one that ended the process would leave the terminal changed.
         let (keys, received) = mpsc::channel(WAITING_MAX);
-        for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
+        for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()] {
             let (mut signals, keys) = (signal(kind)?, keys.clone());
             tokio::spawn(async move {
                 signals.recv().await;

@@ -100,6 +100,8 @@ fn plain(line: &str, ids: &[String]) -> String {
                 continue;
             }
             _ if digits.len() >= ID_DIGITS && !ids.iter().any(|id| id == digits) => plain.push_str("ID"),
+            // The key of a lock ends in the id of a lease, without its leading zeros.
+            _ if digits.len() >= ID_DIGITS / 2 && plain.ends_with('/') => plain.push_str("ID"),
             _ if digits.len() == 3 && digits.starts_with("99") || digits == "1000" => plain.push_str("TTL"),
             _ => plain.push_str(digits),
         }
