@@ -24,7 +24,7 @@ const QUEUE_BYTES: usize = 16 << 20;
 const BATCH: usize = 256;
 /// How many bytes they may have together, unless a single one is larger.
 const BATCH_BYTES: usize = 1 << 20;
-/// Pause between attempts to reach the leader.
+/// Pause between attempts to reach the same leader.
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Told about proposals that were certainly or possibly not appended.
@@ -129,7 +129,7 @@ impl Pump {
             if leader == me {
                 self.hand_back(me).await;
             } else if !self.serve(leader).await {
-                tokio::time::sleep(RETRY).await;
+                let _ = tokio::time::timeout(RETRY, other(&mut self.leader, leader)).await;
             }
         }
     }

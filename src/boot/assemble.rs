@@ -304,7 +304,7 @@ fn peer_table(stored: &Stored, state: &State) -> Arc<PeerTable> {
 /// Adds what only clients ask.
 fn api(server: Arc<Server>, leases: Arc<Leases>, results: &Results, front: &Handle) -> Api {
     let there = RemoteLeases::new(server.consensus.clone(), LEASE_FORWARD);
-    let routing = LeaseRouting::new(leases.clone(), there, server.config.request_timeout());
+    let routing = LeaseRouting::new(leases.clone(), there, server.consensus.turnover().clone(), server.config.request_timeout());
     let (waiters, tokens) = (results.waiters.clone(), results.tokens.clone());
     Api {
         access: Access::new(&server.config, server.state.clone(), waiters, server.read.clone(), tokens),

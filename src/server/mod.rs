@@ -10,6 +10,7 @@ pub mod members;
 pub mod overview;
 pub mod peers;
 pub mod requests;
+pub mod turnover;
 
 pub use error::Error;
 

@@ -85,17 +85,16 @@ impl Consensus {
     /// # Errors
     /// Consensus has ended.
     pub async fn effective_membership(&self) -> Result<Effective, AppendFailure> {
-        self.raft()
-            .with_raft_state(|state| {
-                let effective = state.membership_state.effective();
-                Effective {
-                    at: effective.log_id().as_ref().map(position),
-                    voters: effective.voter_ids().collect(),
-                    peer_urls: effective.membership().nodes().map(|(id, node)| (*id, node.peer_urls.clone())).collect(),
-                }
-            })
-            .await
-            .map_err(|_| AppendFailure::Stopped)
+        self.look(|state| {
+            let effective = state.membership_state.effective();
+            Effective {
+                at: effective.log_id().as_ref().map(position),
+                voters: effective.voter_ids().collect(),
+                peer_urls: effective.membership().nodes().map(|(id, node)| (*id, node.peer_urls.clone())).collect(),
+            }
+        })
+        .await
+        .ok_or(AppendFailure::Stopped)
     }
 
     /// Appends the entry and waits until this member has applied it. `base` is the membership it

@@ -47,6 +47,8 @@ use crate::server::Error;
 use crate::server::consensus::standing::Standing;
 use crate::server::consensus::view::{Glance, View};
 use crate::server::consensus::waiters::Waiters;
+use crate::server::turnover::Turnover;
+use openraft::RaftState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -57,7 +59,7 @@ use rusd_storage::transfer::Moment;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 /// A running openraft, and what is known about leadership.
@@ -74,6 +76,7 @@ pub struct Consensus {
     view: watch::Sender<View>,
     glance: Glance,
     leader: watch::Sender<u64>,
+    turnover: Turnover,
     leader_changes: AtomicU64,
     has_led: AtomicBool,
     failed: watch::Sender<Option<String>>,
@@ -94,6 +97,14 @@ impl Consensus {
         &self.raft
     }
 
+    /// Looks at openraft's state, in its core; `None` once that has stopped. openraft's own
+    /// `with_raft_state` logs an error whenever the request that asked was given up meanwhile.
+    pub(crate) async fn look<T: Send + 'static>(&self, at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static) -> Option<T> {
+        let (tell, told) = oneshot::channel();
+        self.raft.external_request(|state| drop(tell.send(at(state)))).await.ok()?;
+        told.await.ok()
+    }
+
     /// This member's id.
     pub fn member_id(&self) -> u64 {
         self.member_id
@@ -112,6 +123,11 @@ impl Consensus {
     /// The links to the other members.
     pub fn links(&self) -> &Arc<Links> {
         &self.links
+    }
+
+    /// Tells requests when another attempt is worth it.
+    pub fn turnover(&self) -> &Turnover {
+        &self.turnover
     }
 
     /// Cancelled when this member stops.

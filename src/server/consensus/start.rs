@@ -6,6 +6,7 @@ use crate::server::consensus::standing::Standing;
 use crate::server::consensus::view::{Glance, view_of};
 use crate::server::consensus::waiters::Waiters;
 use crate::server::consensus::{Consensus, Times};
+use crate::server::turnover::Turnover;
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
@@ -86,6 +87,8 @@ impl Consensus {
         let raft = Raft::new(identity.member_id, Arc::new(raft_config), Factory::new(links.clone()), log_store, state_machine);
         let raft = raft.await.map_err(|error| StartError::Storage(error.to_string()))?;
         let first = view_of(&raft.server_metrics().borrow_watched(), Instant::now());
+        let leader = watch::Sender::new(first.leader);
+        let turnover = Turnover::new(leader.subscribe(), waiters.watch_applied_term());
         let consensus = Arc::new(Self {
             data: raft.data_metrics(),
             raft,
@@ -98,7 +101,8 @@ impl Consensus {
             standing: Standing::default(),
             view: watch::Sender::new(first),
             glance: Glance::default(),
-            leader: watch::Sender::new(first.leader),
+            leader,
+            turnover,
             leader_changes: AtomicU64::new(0),
             has_led: AtomicBool::new(false),
             failed: watch::Sender::new(None),

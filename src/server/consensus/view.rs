@@ -221,8 +221,9 @@ impl Consensus {
             if new.leader != 0 {
                 self.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
+            // Requests go by this, and a log may make its writer wait.
+            self.leader.send_replace(new.leader);
             tracing::info!(leader = format!("{:x}", new.leader), term = new.term, "leader changed");
         }
-        self.leader.send_if_modified(|leader| std::mem::replace(leader, new.leader) != new.leader);
     }
 }

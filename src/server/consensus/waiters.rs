@@ -55,13 +55,15 @@ pub struct Waiters {
     applied: watch::Sender<u64>,
     applied_now: AtomicU64,
     era: watch::Sender<Era>,
+    /// The term of the era, for those who need nothing else of it.
+    applied_term: watch::Sender<u64>,
 }
 
 /// A point in the history of applied entries. It serves to judge later whether a proposal was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Era {
     /// Term of the last applied entry.
-    term: u64,
+    pub term: u64,
     /// How many snapshots were installed. The entries in a snapshot are applied without telling
     /// their proposers.
     installs: u64,
@@ -79,6 +81,7 @@ impl Waiters {
             applied: watch::Sender::new(0),
             applied_now: AtomicU64::new(0),
             era: watch::Sender::default(),
+            applied_term: watch::Sender::new(0),
         })
     }
 
@@ -123,6 +126,11 @@ impl Waiters {
     /// [`Self::lost`].
     pub fn era(&self) -> Era {
         *self.era.borrow()
+    }
+
+    /// Returns a watch on the term of the last applied entry.
+    pub fn watch_applied_term(&self) -> watch::Receiver<u64> {
+        self.applied_term.subscribe()
     }
 
     /// Resolves once a proposal that was made in `era` for a leader of `term` is known to be lost.
@@ -189,6 +197,7 @@ impl ResultSink for Waiters {
         self.applied.send_modify(|index| *index = (*index).max(applied.index + 1));
         if self.era.borrow().term < applied.term {
             self.era.send_modify(|era| era.term = applied.term);
+            self.applied_term.send_replace(applied.term);
         }
     }
 

@@ -4,10 +4,11 @@
 //! While a call is under way, new keep-alives collect and make up the next one. Renewing twice is
 //! harmless, so a call that failed is made again, to whoever leads then, until the request's time
 //! is up. So is the question for a lease whose time is over: the leader doesn't let the others of
-//! the call wait until it is gone.
+//! the call wait until it is gone. Nobody waits for a leader that has been replaced.
 
 use crate::server::Error;
 use crate::server::leases::{LeaderLeases, TimeToLive, Until};
+use crate::server::turnover::Turnover;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -36,6 +37,7 @@ const RETRY_MAX: Duration = Duration::from_millis(400);
 pub struct LeaseRouting {
     here: Arc<dyn LeaderLeases>,
     there: Arc<dyn LeaderLeases>,
+    turnover: Turnover,
     request_timeout: Duration,
     gathered: Mutex<Gathered>,
 }
@@ -67,8 +69,8 @@ enum NoRenewal {
 
 impl LeaseRouting {
     /// The comment of the type explains `here` and `there`.
-    pub fn new(here: Arc<dyn LeaderLeases>, there: Arc<dyn LeaderLeases>, request_timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { here, there, request_timeout, gathered: Mutex::default() })
+    pub fn new(here: Arc<dyn LeaderLeases>, there: Arc<dyn LeaderLeases>, turnover: Turnover, request_timeout: Duration) -> Arc<Self> {
+        Arc::new(Self { here, there, turnover, request_timeout, gathered: Mutex::default() })
     }
 
     /// Returns what callers use. Its calls keep `self` alive, because they outlive the caller
@@ -77,11 +79,17 @@ impl LeaseRouting {
         Arc::new(Routed(self.clone()))
     }
 
+    /// Waits for a leader's answer, here or there, as long as no other one leads.
+    async fn answer<T>(&self, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.turnover.unless_replaced(self.turnover.known(), asked).await.unwrap_or(Err(Error::NotLeader))
+    }
+
     async fn renew(self: &Arc<Self>, ids: Vec<i64>, until: Until) -> Result<Vec<Option<i64>>, Error> {
         let deadline = Instant::now() + self.request_timeout;
         let (mut pause, mut failure) = (RETRY, NoRenewal::NoLeader);
         loop {
-            match self.here.renew(ids.clone(), until).await {
+            let known = self.turnover.known();
+            match self.answer(self.here.renew(ids.clone(), until)).await {
                 Err(Error::NotLeader) => {}
                 answer => return answer,
             }
@@ -97,7 +105,7 @@ impl LeaseRouting {
                     NoRenewal::Timeout => Error::Timeout,
                 });
             }
-            tokio::time::sleep(pause).await;
+            self.turnover.pause(known, pause).await;
         }
     }
 
@@ -122,7 +130,7 @@ impl LeaseRouting {
         while let Some(questions) = self.next_call() {
             let ids: Vec<i64> = questions.iter().flat_map(|question| question.ids.iter().copied()).collect();
             let asked = ids.len();
-            let mut result = match tokio::time::timeout(self.request_timeout, self.there.renew(ids, Until::Soon)).await {
+            let mut result = match tokio::time::timeout(self.request_timeout, self.answer(self.there.renew(ids, Until::Soon))).await {
                 Ok(Ok(answers)) if answers.len() == asked => Ok(answers.into_iter()),
                 Ok(Err(Error::Timeout)) | Err(_) => Err(NoRenewal::Timeout),
                 Ok(_) => Err(NoRenewal::NoLeader),
@@ -157,12 +165,13 @@ impl LeaseRouting {
     async fn ask(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
         let attempts = async {
             loop {
-                match self.here.time_to_live(id, keys).await {
+                let known = self.turnover.known();
+                match self.answer(self.here.time_to_live(id, keys)).await {
                     Err(Error::NotLeader) => {}
                     answer => return answer,
                 }
-                match self.there.time_to_live(id, keys).await {
-                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => tokio::time::sleep(RETRY).await,
+                match self.answer(self.there.time_to_live(id, keys)).await {
+                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.turnover.pause(known, RETRY).await,
                     answer => return answer,
                 }
             }
@@ -200,6 +209,7 @@ impl LeaderLeases for NoLink {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::sync::watch;
 
     /// Answers twice the id after a while; 13 is always about to end, and the first
     /// `fail` calls fail.
@@ -240,7 +250,53 @@ mod tests {
     }
 
     fn routing(there: Arc<dyn LeaderLeases>) -> Arc<dyn LeaderLeases> {
-        LeaseRouting::new(Arc::new(Follower), there, Duration::from_secs(7)).leader_leases()
+        following(there, &watch::Sender::new(1), &watch::Sender::new(1))
+    }
+
+    fn following(there: Arc<dyn LeaderLeases>, leader: &watch::Sender<u64>, term: &watch::Sender<u64>) -> Arc<dyn LeaderLeases> {
+        let turnover = Turnover::new(leader.subscribe(), term.subscribe());
+        LeaseRouting::new(Arc::new(Follower), there, turnover, Duration::from_secs(7)).leader_leases()
+    }
+
+    /// Member 1 hangs. Member 2 refuses until its first entry, of term 2, is applied.
+    struct Successor {
+        leader: watch::Sender<u64>,
+        term: watch::Sender<u64>,
+    }
+
+    impl Successor {
+        async fn answer<T>(&self, answer: T) -> Result<T, Error> {
+            if *self.leader.borrow() == 1 {
+                std::future::pending::<()>().await;
+            }
+            if *self.term.borrow() == 2 { Ok(answer) } else { Err(Error::NotLeader) }
+        }
+    }
+
+    impl LeaderLeases for Successor {
+        fn renew(&self, ids: Vec<i64>, _: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+            Box::pin(self.answer(vec![Some(5); ids.len()]))
+        }
+        fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+            Box::pin(self.answer(Some(TimeToLive::default())))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn questions_are_answered_as_soon_as_the_successor_of_a_hanging_leader_can() {
+        let there = Arc::new(Successor { leader: watch::Sender::new(1), term: watch::Sender::new(1) });
+        let routed = following(there.clone(), &there.leader, &there.term);
+        let (begun, step) = (Instant::now(), RETRY / 10);
+        let election = async {
+            for moment in [&there.leader, &there.term] {
+                tokio::time::sleep(step).await;
+                moment.send_replace(2);
+            }
+        };
+        let (renewed, left, ()) = futures::join!(renew(&routed, 1), routed.time_to_live(1, false), election);
+        assert_eq!(renewed.expect("the successor answers"), Some(5));
+        assert!(left.expect("the successor answers").is_some());
+        assert_eq!(begun.elapsed(), 2 * step, "the clock is paused, so this counts pauses only");
     }
 
     async fn renew(routed: &Arc<dyn LeaderLeases>, id: i64) -> Result<Option<i64>, Error> {

@@ -40,7 +40,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A link younger than this doesn't count as healthy (etcd's HealthInterval).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
-/// Pause before a refused change is tried again; another leader ends it earlier.
+/// Pause before a refused change is tried again; a change of leadership ends it earlier.
 const RETRY: Duration = Duration::from_millis(20);
 /// How long the asked member waits for its own apply once the leader has said that the
 /// change is made.
@@ -202,7 +202,8 @@ impl Members {
     ) -> Result<Vec<MemberRecord>, Error> {
         let idempotent = !matches!(change.change, Some(Change::Update(_)));
         loop {
-            let leader = self.consensus.believed_leader();
+            let known = self.consensus.turnover().known();
+            let leader = known.leader;
             let answer = if *handed_over && !idempotent {
                 std::future::pending().await
             } else if leader == 0 {
@@ -224,10 +225,9 @@ impl Members {
                 Answer::Refused(error) => return Err(error),
                 Answer::TryAgain | Answer::Unknown => {}
             }
-            let mut watch = self.consensus.watch_leader();
             tokio::select! {
                 outcome = waiter.outcome() => return applied(outcome),
-                _ = tokio::time::timeout(RETRY, watch.wait_for(|now| *now != leader)) => {}
+                () = self.consensus.turnover().pause(known, RETRY) => {}
             }
         }
     }

@@ -18,6 +18,7 @@ use crate::server::requests::Requests;
 use crate::server::requests::backlog::Backlog;
 use crate::server::requests::principal::Principal;
 use crate::server::requests::readers::Readers;
+use crate::server::turnover::Known;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
@@ -37,7 +38,7 @@ const BACKLOG_MAX: u64 = 5000;
 const BACKLOG_MAX_PRIORITY: u64 = 10_000;
 /// How many requests may wait on this member.
 const WAITERS_MAX: usize = 100_000;
-/// Pause before a refused proposal is made again; another leader ends it earlier.
+/// Pause before a refused proposal is made again; a change of leadership ends it earlier.
 const RETRY: Duration = Duration::from_millis(20);
 
 /// Submits commands and waits until this member has applied them. Cheap to clone.
@@ -294,6 +295,7 @@ impl Parts {
         loop {
             let era = self.waiters.era();
             let (leader, term) = self.consensus.believed_leadership();
+            let known = Known { leader, applied_term: era.term };
             handed_over.store(leader != 0, Ordering::Relaxed);
             if proposal.term != term {
                 (proposal.term, encoded) = (term, None);
@@ -319,8 +321,8 @@ impl Parts {
                     handed_over.store(false, Ordering::Relaxed);
                     if self.consensus.believed_leadership().1 == term {
                         // It isn't known yet who leads now.
-                        let mut watch = self.consensus.watch_leader();
-                        let _ = tokio::time::timeout(RETRY, watch.wait_for(|now| *now != leader)).await;
+                        let known = Known { applied_term: self.waiters.era().term, ..known };
+                        self.consensus.turnover().pause(known, RETRY).await;
                     }
                     continue;
                 }
@@ -330,8 +332,7 @@ impl Parts {
                 Err(Unanswered::NotLeader) => {
                     handed_over.store(false, Ordering::Relaxed);
                     waiter.rearm();
-                    let mut watch = self.consensus.watch_leader();
-                    let _ = tokio::time::timeout(RETRY, watch.wait_for(|now| *now != leader)).await;
+                    self.consensus.turnover().pause(known, RETRY).await;
                 }
                 Err(failure) => return Err(failed(failure)),
             }

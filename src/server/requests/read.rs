@@ -231,9 +231,10 @@ impl Parts {
     /// them: a login fails for good. Here nobody has to ask again, for an index from any leader was
     /// taken after the round began.
     async fn round(&self) -> Result<u64, Stopped> {
-        let mut leader = 0;
+        let (turnover, mut leader) = (self.consensus.turnover(), 0);
         loop {
-            let now = self.consensus.believed_leader();
+            let known = turnover.known();
+            let now = known.leader;
             if now != 0 {
                 let before = std::mem::replace(&mut leader, now);
                 if before != 0 && before != now {
@@ -244,21 +245,16 @@ impl Parts {
             let attempt = match now {
                 0 => Err(Attempt::NotLeader),
                 _ if now == self.consensus.member_id() => self.lead().await,
-                _ => self.ask(now).await,
+                _ => turnover.unless_replaced(known, self.ask(now)).await.unwrap_or(Err(Attempt::NotLeader)),
             };
-            match attempt {
+            let pause = match attempt {
                 Ok(index) => return Ok(index),
                 Err(Attempt::Stopped) => return Err(Stopped),
-                Err(Attempt::NotLeader) => self.pause(began + PAUSE, now).await,
-                Err(Attempt::Unconfirmed) => self.pause((began + ATTEMPT).max(Instant::now() + PAUSE), now).await,
-            }
+                Err(Attempt::NotLeader) => PAUSE.saturating_sub(began.elapsed()),
+                Err(Attempt::Unconfirmed) => ATTEMPT.saturating_sub(began.elapsed()).max(PAUSE),
+            };
+            turnover.pause(known, pause).await;
         }
-    }
-
-    /// Waits until the time `until`, or until another leader than `leader` is known.
-    async fn pause(&self, until: Instant, leader: u64) {
-        let mut watch = self.consensus.watch_leader();
-        let _ = tokio::time::timeout_at(until, watch.wait_for(|now| *now != leader)).await;
     }
 
     /// Returns the index if the asking member's grant and this member's own vote are a quorum.
@@ -289,14 +285,14 @@ impl Parts {
         // answers come after the round began, which is what counts.
         let (linearizer, voters) = tokio::join!(
             raft.get_read_linearizer(option),
-            raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone()),
+            self.consensus.look(|state| state.membership_state.effective().get_joint_config().clone()),
         );
         let linearizer = linearizer.map_err(|error| match error {
             RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(_)) => Attempt::NotLeader,
             RaftError::APIError(_) => Attempt::Unconfirmed,
             RaftError::Fatal(_) => Attempt::Stopped,
         })?;
-        let voters = voters.map_err(|_| Attempt::Stopped)?;
+        let voters = voters.ok_or(Attempt::Stopped)?;
         let read = linearizer.read_log_id();
         Ok(Unconfirmed { index: read.index() + 1, term: read.committed_leader_id().term, voters: Arc::new(voters) })
     }

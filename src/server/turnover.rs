@@ -1,0 +1,110 @@
+//! Lets requests go on as soon as leadership has changed, and not only after their next pause or
+//! time limit.
+//!
+//! A change has two moments. First the members learn who leads. But that leader refuses writes and
+//! keep-alives until a quorum has its first entry, and a request that tries at the first moment is
+//! always too early. A member sees the second moment when it applies that entry.
+
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Tells of both moments. Cheap to clone.
+#[derive(Clone)]
+pub struct Turnover {
+    leader: watch::Receiver<u64>,
+    applied_term: watch::Receiver<u64>,
+}
+
+/// What a member knew before an attempt. Taken after it, a change during the attempt would be
+/// missed.
+#[derive(Clone, Copy, Debug)]
+pub struct Known {
+    /// The believed leader; 0 if there is none.
+    pub leader: u64,
+    /// The term of the last applied entry.
+    pub applied_term: u64,
+}
+
+impl Turnover {
+    /// Follows the believed leader, and the term of the last applied entry.
+    pub fn new(leader: watch::Receiver<u64>, applied_term: watch::Receiver<u64>) -> Self {
+        Self { leader, applied_term }
+    }
+
+    /// Returns what is known now.
+    pub fn known(&self) -> Known {
+        let leader = *self.leader.borrow();
+        Known { leader, applied_term: *self.applied_term.borrow() }
+    }
+
+    /// Pauses after a refusal until either moment has come, but for `most` at most.
+    pub async fn pause(&self, before: Known, most: Duration) {
+        // Pauses are rare. On the heap they are no part of each request.
+        Box::pin(async {
+            tokio::select! {
+                () = until(&self.leader, |now| now != before.leader) => {}
+                () = until(&self.applied_term, |now| now > before.applied_term) => {}
+                () = tokio::time::sleep(most) => {}
+            }
+        })
+        .await;
+    }
+
+    /// Waits for the answer of the leader that was known, unless another one leads first: a leader
+    /// that hangs gives none. The question must be one that may be asked twice.
+    pub async fn unless_replaced<T>(&self, before: Known, answer: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            answer = answer => Some(answer),
+            () = until(&self.leader, |now| now != before.leader && now != 0) => None,
+        }
+    }
+}
+
+/// Never resolves once the sender is gone, so that a member that ends doesn't retry without pause.
+async fn until(watched: &watch::Receiver<u64>, holds: impl Fn(u64) -> bool) {
+    if watched.clone().wait_for(|now| holds(*now)).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::poll;
+    use std::pin::pin;
+    use std::task::Poll;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_ends_at_either_moment_even_if_that_came_during_the_attempt() {
+        let (leader, term) = (watch::Sender::new(1), watch::Sender::new(4));
+        let turnover = Turnover::new(leader.subscribe(), term.subscribe());
+        for (moment, value) in [(&leader, 2), (&term, 5)] {
+            let before = turnover.known();
+            let mut pause = pin!(turnover.pause(before, LONG));
+            assert!(poll!(&mut pause).is_pending());
+            moment.send_replace(value);
+            assert!(poll!(pause).is_ready());
+            assert!(poll!(pin!(turnover.pause(before, LONG))).is_ready());
+        }
+        drop((leader, term));
+        let begun = tokio::time::Instant::now();
+        turnover.pause(turnover.known(), LONG).await;
+        assert_eq!(begun.elapsed(), LONG);
+    }
+
+    #[tokio::test]
+    async fn an_answer_is_waited_for_until_another_one_leads() {
+        let (leader, term) = (watch::Sender::new(1), watch::Sender::new(4));
+        let turnover = Turnover::new(leader.subscribe(), term.subscribe());
+        let before = turnover.known();
+        let mut asked = pin!(turnover.unless_replaced(before, std::future::pending::<()>()));
+        leader.send_replace(0);
+        assert!(poll!(&mut asked).is_pending(), "nobody else can be asked yet");
+        leader.send_replace(2);
+        assert_eq!(poll!(asked), Poll::Ready(None));
+        assert_eq!(turnover.unless_replaced(before, async { 7 }).await, Some(7));
+    }
+}
