@@ -128,7 +128,7 @@ fn a_disk_that_fills_up_while_a_snapshot_is_received_costs_nothing() {
         }
         agree(&world, leader, b'b').await;
         assert!(world.cluster.log(follower).contains("snapshot installed"), "it caught up in another way");
-        let after = stores(&directory);
-        assert_eq!(after.len(), 1, "what was received in part is left behind: {after:?}");
+        // The full disk may also have made the member begin a smaller copy, which ends by itself.
+        eventually("that no partial store is left behind", || async { (stores(&directory).len() == 1).then_some(()) }).await;
     });
 }
