@@ -74,7 +74,14 @@ export root out example fixtures isolated ETCD_VERIFY=all
 for suite in $suites; do
     (mkdir -p "$root/list/tests/$suite" && cd "$root/list/tests/$suite" && "$OLDPWD/tools/bin/$suite-tests" -test.list "$pattern") |
         sed -n "s/^Test/$suite &/p"
-done | xargs -r -P "${jobs:-4}" -n 2 bash -c 'one "$@"' one | tee "$root/results"
+done >"$root/chosen"
+# These allow a watch 150 ms while they take all cores themselves, so nothing runs beside them.
+timed=' TestWatchDelay'
+at_a_time() { xargs -r -P "$1" -n 2 bash -c 'one "$@"' one; }
+{
+    grep -v "$timed" "$root/chosen" | at_a_time "${jobs:-4}"
+    grep "$timed" "$root/chosen" | at_a_time 1
+} | tee "$root/results"
 
 cannot=$(grep '^| `Test' docs/etcd-tests.md | grep -oE '`Test[A-Za-z0-9_]+`' | tr -d '`')
 news=0
