@@ -28,6 +28,7 @@ mod no_leader;
 mod pair;
 mod random;
 mod range;
+mod recreated;
 mod txn;
 mod unknown;
 mod watch;

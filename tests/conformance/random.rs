@@ -4,6 +4,7 @@ use crate::conformance::build::range;
 use crate::conformance::call::Call;
 use crate::conformance::generate::Generator;
 use crate::conformance::pair::Pair;
+use crate::conformance::recreated::Recreated;
 use crate::conformance::watching::{Seen, Streams};
 use rusd::pb::etcdserverpb::HashKvRequest;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
@@ -18,21 +19,33 @@ fn seed() -> u64 {
     seed
 }
 
+/// What both servers were asked so far.
+#[derive(Default)]
+struct Told {
+    calls: Vec<Call>,
+    recreated: Recreated,
+}
+
 /// Sends one random call to both servers, and panics with the previous calls if the answers differ.
 /// Returns false if the call has ended etcd: some nested transactions that rusd refuses make etcd
-/// panic when it applies them.
-async fn step(pair: &Pair, generator: &mut Generator, told: &mut Vec<Call>, call: Call) -> bool {
+/// panic when it applies them. A call that etcd is known to get wrong is
+/// left out.
+async fn step(pair: &Pair, generator: &mut Generator, told: &mut Told, call: Call) -> bool {
+    if told.recreated.misleads(&call, generator.revision) {
+        return true;
+    }
     let [etcd, rusd] = pair.send(&call).await;
     if pair.died_of(&call, &etcd).await {
-        eprintln!("after {} calls etcd has died of a txn", told.len());
+        eprintln!("after {} calls etcd has died of a txn", told.calls.len());
         return false;
     }
     if etcd != rusd {
-        let before = &told[told.len().saturating_sub(12)..];
-        panic!("after {} calls, the last of them {before:#?}\n{call:#?}\n  etcd: {etcd:?}\n  rusd: {rusd:?}", told.len());
+        let before = &told.calls[told.calls.len().saturating_sub(12)..];
+        panic!("after {} calls, the last of them {before:#?}\n{call:#?}\n  etcd: {etcd:?}\n  rusd: {rusd:?}", told.calls.len());
     }
     generator.revision = generator.revision.max(rusd.revision().unwrap_or(0));
-    told.push(call);
+    told.recreated.note(&call, &rusd);
+    told.calls.push(call);
     true
 }
 
@@ -40,7 +53,7 @@ async fn step(pair: &Pair, generator: &mut Generator, told: &mut Vec<Call>, call
 async fn any_request_after_any_other() {
     let mut generator = Generator::new(seed());
     let pair = Pair::start(&[]).await;
-    let mut told = Vec::new();
+    let mut told = Told::default();
     for _ in 0..number("CONFORM_STEPS", 3000) {
         let call = generator.call();
         if !step(&pair, &mut generator, &mut told, call).await {
@@ -48,7 +61,7 @@ async fn any_request_after_any_other() {
         }
     }
     pair.same(range("\0", "\0")).await;
-    pair.same(HashKvRequest { revision: 0 }).await;
+    step(&pair, &mut generator, &mut told, HashKvRequest { revision: 0 }.into()).await;
 }
 
 /// Watches begin at any revision, and nothing is compacted. Each watch must see the same events in
@@ -57,7 +70,7 @@ async fn any_request_after_any_other() {
 async fn what_watchers_see() {
     let mut generator = Generator::new(seed());
     let pair = Pair::start(&[]).await;
-    let mut told = Vec::new();
+    let mut told = Told::default();
     let mut streams = Streams::open(&pair);
     let mut watches = 0;
     let mut seen = Seen::both();
