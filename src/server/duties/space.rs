@@ -26,8 +26,8 @@ const RECLAIM_LOOK: Duration = Duration::from_secs(2);
 /// After each part of the work of making the file smaller, this many times as long passes. With
 /// longer pauses so much would be written meanwhile that the new file were as large as the old one.
 const REST: u32 = 2;
-/// After all of that work this many times as long passes, or once as long if so much is written
-/// that the file is much too large again.
+/// After all of that work this many times as long passes, or once as long if the file is much too
+/// large again, by writes or by a compaction.
 const LONG_REST: u32 = 9;
 /// Who writes more than this between two looks needs the disk and the CPU for that. The file then
 /// may grow to three times of what it holds, and so much more.
@@ -149,9 +149,9 @@ pub async fn reclaim(server: &Server) {
         tokio::time::sleep(RECLAIM_LOOK).await;
         let before = server.engine.usage();
         let was_written = log_bytes() - std::mem::replace(&mut written, log_bytes());
-        let is_busy = was_written > BUSY_BYTES && !server.engine.is_low();
+        let is_busy = is_much(was_written, RECLAIM_LOOK) && !server.engine.is_low();
         let is_due = if is_busy { is_much_too_fat(before) } else { is_fat(before, server.engine.is_low()) };
-        if !is_due || last.as_ref().is_some_and(|last| last.still_rests(is_busy)) {
+        if !is_due || last.as_ref().is_some_and(|last| last.at.elapsed() < last.rest(is_busy, before)) {
             continue;
         }
         let begun = Instant::now();
@@ -178,7 +178,9 @@ pub async fn reclaim(server: &Server) {
             Err(error) => tracing::warn!(%error, "the file wasn't made smaller"),
         }
         let in_vain = gained <= before.file_bytes.saturating_sub(before.frame_bytes) / 4;
-        last = Some(Reclaimed { at: Instant::now(), took: begun.elapsed(), failed: fails, in_vain, was_busy: is_busy });
+        let took = begun.elapsed();
+        let became_busy = !fails && is_much(log_bytes() - written, took);
+        last = Some(Reclaimed { at: Instant::now(), took, failed: fails, in_vain, was_busy: is_busy || became_busy });
     }
 }
 
@@ -189,20 +191,25 @@ struct Reclaimed {
     failed: bool,
     /// The file hardly got smaller.
     in_vain: bool,
+    /// Much was written, from its beginning or only later.
     was_busy: bool,
 }
 
 impl Reclaimed {
-    /// Whether it is too early to try again.
-    fn still_rests(&self, is_busy: bool) -> bool {
-        let rest = match (is_busy, self.was_busy) {
-            (true, _) if !self.failed => self.took,
-            // What was written meanwhile has spoiled it, and now nothing is.
-            (false, true) => return false,
-            _ => self.took * LONG_REST,
-        };
-        self.at.elapsed() < if self.in_vain { rest.max(IN_VAIN) } else { rest }
+    /// How long after it the next try may begin.
+    fn rest(&self, is_busy: bool, usage: Usage) -> Duration {
+        // What was written meanwhile has spoiled it, and now nothing is.
+        if self.was_busy && !is_busy {
+            return Duration::ZERO;
+        }
+        let rest = if is_much_too_fat(usage) && !self.failed { self.took } else { self.took * LONG_REST };
+        if self.in_vain { rest.max(IN_VAIN) } else { rest }
     }
+}
+
+/// Whether a member that writes so many bytes in this time is busy.
+fn is_much(bytes: u64, time: Duration) -> bool {
+    u128::from(bytes) * RECLAIM_LOOK.as_millis() > u128::from(BUSY_BYTES) * time.max(RECLAIM_LOOK).as_millis()
 }
 
 fn is_much_too_fat(usage: Usage) -> bool {
@@ -271,4 +278,36 @@ pub async fn defragment(server: &Server) -> Result<(), Error> {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tokio::task::spawn_blocking(work).await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOOK: Duration = Duration::from_secs(10);
+    const FAT: Usage = Usage { frame_bytes: 100 << 20, file_bytes: 200 << 20 };
+    const MUCH_TOO_FAT: Usage = Usage { frame_bytes: 100 << 20, file_bytes: 700 << 20 };
+
+    fn calm() -> Reclaimed {
+        Reclaimed { at: Instant::now(), took: TOOK, failed: false, in_vain: false, was_busy: false }
+    }
+
+    #[test]
+    fn a_file_that_is_much_too_large_does_not_wait_for_the_long_rest() {
+        assert_eq!(calm().rest(false, FAT), TOOK * LONG_REST);
+        for is_busy in [false, true] {
+            assert_eq!(calm().rest(is_busy, MUCH_TOO_FAT), TOOK);
+            assert_eq!(Reclaimed { in_vain: true, ..calm() }.rest(is_busy, MUCH_TOO_FAT), IN_VAIN);
+            assert_eq!(Reclaimed { failed: true, ..calm() }.rest(is_busy, MUCH_TOO_FAT), TOOK * LONG_REST);
+        }
+    }
+
+    #[test]
+    fn what_writes_have_spoiled_is_done_again_when_they_have_ended() {
+        let spoiled = Reclaimed { in_vain: true, was_busy: true, ..calm() };
+        assert_eq!((spoiled.rest(true, MUCH_TOO_FAT), spoiled.rest(false, FAT)), (IN_VAIN, Duration::ZERO));
+        assert!(is_much(100 << 20, TOOK));
+        assert!(!is_much(5 << 20, TOOK), "a small Kubernetes writes this much");
+        assert!(!is_much(1 << 20, Duration::from_millis(1)));
+    }
 }
