@@ -1,8 +1,9 @@
 //! A leader that is killed is replaced at once, but one that is only silent isn't replaced before
 //! the election timeout.
 
-use crate::cluster::operator::{insist, wait_equal};
+use crate::cluster::operator::{id_of, insist, members, remove, wait_equal};
 use crate::cluster::writer::Writer;
+use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::time::Duration;
@@ -47,4 +48,21 @@ async fn a_paused_leader_is_not_taken_for_dead() {
     insist("a write", || async { cluster.client(next).put("k", "v").await }).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
     assert!((0..3).all(|member| !cluster.log(member).contains(SENTENCE)));
+}
+
+/// Each call is made once, while the follower still believes in the leader that hangs.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_asked_of_a_paused_leader_is_answered_by_its_successor() {
+    let mut cluster = Cluster::running(3, &["--strict-reconfig-check=false"]).await;
+    let leader = cluster.wait_leader().await;
+    let follower = (leader + 1) % 3;
+    let id = id_of(&cluster, follower, leader).await;
+    let client = Client::patient(&cluster.members[follower].client_url());
+    insist("a write", || async { client.put("k", "v").await }).await;
+    cluster.stop(leader);
+    let (read, removed) = tokio::join!(client.get("k"), remove(&cluster, follower, id));
+    assert_eq!(read.expect("a read").as_deref(), Some(b"v".as_slice()));
+    removed.expect("a removal");
+    let left = members(&client).await.expect("a list");
+    assert!(left.len() == 2 && left.iter().all(|member| member.id != id), "{left:?}");
 }

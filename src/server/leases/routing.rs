@@ -8,7 +8,7 @@
 
 use crate::server::Error;
 use crate::server::leases::{LeaderLeases, TimeToLive, Until};
-use crate::server::turnover::Turnover;
+use crate::server::turnover::{Known, Turnover};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -80,8 +80,8 @@ impl LeaseRouting {
     }
 
     /// Waits for a leader's answer, here or there, as long as no other one leads.
-    async fn answer<T>(&self, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        self.turnover.unless_replaced(self.turnover.known(), asked).await.unwrap_or(Err(Error::NotLeader))
+    async fn answer<T>(&self, known: Known, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.turnover.unless_replaced(known, asked).await.unwrap_or(Err(Error::NotLeader))
     }
 
     async fn renew(self: &Arc<Self>, ids: Vec<i64>, until: Until) -> Result<Vec<Option<i64>>, Error> {
@@ -89,7 +89,7 @@ impl LeaseRouting {
         let (mut pause, mut failure) = (RETRY, NoRenewal::NoLeader);
         loop {
             let known = self.turnover.known();
-            match self.answer(self.here.renew(ids.clone(), until)).await {
+            match self.answer(known, self.here.renew(ids.clone(), until)).await {
                 Err(Error::NotLeader) => {}
                 answer => return answer,
             }
@@ -130,7 +130,8 @@ impl LeaseRouting {
         while let Some(questions) = self.next_call() {
             let ids: Vec<i64> = questions.iter().flat_map(|question| question.ids.iter().copied()).collect();
             let asked = ids.len();
-            let mut result = match tokio::time::timeout(self.request_timeout, self.answer(self.there.renew(ids, Until::Soon))).await {
+            let renewed = self.answer(self.turnover.known(), self.there.renew(ids, Until::Soon));
+            let mut result = match tokio::time::timeout(self.request_timeout, renewed).await {
                 Ok(Ok(answers)) if answers.len() == asked => Ok(answers.into_iter()),
                 Ok(Err(Error::Timeout)) | Err(_) => Err(NoRenewal::Timeout),
                 Ok(_) => Err(NoRenewal::NoLeader),
@@ -166,11 +167,11 @@ impl LeaseRouting {
         let attempts = async {
             loop {
                 let known = self.turnover.known();
-                match self.answer(self.here.time_to_live(id, keys)).await {
+                match self.answer(known, self.here.time_to_live(id, keys)).await {
                     Err(Error::NotLeader) => {}
                     answer => return answer,
                 }
-                match self.answer(self.there.time_to_live(id, keys)).await {
+                match self.answer(known, self.there.time_to_live(id, keys)).await {
                     Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.turnover.pause(known, RETRY).await,
                     answer => return answer,
                 }

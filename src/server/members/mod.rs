@@ -212,6 +212,14 @@ impl Members {
                 let again = *handed_over;
                 *handed_over = true;
                 let asked = self.ask(leader, change, encoded.clone(), again);
+                let asked = async {
+                    // A leader that hangs gives no answer, but its successor may be asked.
+                    if idempotent && leader != self.me {
+                        self.consensus.turnover().unless_replaced(known, asked).await.unwrap_or(Answer::Unknown)
+                    } else {
+                        asked.await
+                    }
+                };
                 let answer = tokio::select! {
                     biased;
                     outcome = waiter.outcome() => return applied(outcome),
