@@ -149,7 +149,7 @@ pub async fn reclaim(server: &Server) {
         tokio::time::sleep(RECLAIM_LOOK).await;
         let before = server.engine.usage();
         let was_written = log_bytes() - std::mem::replace(&mut written, log_bytes());
-        let is_busy = is_much(was_written, RECLAIM_LOOK) && !server.engine.is_low();
+        let is_busy = was_written > BUSY_BYTES && !server.engine.is_low();
         let is_due = if is_busy { is_much_too_fat(before) } else { is_fat(before, server.engine.is_low()) };
         if !is_due || last.as_ref().is_some_and(|last| last.at.elapsed() < last.rest(is_busy, before)) {
             continue;
@@ -178,9 +178,9 @@ pub async fn reclaim(server: &Server) {
             Err(error) => tracing::warn!(%error, "the file wasn't made smaller"),
         }
         let in_vain = gained <= before.file_bytes.saturating_sub(before.frame_bytes) / 4;
-        let took = begun.elapsed();
-        let became_busy = !fails && is_much(log_bytes() - written, took);
-        last = Some(Reclaimed { at: Instant::now(), took, failed: fails, in_vain, was_busy: is_busy || became_busy });
+        // Only what has happened meanwhile can leave a new file much too large.
+        let was_busy = is_busy || (!fails && is_much_too_fat(after) && !server.engine.is_low());
+        last = Some(Reclaimed { at: Instant::now(), took: begun.elapsed(), failed: fails, in_vain, was_busy });
     }
 }
 
@@ -205,11 +205,6 @@ impl Reclaimed {
         let rest = if is_much_too_fat(usage) && !self.failed { self.took } else { self.took * LONG_REST };
         if self.in_vain { rest.max(IN_VAIN) } else { rest }
     }
-}
-
-/// Whether a member that writes so many bytes in this time is busy.
-fn is_much(bytes: u64, time: Duration) -> bool {
-    u128::from(bytes) * RECLAIM_LOOK.as_millis() > u128::from(BUSY_BYTES) * time.max(RECLAIM_LOOK).as_millis()
 }
 
 fn is_much_too_fat(usage: Usage) -> bool {
@@ -306,8 +301,5 @@ mod tests {
     fn what_writes_have_spoiled_is_done_again_when_they_have_ended() {
         let spoiled = Reclaimed { in_vain: true, was_busy: true, ..calm() };
         assert_eq!((spoiled.rest(true, MUCH_TOO_FAT), spoiled.rest(false, FAT)), (IN_VAIN, Duration::ZERO));
-        assert!(is_much(100 << 20, TOOK));
-        assert!(!is_much(5 << 20, TOOK), "a small Kubernetes writes this much");
-        assert!(!is_much(1 << 20, Duration::from_millis(1)));
     }
 }
