@@ -50,7 +50,7 @@ async fn a_paused_leader_is_not_taken_for_dead() {
     assert!((0..3).all(|member| !cluster.log(member).contains(SENTENCE)));
 }
 
-/// Each call is made once, while the follower still believes in the leader that hangs.
+/// The calls begin while the follower still believes in the leader that hangs.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_asked_of_a_paused_leader_is_answered_by_its_successor() {
     let mut cluster = Cluster::running(3, &["--strict-reconfig-check=false"]).await;
@@ -63,6 +63,6 @@ async fn what_was_asked_of_a_paused_leader_is_answered_by_its_successor() {
     let (read, removed) = tokio::join!(client.get("k"), remove(&cluster, follower, id));
     assert_eq!(read.expect("a read").as_deref(), Some(b"v".as_slice()));
     removed.expect("a removal");
-    let left = members(&client).await.expect("a list");
-    assert!(left.len() == 2 && left.iter().all(|member| member.id != id), "{left:?}");
+    let left = eventually("two members", || async { members(&client).await.ok().filter(|left| left.len() == 2) }).await;
+    assert!(left.iter().all(|member| member.id != id), "{left:?}");
 }

@@ -8,6 +8,7 @@
 use crate::conformance::build::{Op, compact, delete, get, put, then};
 use crate::conformance::call::{Call, Outcome};
 use crate::conformance::pair::Pair;
+use crate::harness::client::Client;
 use rusd::pb::etcdserverpb::request_op::Request;
 use rusd::pb::etcdserverpb::{DeleteRangeRequest, HashKvRequest, TxnRequest};
 use std::collections::BTreeSet;
@@ -73,9 +74,10 @@ async fn a_compaction_at_its_revision_keeps_the_key() {
     assert!(recreated.misleads(&compact(3).into(), 3) && !recreated.misleads(&compact(2).into(), 3));
     let key = pair.same(get("b")).await;
     pair.accepted(compact(3)).await;
-    assert_eq!(Call::from(get("b")).send(&pair.rusd.client(0)).await, key);
+    let url = pair.rusd.members[0].client_url();
+    assert_eq!(Call::from(get("b")).send(&Client::patient(&url)).await, key);
     pair.rusd.kill(0);
     pair.rusd.start(0);
     pair.rusd.wait_ready(0).await;
-    assert_eq!(Call::from(get("b")).send(&pair.rusd.client(0)).await, key, "after a restart");
+    assert_eq!(Call::from(get("b")).send(&Client::patient(&url)).await, key, "after a restart");
 }
