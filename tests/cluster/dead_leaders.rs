@@ -1,7 +1,7 @@
 //! A leader that is killed is replaced at once, but one that is only silent isn't replaced before
 //! the election timeout.
 
-use crate::cluster::operator::{id_of, insist, members, remove, wait_equal};
+use crate::cluster::operator::{id_of, insist, members, promote, remove, wait_equal};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -57,10 +57,12 @@ async fn what_was_asked_of_a_paused_leader_is_answered_by_its_successor() {
     let leader = cluster.wait_leader().await;
     let follower = (leader + 1) % 3;
     let id = id_of(&cluster, follower, leader).await;
+    let voter = id_of(&cluster, follower, follower).await;
     let client = Client::patient(&cluster.members[follower].client_url());
     insist("a write", || async { client.put("k", "v").await }).await;
     cluster.stop(leader);
-    let (read, removed) = tokio::join!(client.get("k"), remove(&cluster, follower, id));
+    let (read, removed, promoted) = tokio::join!(client.get("k"), remove(&cluster, follower, id), promote(&cluster, follower, voter));
+    assert_eq!(promoted.expect_err("it votes already").message(), "etcdserver: can only promote a learner member");
     assert_eq!(read.expect("a read").as_deref(), Some(b"v".as_slice()));
     removed.expect("a removal");
     let left = eventually("two members", || async { members(&client).await.ok().filter(|left| left.len() == 2) }).await;

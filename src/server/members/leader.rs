@@ -115,9 +115,8 @@ impl Members {
         }
     }
 
-    /// Whether the state is already as the change would make it, because an earlier
-    /// attempt succeeded.
-    fn is_made(&self, change: &ChangeMember) -> bool {
+    /// Whether the state is already as the change would make it.
+    pub(super) fn is_made(&self, change: &ChangeMember) -> bool {
         let members = self.state.members();
         let record = |id: u64| members.iter().find(|record| record.id == id);
         match &change.change {

@@ -201,6 +201,8 @@ impl Members {
         handed_over: &mut bool,
     ) -> Result<Vec<MemberRecord>, Error> {
         let idempotent = !matches!(change.change, Some(Change::Update(_)));
+        // What was so before the first attempt isn't its work, and a repetition must be refused.
+        let was_so = self.is_made(change);
         loop {
             let known = self.consensus.turnover().known();
             let leader = known.leader;
@@ -211,7 +213,7 @@ impl Members {
             } else {
                 let again = *handed_over;
                 *handed_over = true;
-                let asked = self.ask(leader, change, encoded.clone(), again);
+                let asked = self.ask(leader, change, encoded.clone(), again && !was_so);
                 let asked = async {
                     // A leader that hangs gives no answer, but its successor may be asked.
                     if idempotent && leader != self.me {
