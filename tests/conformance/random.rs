@@ -28,10 +28,9 @@ struct Told {
 
 /// Sends one random call to both servers, and panics with the previous calls if the answers differ.
 /// Returns false if the call has ended etcd: some nested transactions that rusd refuses make etcd
-/// panic when it applies them. A call that etcd is known to get wrong is
-/// left out.
+/// panic when it applies them. A call that etcd is known to get wrong is left out.
 async fn step(pair: &Pair, generator: &mut Generator, told: &mut Told, call: Call) -> bool {
-    if told.recreated.misleads(&call, generator.revision) {
+    if told.recreated.misleads(pair, &call, generator.revision).await {
         return true;
     }
     let [etcd, rusd] = pair.send(&call).await;

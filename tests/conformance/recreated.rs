@@ -5,12 +5,12 @@
 //! key for deleted. A compaction at it erases the value, and the next read ends etcd. If no other
 //! key exists, its hash of that revision counts records that it usually hides. rusd does neither.
 
-use crate::conformance::build::{Op, compact, delete, get, put, then};
+use crate::conformance::build::{Op, compact, delete, get, put, range, then};
 use crate::conformance::call::{Call, Outcome};
 use crate::conformance::pair::Pair;
 use crate::harness::client::Client;
 use rusd::pb::etcdserverpb::request_op::Request;
-use rusd::pb::etcdserverpb::{DeleteRangeRequest, HashKvRequest, TxnRequest};
+use rusd::pb::etcdserverpb::{DeleteRangeRequest, HashKvRequest, RangeRequest, TxnRequest};
 use std::collections::BTreeSet;
 
 /// The revisions at which a key may have been deleted and put again.
@@ -26,13 +26,19 @@ impl Recreated {
     }
 
     /// Whether etcd may get this call wrong while `newest` is its revision.
-    pub fn misleads(&self, call: &Call, newest: i64) -> bool {
-        match call {
-            Call::Compact(compaction) => self.0.contains(&compaction.revision),
-            Call::HashKv(HashKvRequest { revision: 0 }) => self.0.contains(&newest),
-            Call::HashKv(HashKvRequest { revision }) => self.0.contains(revision),
-            _ => false,
+    pub async fn misleads(&self, pair: &Pair, call: &Call, newest: i64) -> bool {
+        let revision = match call {
+            Call::Compact(compaction) => return self.0.contains(&compaction.revision),
+            Call::HashKv(HashKvRequest { revision: 0 }) => newest,
+            Call::HashKv(HashKvRequest { revision }) => *revision,
+            _ => return false,
+        };
+        if !self.0.contains(&revision) {
+            return false;
         }
+        // A single older key makes etcd's hash right. A compacted revision has no wrong one.
+        let older = RangeRequest { revision, max_create_revision: revision - 1, ..range("\0", "\0") };
+        pair.clients()[0].kv.clone().range(older).await.is_ok_and(|found| found.into_inner().kvs.is_empty())
     }
 }
 
@@ -71,7 +77,7 @@ async fn a_compaction_at_its_revision_keeps_the_key() {
     let txn = Call::from(then(vec![delete("a", "\0").op(), put("b", "new").op()]));
     let mut recreated = Recreated::default();
     recreated.note(&txn, &pair.same(txn.clone()).await);
-    assert!(recreated.misleads(&compact(3).into(), 3) && !recreated.misleads(&compact(2).into(), 3));
+    assert!(recreated.misleads(&pair, &compact(3).into(), 3).await && !recreated.misleads(&pair, &compact(2).into(), 3).await);
     let key = pair.same(get("b")).await;
     pair.accepted(compact(3)).await;
     let url = pair.rusd.members[0].client_url();
