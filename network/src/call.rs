@@ -74,12 +74,11 @@ pub fn never_sent(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Times, channel, pb};
+    use crate::{channel, pb};
 
     #[tokio::test]
     async fn a_refused_connection_has_sent_nothing() {
-        let times = Times::of(Duration::from_secs(1));
-        let mut client = channel::connect(Default::default(), vec!["http://127.0.0.1:1".into()], times, Default::default());
+        let mut client = channel::to_nobody();
         let status = client.ping(pb::PingRequest {}).await.expect_err("nobody listens there");
         assert!(never_sent(&status), "{status:?}");
         assert!(!never_sent(&Status::unavailable("the stream broke")));

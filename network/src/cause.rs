@@ -38,13 +38,12 @@ pub fn innermost(error: &(dyn Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Times, channel, pb};
+    use crate::{channel, pb};
     use std::time::Duration;
 
     #[tokio::test]
     async fn the_first_cause_is_told() {
-        let times = Times::of(Duration::from_secs(1));
-        let mut client = channel::connect(Default::default(), vec!["http://127.0.0.1:1".into()], times, Default::default());
+        let mut client = channel::to_nobody();
         let status = client.ping(pb::PingRequest {}).await.expect_err("nobody listens there");
         assert_eq!(cause(&CallError::Failed(Box::new(status))), "connection refused");
         assert_eq!(cause(&CallError::Late(Duration::from_secs(1))), "no answer in 1s");

@@ -3,8 +3,11 @@
 
 use crate::acknowledged::Acknowledged;
 use crate::codec::{self, Malformed};
+use crate::contact::Contact;
+use crate::disconnect::Closable;
 use crate::hearsay::Hearsay;
 use crate::roster::{self, Expelled, Expulsion};
+use crate::timeouts::{BACKLOG, Timeouts};
 use crate::traffic::Outward;
 use crate::transfer::Interrupted;
 use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, Roster, caller, pb};
@@ -21,9 +24,9 @@ use rusd_transport::{Cork, Dialer};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Endpoint, Uri};
 
@@ -33,16 +36,16 @@ pub type Client = RaftInternalClient<Outward>;
 /// Traffic that must not wait for other traffic has a TCP connection of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// Appends and votes.
+    /// Appends.
     Append,
-    /// Heartbeats.
+    /// Heartbeats, pings and votes.
     Heartbeat,
-    /// Read indexes and confirmations of leadership. Clients wait for them, so they are made where
-    /// clients are served.
+    /// Read indexes, confirmations of leadership and keep-alives. Clients wait for them, so they
+    /// are made where clients are served.
     Read,
     /// Snapshots.
     Snapshot,
-    /// Forwarded proposals and leases.
+    /// Forwarded proposals.
     Forward,
 }
 
@@ -124,35 +127,10 @@ impl PeerTable {
     }
 }
 
-/// Times of the transport, derived from the election timeout.
-#[derive(Clone, Copy, Debug)]
-pub struct Times {
-    /// How long a TCP connection may take to come up.
-    pub connect: Duration,
-    /// The time between two HTTP/2 pings, and also how long an answer may take. A half-open
-    /// connection ends after both.
-    pub keep_alive: Duration,
-    /// A snapshot transfer or an append answer that makes no progress for so long is given up.
-    pub idle: Duration,
-    /// The time between two heartbeats of a leader.
-    pub heartbeat: Duration,
-}
-
-impl Times {
-    /// Derives the times. Pings get half an election timeout, so that a lost one doesn't make a
-    /// member look dead.
-    pub fn of(election_timeout: Duration) -> Self {
-        Self {
-            connect: election_timeout.max(Duration::from_millis(500)),
-            keep_alive: (election_timeout / 2).max(Duration::from_millis(250)),
-            idle: (election_timeout * 5).max(Duration::from_secs(5)),
-            heartbeat: election_timeout / 10,
-        }
-    }
-}
-
 /// A client, and the URLs it was made for.
 type OpenClient = (Vec<String>, Client);
+/// Closes the connections to a member that were made since it was last replaced.
+pub(crate) type Closer = Arc<Mutex<CancellationToken>>;
 /// The encoded [`Caller`], and what it was made of: the roster's generation and the
 /// membership position.
 type Header = ((u64, Option<LogPosition>), MetadataValue<Ascii>);
@@ -169,8 +147,10 @@ pub struct Links {
     pub hearsay: Hearsay,
     /// Set when this member no longer belongs to the cluster.
     pub expelled: Expelled,
-    /// Time limits of connections.
-    pub times: Times,
+    /// The timeouts between members.
+    pub timeouts: Timeouts,
+    /// What this member has heard of leaders and candidates.
+    pub contact: Contact,
     /// The newest vote that this member has begun to save.
     vote: Arc<VoteCell>,
     /// Heartbeats that came so late that this member must have been too busy for them.
@@ -187,6 +167,7 @@ pub struct Links {
     /// The runtime that serves clients. Connections for their reads run there.
     front: Handle,
     open: Mutex<HashMap<(u64, Purpose), OpenClient>>,
+    closers: Mutex<HashMap<u64, Closer>>,
     headers: Mutex<HashMap<u64, Header>>,
     metrics: RwLock<HashMap<u64, Arc<PeerMetrics>>>,
     acknowledged: Mutex<HashMap<u64, Arc<Acknowledged>>>,
@@ -199,7 +180,7 @@ impl Links {
         table: Arc<PeerTable>,
         dialer: Dialer,
         roster: Arc<dyn Roster>,
-        times: Times,
+        timeouts: Timeouts,
         vote: Arc<VoteCell>,
         front: Handle,
     ) -> Arc<Self> {
@@ -209,7 +190,8 @@ impl Links {
             roster,
             hearsay: Hearsay::default(),
             expelled: Expelled::default(),
-            times,
+            timeouts,
+            contact: Contact::default(),
             vote,
             late_heartbeats: Counter::default(),
             snapshots_in_flight: Arc::default(),
@@ -218,6 +200,7 @@ impl Links {
             appends_ended: watch::Sender::new(0),
             front,
             open: Mutex::default(),
+            closers: Mutex::default(),
             headers: Mutex::default(),
             metrics: RwLock::default(),
             acknowledged: Mutex::default(),
@@ -243,11 +226,19 @@ impl Links {
         }
         // What a connection starts runs where it was made.
         let _entered = (purpose == Purpose::Read).then(|| self.front.enter());
-        let client = connect(self.dialer.clone(), urls.clone(), self.times, self.metrics(id))
+        let closer = self.closers.lock().entry(id).or_default().clone();
+        let client = connect(self.dialer.clone(), urls.clone(), purpose, self.timeouts, closer, self.metrics(id))
             .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
             .max_encoding_message_size(RECEIVE_LIMIT_BYTES);
         open.insert((id, purpose), (urls, client.clone()));
         Ok(client)
+    }
+
+    /// Closes all connections to a member. The next request makes a new one.
+    pub(crate) fn disconnect(&self, id: u64) {
+        if let Some(closer) = self.closers.lock().get(&id) {
+            std::mem::take(&mut *closer.lock()).cancel();
+        }
     }
 
     /// Drops the channels to outdated URLs. Otherwise a connection that isn't in use would stay at
@@ -359,24 +350,46 @@ pub struct Unknown(pub u64);
 
 /// Returns a client that connects when it is first used. At every (re)connect it tries the member's
 /// URLs one after the other.
-pub fn connect(dialer: Dialer, urls: Vec<String>, times: Times, metrics: Arc<PeerMetrics>) -> Client {
+pub(crate) fn connect(
+    dialer: Dialer,
+    urls: Vec<String>,
+    purpose: Purpose,
+    timeouts: Timeouts,
+    closer: Closer,
+    metrics: Arc<PeerMetrics>,
+) -> Client {
+    let ping_timeout = match purpose {
+        Purpose::Heartbeat | Purpose::Read => timeouts.stall,
+        Purpose::Append | Purpose::Snapshot | Purpose::Forward => timeouts.stall.max(BACKLOG),
+    };
     let endpoint = Endpoint::from_static("http://peer")
         .tcp_nodelay(true)
         .initial_stream_window_size(PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_max_header_list_size(ANSWER_HEADER_BYTES_MAX)
         .http2_max_local_error_reset_streams(ERRORS_MAX)
-        .http2_keep_alive_interval(times.keep_alive)
-        .keep_alive_timeout(times.keep_alive)
+        .http2_keep_alive_interval(timeouts.round_trip)
+        .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true)
         // This limit is for all URLs together.
-        .connect_timeout(times.connect * u32::try_from(urls.len()).unwrap_or(u32::MAX));
-    let (dialer, urls): (_, Arc<[String]>) = (dialer.with_patience(times.connect), urls.into());
+        .connect_timeout(timeouts.stall.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX)));
+    let (dialer, urls): (_, Arc<[String]>) = (dialer.with_patience(timeouts.round_trip), urls.into());
     let connector = tower::service_fn(move |_: Uri| {
-        let (dialer, urls) = (dialer.clone(), urls.clone());
-        async move { Ok::<_, std::io::Error>(TokioIo::new(Cork::new(dialer.dial(&urls).await?))) }
+        let (dialer, urls, closer) = (dialer.clone(), urls.clone(), closer.clone());
+        async move {
+            let stream = dialer.dial(&urls).await?;
+            stream.fail_when_stalled(timeouts.stall);
+            let close = closer.lock().clone();
+            Ok::<_, std::io::Error>(TokioIo::new(Cork::new(Closable::new(stream, close))))
+        }
     });
     Client::new(Outward::new(endpoint.connect_with_connector_lazy(connector), metrics))
+}
+
+/// A client of a port where nobody listens.
+#[cfg(test)]
+pub(crate) fn to_nobody() -> Client {
+    connect(Dialer::default(), vec!["http://127.0.0.1:1".into()], Purpose::Heartbeat, Timeouts::default(), Arc::default(), Arc::default())
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use rusd_storage::types::LogPosition;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 /// A connection to one peer for one purpose.
@@ -32,8 +32,6 @@ pub struct Connection {
     purpose: Purpose,
     metrics: Arc<PeerMetrics>,
     acknowledged: Arc<Acknowledged>,
-    /// When the last heartbeat was answered; `None` if it wasn't.
-    rested: Option<Instant>,
 }
 
 fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
@@ -44,32 +42,50 @@ impl Connection {
     /// Connects to `target`. Its URLs are looked up at each call.
     pub fn new(links: Arc<Links>, target: u64, purpose: Purpose) -> Self {
         let (metrics, acknowledged) = (links.metrics(target), links.acknowledged(target));
-        Self { links, target, purpose, metrics, acknowledged, rested: None }
+        Self { links, target, purpose, metrics, acknowledged }
     }
 
-    /// Makes one call and counts its outcome.
+    /// Makes one call and counts its outcome. Only a call with a `limit` is small, and takes the
+    /// connection on which nothing waits behind entries.
     async fn call<Q, A, F>(
         &self,
-        limit: Duration,
+        limit: Option<Duration>,
         question: Q,
         call: impl FnOnce(Client, Request<Q>) -> F,
     ) -> Result<A, RPCError<TypeConfig>>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let answer = self.links.call(self.target, self.purpose, Some(limit), question, call).await;
+        let purpose = if limit.is_some() { Purpose::Heartbeat } else { self.purpose };
+        let answer = self.links.call(self.target, purpose, limit, question, call).await;
         self.metrics.outcome(answer.is_ok());
         answer.map_err(unreachable)
     }
 
     /// What a voter says. A member on its way out mustn't be elected.
-    fn answered(&self, answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    fn answered(&self, rpc: &VoteRequest<TypeConfig>, answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let answer = codec::vote_answer_from(answer)?;
         self.links.look_at(&answer.vote)?;
         if self.links.expelled.is_set() {
             return Err(unreachable("this member is leaving"));
         }
+        if answer.last_log_id > rpc.last_log_id {
+            self.links.contact.is_behind.store(true, Relaxed);
+        }
         Ok(answer)
+    }
+
+    /// Resolves when the peer's URLs are no longer `urls`.
+    fn moves(&self, urls: Vec<String>) -> impl Future<Output = ()> + Send + use<> {
+        let (table, target) = (self.links.table.clone(), self.target);
+        async move {
+            let mut changed = table.watch();
+            while table.urls(target) == urls {
+                if changed.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
     }
 
     /// The outgoing half of the append stream. It converts requests, and ends when the peer's URLs
@@ -84,17 +100,8 @@ impl Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let (table, target) = (self.links.table.clone(), self.target);
-        let moves = async move {
-            let mut changed = table.watch();
-            while table.urls(target) == urls {
-                if changed.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
         // This ends the stream even while there is nothing to send.
-        input.take_until(Box::pin(moves)).map(move |request| {
+        input.take_until(Box::pin(self.moves(urls))).map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
             sent.fetch_max(last.map_or(0, |last| last.index), Relaxed);
             // Only the beginning tells what the peer has acknowledged: that can be gone after a
@@ -112,23 +119,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // Only the pause since the last answer counts: a peer that is slow to answer isn't this
-        // member's fault. A new term has a new connection.
-        let (interval, expected) = (self.links.times.heartbeat, self.links.times.heartbeat * 2);
-        if let Some(exceeded) = self.rested.take().and_then(|rested| rested.elapsed().checked_sub(expected)) {
-            self.links.late_heartbeats.inc();
-            tracing::warn!(
-                to = format!("{:x}", self.target),
-                heartbeat_interval = ?interval,
-                expected_duration = ?expected,
-                exceeded_duration = ?exceeded,
-                "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
-            );
-        }
+        self.metrics.heartbeat_sent.touch();
         let beat = |mut client: Client, request| async move { client.heartbeat(request).await };
         let (acknowledged, is_first) = (self.acknowledged.in_term(rpc.vote.leader_id.term), rpc.prev_log_id.is_none());
-        let answer = self.call(option.hard_ttl(), codec::append_to(rpc, acknowledged), beat).await?;
-        self.rested = (self.purpose == Purpose::Heartbeat).then(Instant::now);
+        let answer = self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), beat).await?;
         match codec::append_answer_from(answer)? {
             // openraft relies on it that nothing contradicts an empty log.
             AppendEntriesResponse::Conflict if is_first => Err(Malformed("a conflict with nothing").into()),
@@ -136,7 +130,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 self.links.look_at(&vote)?;
                 Ok(AppendEntriesResponse::HigherVote(vote))
             }
-            answer => Ok(answer),
+            answer => {
+                self.metrics.followed.touch();
+                Ok(answer)
+            }
         }
     }
 
@@ -162,11 +159,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // the stream would stay at the peer's old address.
             let urls = self.links.table.urls(self.target);
             let open = |mut client: Client, request| async move { client.append_entries(request).await };
-            // The head of the answer comes at once, so it has a time limit. The stream lives as
-            // long as the connection, which HTTP/2 pings watch.
+            // The stream has no timeout, since even its head may wait behind entries that an
+            // earlier stream has sent. It ends with the connection.
             let sent = Arc::new(AtomicU64::new(0));
-            let outgoing = self.outgoing(urls, self.acknowledged.in_term(term), sent.clone(), input);
-            let answers = self.call(self.links.times.connect * 2, outgoing, open).await?;
+            let outgoing = self.outgoing(urls.clone(), self.acknowledged.in_term(term), sent.clone(), input);
+            let answers = tokio::select! {
+                answers = self.call(None, outgoing, open) => answers?,
+                () = self.moves(urls) => return Err(unreachable("the member has other URLs now")),
+            };
             let (links, target, metrics, acknowledged) = (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());
             let answers = answers.map(move |answer| match answer {
                 Ok(message) => {
@@ -176,7 +176,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                         Ok(Some(last)) if last.index > sent.load(Relaxed) => {
                             return Err(Malformed("more is acknowledged than was sent").into());
                         }
-                        Ok(Some(last)) => acknowledged.note(term, position(last)),
+                        Ok(Some(last)) => {
+                            acknowledged.note(term, position(last));
+                            metrics.followed.touch();
+                        }
                         Err(StreamAppendError::HigherVote(vote)) => links.look_at(vote)?,
                         _ => {}
                     }
@@ -194,7 +197,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let ask = |mut client: Client, request| async move { client.request_vote(request).await };
-        self.answered(self.call(option.hard_ttl(), codec::ask_vote_to(&rpc), ask).await?)
+        self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)
     }
 
     async fn pre_vote(
@@ -203,7 +206,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let ask = |mut client: Client, request| async move { client.pre_vote(request).await };
-        self.answered(self.call(option.hard_ttl(), codec::ask_vote_to(&rpc), ask).await?)
+        let answer = self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)?;
+        if answer.vote_granted && self.links.contact.has_yielded.load(Relaxed) {
+            return Err(unreachable("this member has yielded to another candidate"));
+        }
+        Ok(answer)
     }
 
     async fn full_snapshot(
@@ -241,7 +248,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let tell = |mut client: Client, request| async move { client.transfer_leader(request).await };
-        let answer = codec::transfer_answer_from(self.call(option.hard_ttl(), codec::transfer_to(&req), tell).await?)?;
+        let answer = codec::transfer_answer_from(self.call(Some(option.hard_ttl()), codec::transfer_to(&req), tell).await?)?;
         if let Err(TransferLeaderError::VoteChanged { actual, .. }) = &answer {
             self.links.look_at(actual)?;
         }

@@ -1,32 +1,49 @@
-//! When a leader last spoke to this member. openraft's metrics don't tell a follower, and its
+//! Failure detection: when something was last heard, and what this member's election timer must
+//! know of the other candidates. openraft's metrics tell a follower neither, and its
 //! `current_leader` stays set when that leader is cut off.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// The peer service sets it whenever it hands openraft a leader's message, unless that leader is
-/// known to be replaced.
+/// When something last happened. It takes no lock.
 #[derive(Debug)]
-pub struct LeaderContact {
+pub struct LastSeen {
     start: Instant,
     /// Nanoseconds after `start`, plus one; 0 = never.
     last: AtomicU64,
 }
 
-impl Default for LeaderContact {
+impl Default for LastSeen {
     fn default() -> Self {
         Self { start: Instant::now(), last: AtomicU64::new(0) }
     }
 }
 
-impl LeaderContact {
-    /// Records a contact at this moment.
+impl LastSeen {
+    /// Records that it happens now.
     pub fn touch(&self) {
         self.last.fetch_max(self.start.elapsed().as_nanos() as u64 + 1, Relaxed);
     }
-    /// Returns the time since the last contact; `None` if there was none.
-    pub fn age(&self) -> Option<Duration> {
-        let last = self.last.load(Relaxed).checked_sub(1)?;
-        Some(self.start.elapsed().saturating_sub(Duration::from_nanos(last)))
+    /// Returns when it last happened; `None` if it never has.
+    pub fn at(&self) -> Option<Instant> {
+        Some(self.start + Duration::from_nanos(self.last.load(Relaxed).checked_sub(1)?))
     }
+    /// Whether it has happened in the last `period`.
+    pub fn is_within(&self, period: Duration) -> bool {
+        self.at().is_some_and(|at| at.elapsed() < period)
+    }
+}
+
+/// What this member has heard of leaders and candidates.
+#[derive(Debug, Default)]
+pub struct Contact {
+    /// The last message of a leader that isn't known to be replaced.
+    pub leader: LastSeen,
+    /// The last pre-vote that this member granted.
+    pub candidate: LastSeen,
+    /// This member has granted a pre-vote to a better candidate since it asked for its own, so its
+    /// own round is void. Otherwise both would win their pre-votes, and split the vote.
+    pub has_yielded: AtomicBool,
+    /// A voter has refused this member since its last campaign, and has a longer log.
+    pub is_behind: AtomicBool,
 }

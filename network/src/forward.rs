@@ -161,14 +161,18 @@ impl Pump {
         let ending = end.clone().drop_guard();
         let (stands, gate) = oneshot::channel();
         let request = self.links.request(leader, batches(self.queue.clone(), gate, end));
-        let opened = tokio::time::timeout(self.links.times.connect * 2, client.forward(request));
-        let mut answers = match tokio::select! { opened = opened => opened, () = other(&mut self.leader, leader) => return true } {
-            Ok(Ok(response)) => response.into_inner(),
-            Ok(Err(status)) => {
+        // Opening may wait behind what an earlier stream has sent, and fails with the connection.
+        let opened = client.forward(request);
+        let mut answers = match tokio::select! {
+            opened = opened => opened,
+            () = other(&mut self.leader, leader) => return true,
+            _ = moved.changed() => return true,
+        } {
+            Ok(response) => response.into_inner(),
+            Err(status) => {
                 self.links.note_failure(leader, &status);
                 return false;
             }
-            Err(_) => return false,
         };
         let _ = stands.send(());
         let mut ending = Some(ending);

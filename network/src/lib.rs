@@ -13,6 +13,7 @@ pub mod channel;
 pub mod codec;
 pub mod connection;
 pub mod contact;
+mod disconnect;
 pub mod factory;
 pub mod forward;
 pub mod hearsay;
@@ -24,13 +25,15 @@ pub mod presence;
 pub mod prober;
 pub mod roster;
 pub mod service;
+pub mod timeouts;
 mod traffic;
 mod transfer;
+mod voting;
 
 pub use call::{CallError, never_sent};
 pub use caller::Caller;
-pub use channel::{Client, Links, PeerTable, Purpose, Times};
-pub use contact::LeaderContact;
+pub use channel::{Client, Links, PeerTable, Purpose};
+pub use contact::{Contact, LastSeen};
 pub use factory::Factory;
 pub use forward::{Forwarder, Refusals};
 pub use hearsay::Hearsay;
@@ -38,6 +41,7 @@ pub use metrics::PeerMetrics;
 pub use presence::{Gone, Presence};
 pub use roster::{Expelled, Expulsion, Roster, Verdict, Word};
 pub use service::{Local, Service};
+pub use timeouts::Timeouts;
 
 /// Descriptors of `rusd.peer`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/peer_descriptor.bin");

@@ -1,5 +1,6 @@
 //! Counters per peer, read by the metrics page.
 
+use crate::contact::LastSeen;
 use rusd_storage::measure::{Counter, Histogram, Inflight, Stopwatch};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -24,6 +25,10 @@ pub struct PeerMetrics {
     pub disconnects: Counter,
     /// Whether the last call to the peer succeeded.
     pub active: AtomicBool,
+    /// When openraft last sent the peer a heartbeat.
+    pub heartbeat_sent: LastSeen,
+    /// When the peer last accepted this member as its leader.
+    pub followed: LastSeen,
     confirmations: AtomicU64,
 }
 

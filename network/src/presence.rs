@@ -30,6 +30,8 @@ const DOWN: Duration = Duration::from_millis(100);
 pub struct Seen {
     /// Since when all pings were answered.
     pub since: Instant,
+    /// How long the last one took.
+    pub round_trip: Duration,
     /// Major and minor of the etcd version whose behaviour it has.
     pub etcd_version: (u64, u64),
     /// The newest peer protocol that it speaks.
@@ -61,15 +63,14 @@ struct Peer {
 /// Pings the other members and remembers what they answer.
 pub struct Presence {
     links: Arc<Links>,
-    timeout: Duration,
     peers: Mutex<HashMap<u64, Peer>>,
     changed: watch::Sender<u64>,
 }
 
 impl Presence {
-    /// `timeout` is how long a ping may take before the member counts as gone.
-    pub fn new(links: Arc<Links>, timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { links, timeout, peers: Mutex::default(), changed: watch::Sender::new(0) })
+    /// Nothing is known before [`Self::run`].
+    pub fn new(links: Arc<Links>) -> Arc<Self> {
+        Arc::new(Self { links, peers: Mutex::default(), changed: watch::Sender::new(0) })
     }
 
     /// Returns what the last ping told; `None` if the member can't be reached.
@@ -135,10 +136,14 @@ impl Presence {
             let (sent, begin) = (SystemTime::now(), Instant::now());
             let answer = self.ping(id).await;
             let probe = Probe { sent, rtt: begin.elapsed(), answer };
-            if !self.note(id, &hurry, probe.answer.as_ref()) {
+            if !self.note(id, &hurry, probe.answer.as_ref(), probe.rtt) {
                 return;
             }
             prober.judge(id, &probe);
+            // The second timeout in a row, as a rule. One may be a lost packet.
+            if matches!(probe.answer, Err(CallError::Late(_))) && self.gone(id).is_some_and(|gone| gone.since <= begin) {
+                self.links.disconnect(id);
+            }
             let pause = if probe.answer.is_ok() { UP } else { DOWN };
             let _ = tokio::time::timeout(pause, hurry.notified()).await;
         }
@@ -148,7 +153,7 @@ impl Presence {
     async fn ping(&self, id: u64) -> Result<PingResponse, CallError> {
         let (metrics, begin) = (self.links.metrics(id), Instant::now());
         let ping = |mut client: Client, request| async move { client.ping(request).await };
-        let answer = self.links.call(id, Purpose::Heartbeat, Some(self.timeout), PingRequest {}, ping).await;
+        let answer = self.links.call(id, Purpose::Heartbeat, Some(self.links.timeouts.round_trip), PingRequest {}, ping).await;
         metrics.outcome(answer.is_ok());
         let answer = answer?;
         self.links.hearsay.taken_back(id);
@@ -158,7 +163,7 @@ impl Presence {
 
     /// Stores the outcome of a ping. Returns false once the member is forgotten. It may be known
     /// again by then, with another task.
-    fn note(&self, id: u64, hurry: &Arc<Notify>, answer: Result<&PingResponse, &CallError>) -> bool {
+    fn note(&self, id: u64, hurry: &Arc<Notify>, answer: Result<&PingResponse, &CallError>, round_trip: Duration) -> bool {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.hurry, hurry)) else { return false };
         let before = peer.seen;
@@ -168,7 +173,7 @@ impl Presence {
             let etcd_version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
             let (protocol, disk_is_slow, disk_is_low) = (answer.protocol_version, answer.disk_is_slow, answer.disk_is_low);
             let origin = Origin::from_number(answer.origin);
-            Seen { since, etcd_version, protocol, disk_is_slow, disk_is_low, origin }
+            Seen { since, round_trip, etcd_version, protocol, disk_is_slow, disk_is_low, origin }
         });
         let since = peer.gone.as_ref().map_or_else(Instant::now, |gone| gone.since);
         peer.gone = answer.err().map(|error| Gone { since, why: cause(error) });

@@ -2,12 +2,12 @@
 //! member, and encodes the answer.
 
 use crate::channel::Links;
-use crate::contact::LeaderContact;
 use crate::inward::Inward;
 use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
 use crate::roster::{self, Expulsion, RateLimit, Verdict, Word};
+use crate::timeouts::BACKLOG;
 use crate::transfer::{self, Partial, Taking};
-use crate::{Caller, RECEIVE_LIMIT_BYTES, Raft, codec, pb};
+use crate::{Caller, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
 use futures::{Stream, StreamExt, future};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -35,6 +35,8 @@ pub trait Local: Send + Sync + 'static {
     fn vote(&self) -> Option<Vote>;
     /// Whether as far as this member knows `leader` still leads `term`.
     fn confirms(&self, term: u64, leader: u64) -> bool;
+    /// Whether this member leads a quorum, or hears its leader, and so votes for no other.
+    fn has_live_leader(&self) -> bool;
     /// Returns a read index that was confirmed after `from` asked. `from` grants that this member
     /// leads `granted_term`; 0 means that it doesn't say.
     async fn read_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal>;
@@ -59,7 +61,6 @@ struct Parts {
     local: Arc<dyn Local>,
     engine: Engine,
     log: LogStore,
-    contact: Arc<LeaderContact>,
     complaints: RateLimit,
     installing: Arc<Semaphore>,
     partial: Partial,
@@ -77,9 +78,9 @@ fn fatal(error: impl std::fmt::Display) -> Status {
 
 impl Service {
     /// Serves a running openraft.
-    pub fn new(links: Arc<Links>, raft: Raft, local: Arc<dyn Local>, engine: Engine, log: LogStore, contact: Arc<LeaderContact>) -> Self {
+    pub fn new(links: Arc<Links>, raft: Raft, local: Arc<dyn Local>, engine: Engine, log: LogStore) -> Self {
         let (installing, partial) = (Arc::new(Semaphore::new(1)), Partial::default());
-        Self(Arc::new(Parts { links, raft, local, engine, log, contact, complaints: RateLimit::default(), installing, partial }))
+        Self(Arc::new(Parts { links, raft, local, engine, log, complaints: RateLimit::default(), installing, partial }))
     }
 
     /// Makes a service for a tonic router.
@@ -189,7 +190,7 @@ impl Parts {
     /// Records contact with a leader, unless it is known to be replaced.
     fn contact(&self, vote: &Vote) {
         if self.local.vote().is_none_or(|own| *vote >= own) {
-            self.contact.touch();
+            self.links.contact.leader.touch();
         }
     }
 
@@ -197,7 +198,7 @@ impl Parts {
     /// may run at a time.
     async fn take_in(&self, caller: &Caller, parts: Streaming<pb::SnapshotPart>) -> Result<Vote, Status> {
         let metrics = self.links.metrics(caller.member_id);
-        let (from, headway, idle) = (caller.member_id, &self.links.receiving, self.links.times.idle);
+        let (from, headway, idle) = (caller.member_id, &self.links.receiving, self.links.timeouts.stall.max(BACKLOG));
         let taking = Taking { from, headway, engine: &self.engine, partial: &self.partial, metrics: &metrics, idle };
         let offered = Mutex::new(None);
         let accept = |vote: &Vote, last| {
@@ -333,14 +334,14 @@ impl RaftInternal for Service {
     async fn request_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let ask = self.0.ask_vote_from(&caller, request.into_inner())?;
-        let answer = self.0.raft.vote(ask).await.map_err(fatal)?;
+        let answer = voting::vote(&self.0.raft, ask, self.0.local.has_live_leader()).await.map_err(fatal)?;
         Ok(Response::new(codec::vote_answer_to(&answer)))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let ask = self.0.ask_vote_from(&caller, request.into_inner())?;
-        let answer = self.0.raft.pre_vote(ask).await.map_err(fatal)?;
+        let answer = voting::pre_vote(&self.0.raft, &self.0.links, ask, self.0.local.has_live_leader()).await.map_err(fatal)?;
         Ok(Response::new(codec::vote_answer_to(&answer)))
     }
 
@@ -369,7 +370,7 @@ impl RaftInternal for Service {
             return Ok(Response::new(pb::SnapshotProgressResponse::default()));
         }
         self.0.partial.interrupt(&vote);
-        let waiting = tokio::time::timeout(self.0.links.times.idle, self.0.installing.acquire());
+        let waiting = tokio::time::timeout(self.0.links.timeouts.stall, self.0.installing.acquire());
         let _none_under_way = waiting.await.map_err(|_| busy())?.map_err(|_| busy())?;
         let held = self.0.partial.progress().as_ref().map(codec::progress_to);
         let applied = self.0.raft.metrics().borrow_watched().last_applied.as_ref().map(codec::log_id_to);
@@ -385,9 +386,13 @@ impl RaftInternal for Service {
     }
 
     async fn confirm_leader(&self, request: Request<pb::ConfirmRequest>) -> Result<Response<pb::ConfirmResponse>, Status> {
-        self.0.admit(&request)?;
-        let pb::ConfirmRequest { term, leader } = request.into_inner();
-        Ok(Response::new(pb::ConfirmResponse { granted: self.0.local.confirms(term, leader) }))
+        let caller = self.0.admit(&request)?;
+        let pb::ConfirmRequest { term, leader, heartbeat } = request.into_inner();
+        let granted = self.0.local.confirms(term, leader);
+        if granted && heartbeat && leader == caller.member_id {
+            self.0.links.contact.leader.touch();
+        }
+        Ok(Response::new(pb::ConfirmResponse { granted }))
     }
 
     async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexResponse>, Status> {

@@ -51,7 +51,7 @@ use crate::server::requests::readers::Readers;
 use crate::watch::Hub;
 use crate::watch::history::StateHistory;
 use rand::Rng;
-use rusd_network::{Links, PeerTable, Presence, Service, Times};
+use rusd_network::{Links, PeerTable, Presence, Service};
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
 use rusd_storage::engine;
@@ -60,12 +60,8 @@ use rusd_storage::types::LogPosition;
 use rusd_transport::{Dialer, Port};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-
-/// How long the leader may take to answer for leases, as with etcd.
-const LEASE_FORWARD: Duration = Duration::from_secs(1);
 
 /// Who the member is, and where its state comes from.
 pub struct Beginning {
@@ -250,10 +246,8 @@ pub async fn join(
     waiters.recovered(state.applied());
     let roster = StateRoster::new(&identity, state.clone());
     let table = peer_table(stored, &state);
-    let times = Times::of(config.election_timeout);
-    let times = Times { heartbeat: config.heartbeat_interval, idle: times.idle.max(config.peer_timeout), ..times };
-    let links = Links::new(table, secured.dialer.clone(), roster.clone(), times, log_store.vote_cell(), front.clone());
-    let presence = Presence::new(links.clone(), config.election_timeout);
+    let links = Links::new(table, secured.dialer.clone(), roster.clone(), config.timeouts(), log_store.vote_cell(), front.clone());
+    let presence = Presence::new(links.clone());
     let log = log_store.clone();
     let consensus = Consensus::start(&config, &identity, log_store, state_machine, waiters.clone(), links.clone()).await?;
     let requests = Arc::new(Requests::new(engine.measures(), config.warning_apply_duration));
@@ -285,7 +279,7 @@ pub async fn join(
     tasks::beside_openraft(&server, forwarding);
     let answers = PeerAnswers::new(server.clone(), leases.clone());
     let raft = server.consensus.raft().clone();
-    let service = Service::new(links, raft, answers, server.engine.clone(), log, server.consensus.contact());
+    let service = Service::new(links, raft, answers, server.engine.clone(), log);
     Ok((api(server, leases, results, front), service))
 }
 
@@ -303,7 +297,7 @@ fn peer_table(stored: &Stored, state: &State) -> Arc<PeerTable> {
 
 /// Adds what only clients ask.
 fn api(server: Arc<Server>, leases: Arc<Leases>, results: &Results, front: &Handle) -> Api {
-    let there = RemoteLeases::new(server.consensus.clone(), LEASE_FORWARD);
+    let there = RemoteLeases::new(server.consensus.clone());
     let routing = LeaseRouting::new(leases.clone(), there, server.consensus.turnover().clone(), server.config.request_timeout());
     let (waiters, tokens) = (results.waiters.clone(), results.tokens.clone());
     Api {

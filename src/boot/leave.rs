@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use rusd_storage::headway::{Reminder, rounded};
 use std::time::Duration;
 
-/// How long all tries to hand leadership over may take.
+/// How long all tries to hand leadership over may take. A stop must not wait for a slow election,
+/// which goes on without this member.
 const HAND_OVER: Duration = Duration::from_secs(2);
 /// A stop that takes longer than so many seconds is explained.
 const TOLD_AFTER_SECS: u64 = 1;

@@ -20,7 +20,7 @@ use crate::identity::Founder;
 use crate::metrics::recent;
 use crate::server::Server;
 use crate::server::consensus::log_purging::LogPurging;
-use crate::server::consensus::{dead_leader, majority};
+use crate::server::consensus::{dead_leader, election, heartbeats, majority};
 use crate::server::duties::compactor::{self, Compactor};
 use crate::server::duties::{backups, cluster_version, corruption, publish, self_check, sick_disk, space, times};
 use crate::server::leases::leadership::RaftLeadership;
@@ -71,6 +71,8 @@ pub fn beside_openraft(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>)
     let group = Group { threads: &Handle::current(), end: consensus.stopping() };
     group.start("view of openraft", |_| consensus.clone().follow());
     group.start("search for a leader", |_| consensus.clone().look_for_leader());
+    group.start_endless("heartbeats", heartbeats::run(consensus.clone()));
+    group.start_endless("election timer", election::run(consensus.clone(), server.config.early_election));
     group.start_endless("forwarding", forwarding);
     group.start_endless("roster", server.roster.clone().follow(consensus.clone()));
     group.start("pings", |end| presence.clone().run(end));

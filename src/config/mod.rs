@@ -327,6 +327,11 @@ impl Config {
         Duration::from_secs(5) + 2 * self.election_timeout
     }
 
+    /// The timeouts between members.
+    pub fn timeouts(&self) -> rusd_network::Timeouts {
+        rusd_network::Timeouts::new(self.heartbeat_interval, self.election_timeout, self.peer_timeout)
+    }
+
     /// The shortest time to live of a lease, by etcd's rule: one and a half election timeouts,
     /// in whole seconds.
     pub fn lease_ttl_min_secs(&self) -> i64 {

@@ -107,8 +107,8 @@ impl Maintenance for Api {
         if server.consensus.status().leader != server.identity.member_id {
             return Err(Error::NotLeader.into());
         }
-        let patience = server.config.election_timeout;
-        server.members.hand_over().to(request.target_id, patience).await?;
+        let timeouts = server.consensus.timeouts();
+        server.members.hand_over().to(request.target_id, timeouts.election, timeouts.stall).await?;
         Ok(Response::new(pb::MoveLeaderResponse { header: self.later_header(0) }))
     }
 

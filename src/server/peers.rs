@@ -18,7 +18,6 @@ use rusd_storage::raft::types::Vote;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use tonic::Status;
 
 /// The applied membership, by which the callers on the peer port are judged. It is a copy, so that
@@ -123,6 +122,9 @@ impl Local for PeerAnswers {
     fn confirms(&self, term: u64, leader: u64) -> bool {
         self.server.consensus.vote().confirms(term, leader)
     }
+    fn has_live_leader(&self) -> bool {
+        self.server.consensus.has_live_leader()
+    }
     async fn read_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal> {
         self.server.read.confirmed_index(from, granted_term).await
     }
@@ -197,14 +199,13 @@ fn refusal_of(error: &Error) -> pb::Refusal {
 pub struct RemoteLeases {
     consensus: Arc<Consensus>,
     links: Arc<Links>,
-    timeout: Duration,
 }
 
 impl RemoteLeases {
-    /// `timeout` bounds one call (etcd's lease forward takes 1 s at most).
-    pub fn new(consensus: Arc<Consensus>, timeout: Duration) -> Arc<Self> {
+    /// Asks whichever member `consensus` takes for the leader.
+    pub fn new(consensus: Arc<Consensus>) -> Arc<Self> {
         let links = consensus.links().clone();
-        Arc::new(Self { consensus, links, timeout })
+        Arc::new(Self { consensus, links })
     }
 
     async fn ask(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Error> {
@@ -216,7 +217,7 @@ impl RemoteLeases {
             return Err(Error::NotLeader);
         }
         let ask = |mut client: Client, request| async move { client.lease_forward(request).await };
-        let answer = match self.links.call(leader, Purpose::Forward, Some(self.timeout), request, ask).await {
+        let answer = match self.links.call(leader, Purpose::Read, Some(self.links.timeouts.stall), request, ask).await {
             Ok(answer) => answer,
             Err(CallError::Late(_)) => return Err(Error::Timeout),
             Err(_) => return Err(Error::NoLeader),

@@ -2,12 +2,14 @@
 
 use crate::tls::Certificate;
 use crate::words;
+use socket2::SockRef;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
@@ -111,15 +113,27 @@ impl Stream {
         &self.remote
     }
 
-    /// The address at this end of the connection; `None` for a socket file.
-    pub fn local_address(&self) -> Option<SocketAddr> {
+    fn tcp(&self) -> Option<&TcpStream> {
         let socket = match &self.carrier {
             Carrier::Plain(socket) => socket,
             Carrier::Tls(stream) => stream.get_ref().0,
         };
         match socket.get_ref() {
-            Socket::Tcp(stream) => stream.local_addr().ok(),
+            Socket::Tcp(stream) => Some(stream),
             Socket::Unix(_) => None,
+        }
+    }
+
+    /// The address at this end of the connection; `None` for a socket file.
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        self.tcp()?.local_addr().ok()
+    }
+
+    /// Makes the kernel end the connection when the other host acknowledges nothing for `timeout`.
+    /// A slow connection goes on.
+    pub fn fail_when_stalled(&self, timeout: Duration) {
+        if let Some(Err(error)) = self.tcp().map(|stream| SockRef::from(stream).set_tcp_user_timeout(Some(timeout))) {
+            tracing::debug!(%error, "a connection keeps the system's settings");
         }
     }
 

@@ -276,6 +276,9 @@ pub struct ConfirmRequest {
     pub term: u64,
     #[prost(fixed64, tag = "2")]
     pub leader: u64,
+    /// if it is granted, it resets the receiver's election timer
+    #[prost(bool, tag = "3")]
+    pub heartbeat: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmResponse {

@@ -12,6 +12,7 @@ mod partial;
 mod receive;
 mod send;
 
+use crate::timeouts::KEPT;
 use lapsing::Lapsing;
 pub use lapsing::discard;
 use openraft::alias::SnapshotOf;
@@ -20,11 +21,6 @@ pub use receive::{Taking, receive};
 use rusd_storage::raft::types::TypeConfig;
 use rusd_storage::transfer::Transferred;
 pub use send::{Interrupted, send};
-use std::time::Duration;
-
-/// How long a broken transfer can be continued. Meanwhile it takes disk and memory at the receiver.
-/// The sender keeps the log, and postpones what newer compactions have to do on disk.
-pub const KEPT: Duration = Duration::from_secs(60);
 
 /// How many chunks may wait between the disk and the connection, on either side. That is 512 KiB as
 /// a rule, 4 MiB at most.

@@ -2,6 +2,7 @@
 
 use super::{CHUNKS_AHEAD, KEPT, Lapsing, Snapshot};
 use crate::channel::{Client, Links};
+use crate::timeouts::BACKLOG;
 use crate::{codec, pb};
 use futures::{Stream, StreamExt, future, stream};
 use parking_lot::Mutex;
@@ -17,8 +18,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// After the last part the receiver syncs and switches. It gets this many idle times for that.
-const INSTALL_IDLE_TIMES: u32 = 20;
 /// The progress of a transfer that has handed over everything.
 const END: u64 = u64::MAX;
 
@@ -94,7 +93,7 @@ struct Held {
 async fn ask(links: &Links, target: u64, mut client: Client, vote: &Vote) -> Result<Held, Status> {
     let request = links.request(target, pb::SnapshotProgressRequest { vote: Some(codec::vote_to(vote)) });
     // The receiver may first have to finish with a transfer whose connection is gone.
-    let limit = links.times.idle + links.times.connect;
+    let limit = links.timeouts.stall.saturating_mul(2);
     let answer = tokio::time::timeout(limit, client.snapshot_progress(request)).await;
     match answer.map_err(|_| Status::deadline_exceeded(format!("no answer in {limit:?}")))? {
         Ok(answer) => {
@@ -113,7 +112,7 @@ async fn send_parts(links: &Links, target: u64, mut client: Client, outgoing: Ou
     let call = client.install_snapshot(links.request(target, parts(outgoing, head, sent)));
     let response = tokio::select! {
         response = call => response?,
-        () = stalled(progress, links.times.idle) => return Err(Status::deadline_exceeded("the transfer makes no progress")),
+        () = stalled(progress, links.timeouts.stall.max(BACKLOG)) => return Err(Status::deadline_exceeded("the transfer makes no progress")),
     };
     codec::vote_from(response.into_inner().vote).map_err(Status::from)
 }
@@ -176,11 +175,11 @@ impl Attempt {
     }
 }
 
-/// Resolves once nothing has moved for `idle`.
+/// Resolves once the connection has taken nothing for `idle`, as when the receiver's disk hangs.
 async fn stalled(progress: Arc<AtomicU64>, idle: Duration) {
     let mut seen = 0;
     loop {
-        tokio::time::sleep(if seen == END { idle * INSTALL_IDLE_TIMES } else { idle }).await;
+        tokio::time::sleep(idle).await;
         let now = progress.load(Relaxed);
         if now == seen {
             return;

@@ -176,8 +176,8 @@ pub const MEMBER: &[Flag] = &[
         Duration,
         "5s",
         Built,
-        "A transfer between members that stands still is given up after this time, but not before 5s and five election timeouts. Raise it when \
-         slow disks or networks break the transfers of snapshots.",
+        "Timeout of a request or connection between members that makes no progress; at least 5s and five election timeouts. Raise it if a disk \
+         or the network stalls for longer.",
     ),
     flag("raft-write-timeout", Duration, "5s", Built, "This is the same as --raft-read-timeout; the longer one counts."),
     flag("feature-gates", Gates, "", Built, "Features are turned on and off, as in LeaseCheckpoint=true,CompactHashCheck=false."),

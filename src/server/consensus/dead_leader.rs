@@ -2,18 +2,18 @@
 //!
 //! A killed process leaves traces that a slow, paused or cut-off one doesn't: its append stream
 //! ends, its peer port refuses connections, and a ping over the connection that is there fails at
-//! once. Who sees all of them gives the leader's lease up (for the rest of the term: openraft knows
-//! no way back) and campaigns by pre-vote. That is as safe as any election: a vote is granted as
+//! once. Who sees all of them stops trusting the leader, for the rest of the term,
+//! and campaigns by pre-vote. That is as safe as any election: a vote is granted as
 //! always to who has the log, and a pre-vote is refused by everybody who still hears the leader.
 //! Members take turns, so that they don't split the vote, and look for the traces again before each
 //! try. Where a host refuses nothing (a firewall that drops, one dead address of several) the
 //! election timeout decides, as ever.
 
 use crate::server::consensus::Consensus;
-use openraft::raft::TransferLeaderRequest;
 use rusd_network::Presence;
 use rusd_transport::port_is_closed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// Pauses before each request for pre-votes in a member's turn. A member that still trusts the
@@ -45,7 +45,7 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Presence>) {
             }
             replace(&consensus, &presence).await;
             let is_unclear = presence.gone(consensus.believed_leader()).is_some();
-            let until = unclear_until.unwrap_or_else(|| Instant::now() + consensus.lease());
+            let until = unclear_until.unwrap_or_else(|| Instant::now() + consensus.timeouts().election);
             // After that the election timers decide, as where a host refuses nothing.
             unclear_until = (is_unclear && (Instant::now() < until)).then_some(until);
         }
@@ -59,10 +59,10 @@ async fn replace(consensus: &Consensus, presence: &Presence) {
     if dead == 0 || dead == consensus.member_id() || !turns_out_dead(consensus, presence, dead).await {
         return;
     }
-    let mut term = voted_term(consensus);
+    let term = voted_term(consensus);
     let mut voters: Vec<u64> = consensus.voters().into_iter().filter(|id| *id != dead).collect();
     voters.sort_unstable();
-    if !consensus.give_up_lease_of(dead).await {
+    if !consensus.release(dead) {
         return;
     }
     let Some(turn) = voters.iter().position(|id| *id == consensus.member_id()) else { return };
@@ -74,20 +74,16 @@ async fn replace(consensus: &Consensus, presence: &Presence) {
     let count = u32::try_from(voters.len()).unwrap_or(u32::MAX);
     let work = async {
         tokio::time::sleep(TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
-        while take_turn(consensus, presence, dead, term).await {
-            let voted = voted_term(consensus);
+        // Once there is a candidate it gets its time, which depends on the disks.
+        while take_turn(consensus, presence, dead, term).await && voted_term(consensus) == term {
             tokio::time::sleep(TURN * count).await;
-            // The candidate of this term has had its time. After a split vote the turns must go on.
-            if voted_term(consensus) == voted {
-                term = voted;
-            }
         }
     };
     tokio::select! {
         () = replaced => {}
         () = work => {}
-        // From here on openraft's own election timers decide.
-        () = tokio::time::sleep(consensus.lease()) => {}
+        // From here on the election timer decides.
+        () = tokio::time::sleep(consensus.timeouts().election) => {}
     }
 }
 
@@ -100,7 +96,7 @@ async fn take_turn(consensus: &Consensus, presence: &Presence, dead: u64, term: 
         }
         // If this member has voted since, another candidate is running and gets its time.
         if voted_term(consensus) == term {
-            consensus.campaign().await;
+            consensus.campaign(true).await;
         }
     }
     true
@@ -147,16 +143,8 @@ fn voted_term(consensus: &Consensus) -> u64 {
 impl Consensus {
     /// Ends this member's promise to vote for nobody else while its leader may be there. Returns
     /// false if somebody else leads already.
-    async fn give_up_lease_of(&self, leader: u64) -> bool {
-        let Some(vote) = self.vote().get().filter(|vote| vote.committed && vote.leader_id.voted_for == leader) else { return false };
-        // This request is meant for a leader that hands over. It ends the lease of whoever gets it,
-        // and only a member that it names becomes a candidate.
-        self.raft().handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await.is_ok()
-    }
-
-    /// Asks for pre-votes, and stands for election if a majority grants them.
-    async fn campaign(&self) {
-        // An error means that openraft has stopped, which `follow` tells.
-        let _ = self.raft().trigger().elect(true).await;
+    fn release(&self, leader: u64) -> bool {
+        let vote = self.vote().get().filter(|vote| vote.committed && vote.leader_id.voted_for == leader);
+        vote.inspect(|vote| self.released_term.store(vote.leader_id.term, Relaxed)).is_some()
     }
 }

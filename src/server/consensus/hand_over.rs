@@ -11,13 +11,14 @@ use crate::server::leases::Leases;
 use rusd_network::Presence;
 use rusd_storage::apply::State;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How many entries a successor may still lack. It gets them on the way, because writes go on until
 /// the transfer.
 const LACK_MAX: u64 = 1000;
-/// A member that takes longer than this to answer a ping is no good successor.
+/// A member that takes so much longer for a ping than two of its round trips is no good successor.
 const LOOK: Duration = Duration::from_millis(250);
 /// Pause between two looks at whether a successor is ready.
 const POLL: Duration = Duration::from_millis(5);
@@ -40,11 +41,11 @@ impl HandOver {
     }
 
     /// Hands leadership to `target`. If that member isn't ready, it has until the end of `patience`
-    /// to become so, as in etcd.
+    /// to become so, as in etcd. Its election takes three syncs and may last `election` more.
     ///
     /// # Errors
     /// `target` is no voter, this member doesn't lead, or it took too long.
-    pub async fn to(&self, target: u64, patience: Duration) -> Result<(), Error> {
+    pub async fn to(&self, target: u64, patience: Duration, election: Duration) -> Result<(), Error> {
         if !self.consensus.voters().contains(&target) {
             return Err(Error::BadLeaderTransferee);
         }
@@ -63,7 +64,7 @@ impl HandOver {
             tokio::time::sleep(POLL).await;
         }
         self.leases.part().await;
-        self.consensus.transfer_leader(target, deadline.saturating_duration_since(Instant::now())).await
+        self.consensus.transfer_leader(target, deadline.saturating_duration_since(Instant::now()) + election).await
     }
 
     /// Hands leadership to the best successor, and tries others if that one doesn't take it.
@@ -85,7 +86,7 @@ impl HandOver {
                 if Instant::now() >= deadline {
                     break;
                 }
-                match self.to(target, deadline - Instant::now()).await {
+                match self.to(target, deadline - Instant::now(), Duration::ZERO).await {
                     Ok(()) => return Ok(target),
                     Err(Error::NotLeader) => return self.somebody_else(),
                     Err(error) => last = error,
@@ -103,8 +104,9 @@ impl HandOver {
     /// slow to answer.
     async fn answering(&self) -> (Vec<u64>, usize) {
         let me = self.consensus.member_id();
-        let seen = self.consensus.voters().into_iter().filter(|id| *id != me && self.presence.seen(*id).is_some());
-        let asked = seen.map(|id| async move { (id, tokio::time::timeout(LOOK, self.presence.answers(id)).await) });
+        let seen = self.consensus.voters().into_iter().filter(|id| *id != me).filter_map(|id| Some((id, self.presence.seen(id)?)));
+        let asked =
+            seen.map(|(id, seen)| async move { (id, tokio::time::timeout(LOOK + seen.round_trip * 2, self.presence.answers(id)).await) });
         let looks = futures::future::join_all(asked).await;
         let unsure = looks.iter().filter(|(_, answers)| answers.is_err()).count();
         (looks.into_iter().filter(|(_, answers)| matches!(answers, Ok(true))).map(|(id, _)| id).collect(), unsure)
@@ -155,10 +157,11 @@ impl Consensus {
         let (_, term) = self.believed_leadership();
         loop {
             match self.believed_leadership() {
-                // openraft tells the target only once, and with little patience. A target that is
-                // slow for a moment would miss it, and nobody would lead until an election timeout.
+                // openraft tells the target only once. If that request fails, nobody would lead
+                // until an election timeout.
                 // So it is told again; a target that has heard it and voted ignores the repetition.
                 (leader, now) if leader == self.member_id && now == term => {
+                    self.released_term.store(term, Relaxed);
                     self.raft().trigger().transfer_leader(target).await.map_err(|_| Error::Stopped)?;
                 }
                 // This member was elected again meanwhile. Another attempt would give away what it
@@ -167,7 +170,7 @@ impl Consensus {
                 // An election is under way.
                 _ => {}
             }
-            let turn = deadline.min(Instant::now() + TRANSFER_TURN.min(self.lease() / 3));
+            let turn = deadline.min(Instant::now() + TRANSFER_TURN.min(self.timeouts().election / 4));
             let other = leader.wait_for(|leader| *leader != self.member_id && *leader != 0);
             match tokio::time::timeout_at(turn, other).await {
                 Ok(Ok(now)) if *now == target => return Ok(()),

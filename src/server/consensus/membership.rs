@@ -146,17 +146,12 @@ impl Consensus {
     /// Returns who hasn't answered this leader for longer than it may go on without a quorum. As
     /// long as there is one, that is nobody.
     pub fn silent(&self) -> Vec<u64> {
-        use openraft::Instant as _;
-        use openraft::async_runtime::WatchReceiver;
+        let election = self.timeouts().election;
         // A new leader has yet to hear the others.
-        let is_new = self.leader_since().elapsed() < self.lease();
-        if is_new || self.believed_leader() != self.member_id() || self.leads() {
+        if self.leader_since().elapsed() < election || self.believed_leader() != self.member_id() || self.leads() {
             return Vec::new();
         }
-        let data = self.raft().data_metrics();
-        let data = data.borrow_watched();
-        let answers = data.heartbeat.iter().flatten();
-        answers.filter_map(|(id, at)| at.as_ref().is_none_or(|at| at.elapsed() >= self.lease()).then_some(*id)).collect()
+        self.voters().into_iter().filter(|id| !self.links().metrics(*id).followed.is_within(election)).collect()
     }
 
     /// Makes the state durable and purges log that nobody should need any more.

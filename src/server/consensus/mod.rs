@@ -10,10 +10,10 @@
 //! - *Does it know of a newer leader?* `confirms` of [`Consensus::vote`]. It is wrong if
 //!   others have elected one without it; a quorum of such answers is never wrong.
 //! - *Does it lead, and so have the leader's duties?* [`Consensus::leads`],
-//!   [`Consensus::until_it_leads`]. It is wrong for up to a lease after another one was
-//!   elected, so two members may do a duty at once.
+//!   [`Consensus::until_it_leads`]. It is wrong for up to an election timeout after another one
+//!   was elected, so two members may do a duty at once.
 //! - *Who leads, as clients and metrics see it?* [`Consensus::status`]. It is wrong as long;
-//!   a follower names a dead leader for up to a lease and two heartbeats.
+//!   a follower names a dead leader for up to an election timeout.
 //! - *The same, in the header of each answer?* [`Consensus::leader`], [`Consensus::term`]. It
 //!   is wrong as long, and for a heartbeat more, since they take no lock.
 //! - *Who gets proposals and questions?* [`Consensus::believed_leader`], with its term
@@ -29,7 +29,9 @@
 //! applied the first entry of its term.
 
 pub mod dead_leader;
+pub mod election;
 pub mod hand_over;
+pub mod heartbeats;
 mod leadership;
 pub mod log_purging;
 pub mod majority;
@@ -52,13 +54,12 @@ use openraft::RaftState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use rusd_network::{LeaderContact, Links, Raft};
+use rusd_network::{LastSeen, Links, Raft, Timeouts};
 use rusd_storage::raft::types::TypeConfig;
 use rusd_storage::raft::{SoleMember, StateMachine, VoteCell, Voters, aside};
 use rusd_storage::transfer::Moment;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -69,7 +70,6 @@ pub struct Consensus {
     waiters: Arc<Waiters>,
     vote: Arc<VoteCell>,
     sole: Arc<SoleMember>,
-    contact: Arc<LeaderContact>,
     links: Arc<Links>,
     standing: Standing,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
@@ -80,15 +80,14 @@ pub struct Consensus {
     leader_changes: AtomicU64,
     has_led: AtomicBool,
     failed: watch::Sender<Option<String>>,
-    times: Times,
+    /// The term at the start. A member never goes on leading a term of an earlier run.
+    first_term: u64,
+    /// A term whose leader has handed over or is dead, so that it keeps nobody from voting.
+    released_term: AtomicU64,
+    /// When this member last won an election.
+    elected: LastSeen,
+    pre_vote: bool,
     stop: CancellationToken,
-}
-
-#[derive(Clone, Copy)]
-struct Times {
-    /// How long a leader may go on without a quorum, and a follower without its leader.
-    lease: Duration,
-    heartbeat: Duration,
 }
 
 impl Consensus {
@@ -113,11 +112,6 @@ impl Consensus {
     /// The newest vote this member has begun to save.
     pub fn vote(&self) -> &VoteCell {
         &self.vote
-    }
-
-    /// When a leader last spoke to us.
-    pub fn contact(&self) -> Arc<LeaderContact> {
-        self.contact.clone()
     }
 
     /// The links to the other members.
@@ -204,9 +198,9 @@ impl Consensus {
         self.raft.voter_ids().collect()
     }
 
-    /// How long a leader is trusted after its last message.
-    pub(super) fn lease(&self) -> Duration {
-        self.times.lease
+    /// The timeouts between members.
+    pub fn timeouts(&self) -> Timeouts {
+        self.links.timeouts
     }
 
     /// Ends consensus, once. Leadership should have been handed over before.

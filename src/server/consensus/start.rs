@@ -2,21 +2,21 @@
 
 use crate::config::Config;
 use crate::identity::Identity;
+use crate::server::consensus::Consensus;
 use crate::server::consensus::standing::Standing;
 use crate::server::consensus::view::{Glance, view_of};
 use crate::server::consensus::waiters::Waiters;
-use crate::server::consensus::{Consensus, Times};
 use crate::server::turnover::Turnover;
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use rusd_network::{Factory, Links, Raft};
+use rusd_network::{Factory, LastSeen, Links, Raft, Timeouts};
 use rusd_storage::raft::types::Node;
 use rusd_storage::raft::{LogStore, StateMachine};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -37,22 +37,17 @@ pub enum StartError {
     Stopped,
 }
 
-/// Translates etcd's flags. With etcd's election timeout E, a follower campaigns in [E, 1.5 E)
-/// after it last heard its leader: openraft waits for `election_timeout_max`, and then for a random
-/// time between the two bounds.
-fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
-    let heartbeat = config.heartbeat_interval.as_millis() as u64;
-    let election = config.election_timeout.as_millis() as u64;
-    let shortest = (election / 4).max(heartbeat + 1);
-    let longest = (election * 3 / 4).max(shortest + 1);
+/// Translates etcd's flags. openraft's timers are off: `heartbeats.rs` and `election.rs` take their
+/// place, for the reasons in `rusd_network::timeouts`.
+fn raft_config(config: &Config, timeouts: Timeouts) -> Result<openraft::Config, StartError> {
+    let [heartbeat_interval, election_timeout_min, election_timeout_max] = timeouts.of_openraft();
     openraft::Config {
         cluster_name: "rusd".into(),
-        heartbeat_interval: heartbeat,
-        election_timeout_min: shortest,
-        election_timeout_max: longest,
+        heartbeat_interval,
+        election_timeout_min,
+        election_timeout_max,
+        enable_tick: false,
         enable_pre_vote: Some(config.pre_vote),
-        enable_elect: config.early_election,
-        quorum_loss_probe_interval: Some(2 * longest),
         // Linearizable reads rely on it, see requests/read.rs.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::Never,
@@ -67,8 +62,8 @@ fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
 }
 
 impl Consensus {
-    /// Starts openraft on the current runtime, where it stays. [`Self::follow`] and
-    /// [`Self::look_for_leader`] must run as long as it does.
+    /// Starts openraft on the current runtime, where it stays. The tasks of
+    /// `boot::tasks::beside_openraft` must run as long as it does.
     ///
     /// # Errors
     /// The configuration is impossible, or the store can't be continued.
@@ -80,10 +75,9 @@ impl Consensus {
         waiters: Arc<Waiters>,
         links: Arc<Links>,
     ) -> Result<Arc<Self>, StartError> {
-        let raft_config = raft_config(config)?;
-        let lease = Duration::from_millis(raft_config.election_timeout_max);
-        let times = Times { lease, heartbeat: config.heartbeat_interval };
+        let raft_config = raft_config(config, links.timeouts)?;
         let (vote, sole) = (log_store.vote_cell(), log_store.sole_member());
+        let first_term = vote.get().map_or(0, |vote| vote.leader_id.term);
         let raft = Raft::new(identity.member_id, Arc::new(raft_config), Factory::new(links.clone()), log_store, state_machine);
         let raft = raft.await.map_err(|error| StartError::Storage(error.to_string()))?;
         let first = view_of(&raft.server_metrics().borrow_watched(), Instant::now());
@@ -96,7 +90,6 @@ impl Consensus {
             waiters,
             vote,
             sole,
-            contact: Arc::default(),
             links,
             standing: Standing::default(),
             view: watch::Sender::new(first),
@@ -106,23 +99,15 @@ impl Consensus {
             leader_changes: AtomicU64::new(0),
             has_led: AtomicBool::new(false),
             failed: watch::Sender::new(None),
-            times,
+            first_term,
+            released_term: AtomicU64::new(0),
+            elected: LastSeen::default(),
+            pre_vote: config.pre_vote,
             stop: CancellationToken::new(),
         });
         consensus.glance.take(&first);
         consensus.standing.by_raft(first.learner);
-        if !config.early_election {
-            // A member that is alone has nobody to listen for.
-            let wait = if first.single_voter { Duration::ZERO } else { config.election_timeout };
-            tokio::spawn(consensus.clone().elect_after(wait));
-        }
         Ok(consensus)
-    }
-
-    /// Lets this member call elections from then on.
-    async fn elect_after(self: Arc<Self>, wait: Duration) {
-        tokio::time::sleep(wait).await;
-        self.raft.runtime_config().elect(true);
     }
 
     /// Founds the cluster. The founder with the smallest id does so at once, the others only if
@@ -135,7 +120,7 @@ impl Consensus {
     pub async fn initialize(&self, founders: BTreeMap<u64, Vec<String>>) -> Result<(), StartError> {
         if founders.keys().next() != Some(&self.member_id) {
             let mut leader = self.watch_leader();
-            let _ = tokio::time::timeout(self.times.lease, leader.wait_for(|leader| *leader != 0)).await;
+            let _ = tokio::time::timeout(self.timeouts().election, leader.wait_for(|leader| *leader != 0)).await;
         }
         if self.raft.is_initialized().await.map_err(|_| StartError::Stopped)? {
             return Ok(());

@@ -3,7 +3,6 @@
 
 use crate::server::consensus::Consensus;
 use crate::server::consensus::leadership::Leadership;
-use openraft::Instant as _;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
@@ -100,21 +99,20 @@ impl Consensus {
                     // Another one was elected meanwhile.
                     self.glance.present.store(0, Ordering::Release);
                 }
-                let _ = tokio::time::timeout(self.times.heartbeat, changed.changed()).await;
+                let _ = tokio::time::timeout(self.timeouts().heartbeat, changed.changed()).await;
             }
         };
         self.stop.run_until_cancelled(look).await;
     }
 
-    /// Returns the current view. This takes a lock or two and allocates nothing.
+    /// Returns the current view. This takes a few locks.
     pub fn status(&self) -> RaftStatus {
         let view = *self.view.borrow();
         let data = self.data.borrow_watched();
         let committed = data.local_committed.as_ref().map_or(0, |id| id.index + 1);
-        let acked = data.last_quorum_acked.as_ref().map(|acked| acked.elapsed());
         drop(data);
         let applied = self.waiters.applied_index();
-        let leader = if self.has_leader(&view, acked) { view.leader } else { 0 };
+        let leader = if self.has_leader(&view) { view.leader } else { 0 };
         RaftStatus { term: view.term, leader, committed: committed.max(applied), applied, is_learner: self.is_learner() }
     }
 
@@ -125,7 +123,7 @@ impl Consensus {
 
     /// Whether a quorum has followed this member, or this member a leader, since the process began.
     pub fn had_a_leader(&self) -> bool {
-        self.contact.age().is_some() || self.has_led.load(Ordering::Relaxed)
+        self.links.contact.leader.at().is_some() || self.has_led.load(Ordering::Relaxed)
     }
 
     /// Returns at once or as soon as this member [leads](Self::leads).
@@ -134,7 +132,7 @@ impl Consensus {
         while !self.leads() {
             if *leader.borrow_and_update() == self.member_id {
                 // Only the quorum's answer is missing, and nobody announces that.
-                tokio::time::sleep(self.times.heartbeat.min(ACKNOWLEDGED)).await;
+                tokio::time::sleep(self.timeouts().heartbeat.min(ACKNOWLEDGED)).await;
             } else if leader.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -143,19 +141,17 @@ impl Consensus {
 
     /// Whether the leader of this view is really there. openraft goes on believing in a leader that
     /// is cut off, so the age of the last contact decides.
-    fn has_leader(&self, view: &View, acked: Option<Duration>) -> bool {
+    fn has_leader(&self, view: &View) -> bool {
         if view.leader == 0 {
             return false;
         }
+        let election = self.timeouts().election;
         if view.leader == self.member_id {
-            let leads = view.single_voter || acked.is_some_and(|age| age < self.times.lease);
+            let leads = view.single_voter || self.has_quorum_within(election);
             self.has_led.fetch_or(leads, Ordering::Relaxed);
             return leads;
         }
-        // A follower campaigns within 2 leases after the last contact; until then its leader may be
-        // there.
-        let patience = self.times.lease + self.times.heartbeat * 2;
-        self.contact.age().is_some_and(|age| age < patience) || view.since.elapsed() < patience
+        self.links.contact.leader.is_within(election) || view.since.elapsed() < election
     }
 
     /// The leader that openraft believes in, to which proposals go; 0 if there is none.

@@ -32,7 +32,7 @@ pub async fn watch(server: &Server) {
         {
             rest_until = Instant::now() + REST;
             tracing::warn!(to = format!("{to:x}"), "this leader's disk is sick, handing leadership over");
-            if let Err(error) = server.members.hand_over().to(to, election_timeout).await {
+            if let Err(error) = server.members.hand_over().to(to, election_timeout, server.consensus.timeouts().stall).await {
                 tracing::warn!(%error, "leadership wasn't handed over");
             }
         }

@@ -201,7 +201,7 @@ impl Members {
             }
             self.check(change, &self.state.members()).await?;
         }
-        let to = match self.hand_over.to_best(self.election_timeout).await {
+        let to = match self.hand_over.to_best(self.consensus.timeouts().round_trip).await {
             // The hand-over may be under way, and then this member no longer leads. Either way
             // nothing was changed, so the asker tries again.
             Err(Error::TimeoutLeaderTransfer | Error::NotLeader) => return Err(AppendFailure::NotLeader.into()),

@@ -157,6 +157,9 @@ impl Propose {
         let command = Encoded::of(&proposal, Carries::Command)?;
         let measured = parts.requests.propose(proposal.command.as_ref());
         let proposing = async {
+            if !parts.leads() {
+                return Err(Unanswered::NotLeader);
+            }
             let responder = Responder::new(parts.waiters.clone(), waiter.sequence());
             let write = parts.consensus.raft().write(Command::from(command)).responder(responder).with_leader(CommittedLeaderId::new(term));
             write.await.map_err(|_| Unanswered::Stopped)?;
@@ -212,6 +215,8 @@ impl Propose {
         }
         let results = if parts.consensus.backlog() > BACKLOG_MAX {
             Err(pb::Refusal::TooManyRequests)
+        } else if !parts.leads() {
+            Err(pb::Refusal::NotLeader)
         } else {
             parts.consensus.raft().client_write_many(commands).await.map_err(|_| pb::Refusal::Stopped)
         };
@@ -352,7 +357,16 @@ impl Parts {
             self.forwarder.send(waiter.sequence(), term, command.into_bytes()).await.map_err(|_| Error::Stopped)?;
             return Ok(waiter.outcome().await);
         }
+        if !self.leads() {
+            return Ok(Err(Unanswered::NotLeader));
+        }
         Ok(self.write_here(waiter, command).await)
+    }
+
+    /// Whether this member leads a quorum. Without one it appends nothing, so that the proposal is
+    /// free to go to the next leader. openraft would notice only much later.
+    fn leads(&self) -> bool {
+        self.consensus.leader() == self.consensus.member_id()
     }
 
     async fn write_here(&self, waiter: &mut Waiter, command: Encoded) -> Result<ApplyResult, Unanswered> {

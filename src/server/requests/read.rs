@@ -35,10 +35,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one attempt to get an index may take (etcd's ReadIndex retry).
+/// A failed attempt is repeated after this time, and a slow one is logged (etcd's ReadIndex retry).
 const ATTEMPT: Duration = Duration::from_millis(500);
 /// At first only as many voters are asked as a quorum needs. If there is no quorum after this time,
-/// the others are asked, too. It is far above a round trip on a busy machine.
+/// the others are asked, too. Distant members are therefore all asked.
 const HEDGE: Duration = Duration::from_millis(10);
 /// Pause between attempts that failed at once.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -174,7 +174,7 @@ impl Read {
     /// Whether a quorum follows the leader that this member hears. One attempt is made.
     pub async fn has_quorum(&self) -> bool {
         let leader = self.0.consensus.believed_leader();
-        leader != 0 && self.0.ask(leader).await.is_ok()
+        leader != 0 && matches!(tokio::time::timeout(self.0.consensus.timeouts().round_trip, self.0.ask(leader)).await, Ok(Ok(_)))
     }
 
     /// Returns two counts since the start: read indexes that didn't come in time, and those whose
@@ -192,8 +192,8 @@ impl Read {
         if parts.consensus.believed_leader() != parts.consensus.member_id() {
             return Err(pb::Refusal::NotLeader);
         }
-        // The member that asks waits no longer than this.
-        let deadline = Instant::now() + ATTEMPT;
+        // One confirmation may take so long, and the round that is under way as long again.
+        let deadline = Instant::now() + parts.consensus.timeouts().round_trip;
         if let Ok(Some(index)) = tokio::time::timeout_at(deadline, parts.index_granted(from, granted_term)).await {
             return Ok(index);
         }
@@ -244,7 +244,9 @@ impl Parts {
             let began = Instant::now();
             let attempt = match now {
                 0 => Err(Attempt::NotLeader),
-                _ if now == self.consensus.member_id() => self.lead().await,
+                _ if now == self.consensus.member_id() => {
+                    turnover.unless_replaced(known, self.lead()).await.unwrap_or(Err(Attempt::NotLeader))
+                }
                 _ => turnover.unless_replaced(known, self.ask(now)).await.unwrap_or(Err(Attempt::NotLeader)),
             };
             let pause = match attempt {
@@ -370,7 +372,9 @@ impl Parts {
             let metrics = links.metrics(id);
             let Some(_slot) = metrics.confirmation_slot() else { return (id, false) };
             let ask = |mut client: Client, request| async move { client.confirm_leader(request).await };
-            let answer = links.call(id, Purpose::Read, Some(ATTEMPT), pb::ConfirmRequest { term, leader: me }, ask).await;
+            // Leases rely on this limit: a new leader adds an election timeout to each of them.
+            let (timeout, request) = (links.timeouts.election, pb::ConfirmRequest { term, leader: me, heartbeat: false });
+            let answer = links.call(id, Purpose::Read, Some(timeout), request, ask).await;
             (id, answer.is_ok_and(|answer| answer.granted))
         }
     }
@@ -380,7 +384,7 @@ impl Parts {
         let (believed, term) = self.consensus.believed_leadership();
         let granted_term = if believed == leader && self.consensus.vote().confirms(term, leader) { term } else { 0 };
         let ask = |mut client: Client, request| async move { client.read_index(request).await };
-        let answer = links.call(leader, Purpose::Read, Some(ATTEMPT), pb::ReadIndexRequest { granted_term }, ask).await;
+        let answer = links.call(leader, Purpose::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, ask).await;
         let answer = answer.map_err(|_| Attempt::Unconfirmed)?;
         match answer.refusal() {
             pb::Refusal::None => Ok(answer.index),

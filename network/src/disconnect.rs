@@ -1,0 +1,60 @@
+//! A connection that can be closed from outside, with all requests on it.
+//!
+//! A connection that carries much data can't be watched with pings of its own, since they wait
+//! behind the data. So it is closed when the pings on another connection fail.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+/// Fails its next read that would wait, once its token is cancelled. HTTP/2 always has one pending.
+pub struct Closable<I> {
+    io: I,
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
+}
+
+impl<I> Closable<I> {
+    pub fn new(io: I, close: CancellationToken) -> Self {
+        Self { io, closed: Box::pin(close.cancelled_owned()) }
+    }
+}
+
+impl<I: AsyncRead + Unpin> AsyncRead for Closable<I> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let read @ Poll::Ready(_) = Pin::new(&mut self.io).poll_read(cx, into) {
+            return read;
+        }
+        ready!(self.closed.as_mut().poll(cx));
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the member answers no pings")))
+    }
+}
+
+impl<I: AsyncWrite + Unpin> AsyncWrite for Closable<I> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn a_waiting_read_fails_when_the_connection_is_closed() {
+        let ((near, mut far), close) = (tokio::io::duplex(8), CancellationToken::new());
+        let mut near = Closable::new(near, close.clone());
+        far.write_all(&[7]).await.expect("it is open");
+        assert_eq!(near.read_u8().await.expect("it is open"), 7);
+        let (read, ()) = tokio::join!(near.read_u8(), async { close.cancel() });
+        assert_eq!(read.expect_err("it is closed").kind(), io::ErrorKind::TimedOut);
+    }
+}

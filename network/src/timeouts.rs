@@ -1,0 +1,91 @@
+//! Every timeout between members, ours and openraft's, and what it is derived from.
+//!
+//! H is `--heartbeat-interval` and E is `--election-timeout`. A cluster works while a round trip
+//! takes less than E, however long its disks take for a sync. So nothing that waits for a round
+//! trip gives up before E, nothing that waits for a disk before `stall`, and nothing that waits
+//! behind data before [`BACKLOG`].
+//!
+//! | timeout | value | what it limits |
+//! |---|---|---|
+//! | `heartbeat` | H | the pause between two heartbeats |
+//! | `election` | E | how long a silent leader is trusted; one confirmation of a read |
+//! | [`Timeouts::campaign_after`] | E to 1.5 E | the silence before a member campaigns |
+//! | `round_trip` | 2 E, at least 1 s | a request that is answered from memory, such as a ping |
+//! | | | how long a leader without a quorum sends heartbeats and refuses votes |
+//! | `stall` | 5 E, at least 5 s and `--raft-read-timeout` | a request that waits for a disk |
+//! | | | connecting, with TLS; TCP without an acknowledgement; an HTTP/2 ping |
+//! | [`BACKLOG`] | 524 s | an HTTP/2 ping or a snapshot chunk that waits behind data |
+//! | [`KEPT`] | 60 s | how long a broken snapshot transfer can be resumed |
+//! | request timeout | 5 s + 2 E, as in etcd | what is forwarded for a client |
+//!
+//! openraft has three settings, and uses each for several things. If they were H and E, it would
+//! drop a heartbeat's response after H, and a vote after a fraction of E. So they only limit its
+//! requests, and `src/server/consensus/{heartbeats,election}.rs` tell it when to act.
+//!
+//! | openraft's | value | what it limits |
+//! |---|---|---|
+//! | `heartbeat_interval` | `stall` | a heartbeat, whose response waits for the follower's disk |
+//! | `election_timeout_min` | `stall` + 1 ms | a vote, a pre-vote, a leader transfer |
+//! | `election_timeout_max` | 3 `stall` | the age of the newest response that lets a leader write |
+//!
+//! Appends and snapshots have no timeout of their own. They end with their connection: when TCP
+//! makes no progress for `stall`, or when the member answers no ping for `round_trip`
+//! (`presence.rs`).
+//!
+//! Two shortcuts have fixed times, and fall back on the above when these are too short: the fast
+//! failover after a leader's process has ended (`dead_leader.rs`), and asking more voters to
+//! confirm a read (`read.rs`).
+
+use rusd_transport::limits::PEER_STREAM_WINDOW_BYTES;
+use std::ops::Range;
+use std::time::Duration;
+
+/// The slowest link on which no transfer times out: 128 kbit/s for each connection.
+const BYTES_PER_SEC_MIN: u64 = 16_000;
+
+/// How long the slowest link needs for all that may be in flight on a stream.
+pub const BACKLOG: Duration = Duration::from_secs(PEER_STREAM_WINDOW_BYTES as u64 / BYTES_PER_SEC_MIN);
+
+/// How long a broken transfer can be resumed. Meanwhile it takes disk and memory at the receiver.
+/// The sender keeps the log, and postpones what newer compactions have to do on disk.
+pub const KEPT: Duration = Duration::from_secs(60);
+
+/// The timeouts that follow from the flags. The table above says what each one limits.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// The pause between two heartbeats.
+    pub heartbeat: Duration,
+    /// How long a silent leader is trusted.
+    pub election: Duration,
+    /// How long a request may take that is answered from memory.
+    pub round_trip: Duration,
+    /// How long a disk or a connection may make no progress.
+    pub stall: Duration,
+}
+
+impl Default for Timeouts {
+    /// Those of etcd's default flags.
+    fn default() -> Self {
+        Self::new(Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5))
+    }
+}
+
+impl Timeouts {
+    /// `read_timeout` is the larger of `--raft-read-timeout` and `--raft-write-timeout`.
+    pub fn new(heartbeat: Duration, election: Duration, read_timeout: Duration) -> Self {
+        Self { heartbeat, election, round_trip: (election * 2).max(Duration::from_secs(1)), stall: (election * 5).max(read_timeout) }
+    }
+
+    /// The range from which a member draws the silence after which it campaigns.
+    pub fn campaign_after(&self) -> Range<Duration> {
+        self.election..self.election * 3 / 2
+    }
+
+    /// openraft's `heartbeat_interval`, `election_timeout_min` and `election_timeout_max`, in
+    /// milliseconds.
+    pub fn of_openraft(&self) -> [u64; 3] {
+        // A flag may say "never", and openraft adds its settings to instants.
+        let stall = self.stall.min(Duration::from_secs(86_400)).as_millis() as u64;
+        [stall, stall + 1, stall * 3]
+    }
+}

@@ -1,0 +1,80 @@
+//! The election timer. openraft runs the election; this says when, because its own timer is tied to
+//! the timeouts of its requests (`rusd_network::timeouts`).
+//!
+//! A member campaigns after a random time of silence. The time begins anew
+//!
+//! - with each message of a leader;
+//! - when this member's vote is on its disk, so that a slow disk doesn't use the time up;
+//! - when it grants a pre-vote, but once only: that candidate may be unable to win.
+//!
+//! A member that is the whole cluster campaigns at once.
+
+use crate::server::consensus::Consensus;
+use openraft::ServerState;
+use openraft::raft::TransferLeaderRequest;
+use rand::RngExt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// Campaigns whenever there is no leader. With `early` the first wait is short, as with etcd's
+/// `--initial-election-tick-advance`. It must be cancelled when consensus ends.
+pub async fn run(consensus: Arc<Consensus>, early: bool) {
+    let (timeouts, contact) = (consensus.timeouts(), &consensus.links().contact);
+    let mut view = consensus.view.subscribe();
+    let mut head_start = if early { timeouts.election * 3 / 4 } else { Duration::ZERO };
+    let (mut since, mut may_defer) = (Instant::now(), true);
+    let mut wait = rand::rng().random_range(timeouts.campaign_after());
+    loop {
+        let seen = *view.borrow_and_update();
+        if !consensus.elect_if_alone().await {
+            return;
+        }
+        // A member with a longer log must get its turn first.
+        let lag = if contact.is_behind.load(Relaxed) { timeouts.round_trip } else { Duration::ZERO };
+        let mut has_voted = tokio::time::timeout_at((since + wait + lag - head_start).into(), view.changed()).await.is_ok();
+        // openraft answers only when the vote that it is saving is on the disk.
+        has_voted = has_voted || consensus.look(|state| state.vote_ref().leader_id.term).await.is_some_and(|term| term != seen.term);
+        head_start = Duration::ZERO;
+        if has_voted {
+            (since, may_defer) = (Instant::now(), true);
+        } else if let Some(heard) = contact.leader.at().filter(|heard| *heard > since) {
+            contact.is_behind.store(false, Relaxed);
+            (since, may_defer) = (heard, true);
+        } else if let Some(granted) = contact.candidate.at().filter(|granted| may_defer && *granted > since) {
+            (since, may_defer) = (granted, false);
+        } else if contact.is_behind.load(Relaxed) == !lag.is_zero() {
+            consensus.campaign(consensus.pre_vote).await;
+            (since, may_defer) = (Instant::now(), true);
+            wait = rand::rng().random_range(timeouts.campaign_after());
+        }
+    }
+}
+
+impl Consensus {
+    /// Stands for election; with `pre_vote` only if a quorum would vote for this member. openraft
+    /// ignores it on a leader and on a learner.
+    pub(super) async fn campaign(&self, pre_vote: bool) {
+        // Errors mean that openraft has stopped, which `follow` reports.
+        if let Some(vote) = self.vote.get().filter(|vote| vote.committed && vote.leader_id.voted_for != self.member_id) {
+            // openraft asks for no pre-votes before its own, long lease of the leader has ended.
+            // This request ends it, and makes a candidate only of the member that it names.
+            let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None)).await;
+        }
+        self.links.contact.has_yielded.store(false, Relaxed);
+        self.links.contact.is_behind.store(false, Relaxed);
+        let _ = self.raft.trigger().elect(pre_vote).await;
+    }
+
+    /// Elects this member if it is the only voter, and neither leads nor campaigns. Returns false
+    /// once openraft has stopped.
+    async fn elect_if_alone(&self) -> bool {
+        let me = self.member_id;
+        let is_due =
+            self.look(move |state| state.server_state == ServerState::Follower && state.membership_state.effective().voter_ids().eq([me]));
+        match is_due.await {
+            Some(true) => self.raft.trigger().elect(false).await.is_ok(),
+            is_due => is_due.is_some(),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The leader's heartbeats, and its check that a quorum still follows it (etcd's CheckQuorum).
+//!
+//! openraft has one heartbeat in flight to each member, whose response waits for that member's
+//! disk, and sends none while it waits for its own. So whenever a member has had none for longer
+//! than an interval, it gets a probe: a `ConfirmLeader` request, which is answered from memory.
+//! Thus a follower hears its leader every interval or two, whatever disks and round trips take.
+//!
+//! A leader without a quorum stops its heartbeats, so that the members that it still reaches are
+//! free to elect another one. It goes on with probes that don't count as heartbeats, which tell it
+//! when the quorum is back.
+
+use crate::server::consensus::Consensus;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rusd_network::{Client, Purpose, pb};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// Sends heartbeats whenever this member leads. It must be cancelled when consensus ends.
+pub async fn run(consensus: Arc<Consensus>) {
+    let interval = consensus.timeouts().heartbeat;
+    let (mut leader, mut probes) = (consensus.watch_leader(), FuturesUnordered::new());
+    let mut last_round: Option<(u64, Instant)> = None;
+    loop {
+        if let Some(term) = consensus.won_term() {
+            match last_round.replace((term, Instant::now())) {
+                Some((before, at)) if before == term => warn_if_late(&consensus, at.elapsed()),
+                _ => consensus.elected.touch(),
+            }
+            // An error means that openraft has stopped, which `follow` reports.
+            if consensus.holds_quorum() && consensus.raft().trigger().heartbeat().await.is_err() {
+                return;
+            }
+            let heartbeat = consensus.holds_quorum() && !consensus.is_stuck();
+            let peers = consensus.links().table.ids().into_iter().filter(|id| *id != consensus.member_id());
+            let due = peers.filter(|id| !consensus.links().metrics(*id).heartbeat_sent.is_within(interval * 3 / 2));
+            probes.extend(due.map(|id| probe(&consensus, id, term, heartbeat)));
+        }
+        let mut next_round = std::pin::pin!(tokio::time::sleep(interval));
+        loop {
+            tokio::select! {
+                Some(()) = probes.next() => {}
+                Ok(()) = leader.changed() => break,
+                () = &mut next_round => break,
+            }
+        }
+    }
+}
+
+/// Asks a member whether it knows of a newer leader. With `heartbeat` it also resets that member's
+/// election timer.
+async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
+    let (links, leader) = (consensus.links(), consensus.member_id());
+    let metrics = links.metrics(id);
+    // A member that doesn't respond must not pile up requests.
+    let Some(_slot) = metrics.confirmation_slot() else { return };
+    let request = pb::ConfirmRequest { term, leader, heartbeat };
+    let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
+    if links.call(id, Purpose::Heartbeat, Some(links.timeouts.round_trip), request, send).await.is_ok_and(|response| response.granted) {
+        metrics.followed.touch();
+    }
+}
+
+/// Logs etcd's warning if `pause` between two rounds was longer than two intervals.
+fn warn_if_late(consensus: &Consensus, pause: Duration) {
+    let links = consensus.links();
+    let (interval, expected) = (links.timeouts.heartbeat, links.timeouts.heartbeat * 2);
+    let Some(exceeded) = pause.checked_sub(expected) else { return };
+    for id in links.table.ids().into_iter().filter(|id| *id != consensus.member_id()) {
+        links.late_heartbeats.inc();
+        tracing::warn!(
+            to = format!("{id:x}"),
+            heartbeat_interval = ?interval,
+            expected_duration = ?expected,
+            exceeded_duration = ?exceeded,
+            "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
+        );
+    }
+}
+
+impl Consensus {
+    /// The term that this process has won, unless it knows of a later one or has handed leadership
+    /// over. This is known one sync before openraft reports it.
+    fn won_term(&self) -> Option<u64> {
+        let vote = self.vote.get().filter(|vote| vote.committed && vote.leader_id.voted_for == self.member_id)?;
+        Some(vote.leader_id.term).filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
+    }
+
+    /// Whether a quorum has followed this member in the last `period`.
+    pub(super) fn has_quorum_within(&self, period: Duration) -> bool {
+        let (mut voters, mut following) = (0, 0);
+        for id in self.raft.voter_ids() {
+            voters += 1;
+            following += usize::from(id == self.member_id || self.links.metrics(id).followed.is_within(period));
+        }
+        following > voters / 2
+    }
+
+    /// Whether this leader has a quorum, or is too new to know.
+    fn holds_quorum(&self) -> bool {
+        let period = self.timeouts().round_trip;
+        self.elected.is_within(period) || self.has_quorum_within(period)
+    }
+
+    /// Whether openraft has sent no heartbeat for longer than it waits for any response. It waits
+    /// for a disk that hangs then, and probes must not keep the others from electing a new leader.
+    fn is_stuck(&self) -> bool {
+        let period = self.timeouts().stall + self.timeouts().election;
+        let has_sent = |id| self.links.metrics(id).heartbeat_sent.is_within(period);
+        !self.elected.is_within(period) && !self.links.table.ids().into_iter().any(has_sent)
+    }
+
+    /// Whether this member refuses its vote because its leader is alive (leader stickiness,
+    /// section 4.2.3 of Ongaro's dissertation). So a member that was cut off unseats nobody.
+    pub fn has_live_leader(&self) -> bool {
+        match self.vote.get().filter(|vote| vote.committed && vote.leader_id.term != self.released_term.load(Relaxed)) {
+            Some(vote) if vote.leader_id.voted_for == self.member_id => self.won_term().is_some() && self.holds_quorum(),
+            Some(_) => self.links.contact.leader.is_within(self.timeouts().election),
+            None => false,
+        }
+    }
+}
