@@ -5,10 +5,11 @@
 //! names the caller's data dir, and the one that the caller expects at the other end. That way
 //! either side notices.
 //!
-//! Ids and positions mean something only within one history. A cluster that was restored from a
-//! backup has the ids that it always had, so a call also names the origin of the caller's state.
+//! Ids and positions mean something only within one incarnation (`membership`), so a call names
+//! that too. Older releases leave out the last fields.
 
 use rusd_storage::cluster::Origin;
+use rusd_storage::command::MemberRecord;
 use rusd_storage::types::LogPosition;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
@@ -37,6 +38,31 @@ pub struct Caller {
     pub membership: Option<LogPosition>,
     /// What the history of its state began with. Older releases don't say it.
     pub origin: Origin,
+    /// The id of its incarnation; 0 if it isn't known.
+    pub incarnation: u64,
+    /// How many voters its cluster has, if that has a leader; else 0.
+    pub serving_voters: u64,
+    /// The data dirs that it knows the members by.
+    pub bindings: Bindings,
+}
+
+/// The data dirs that the first members have published. Each number holds the low half of a member
+/// id and of its data dir id; 0 is unused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bindings([u64; 7]);
+
+impl Bindings {
+    /// Those of these members. Seven are the most that etcd advises.
+    pub fn of(members: &[MemberRecord]) -> Self {
+        let mut bound =
+            members.iter().filter(|member| member.data_dir_id != 0).map(|member| member.id << 32 | member.data_dir_id & 0xffff_ffff);
+        Self(std::array::from_fn(|_| bound.next().unwrap_or(0)))
+    }
+
+    /// Whether the two bind one member to different data dirs, as no two states of one log do.
+    pub fn contradict(&self, other: &Self) -> bool {
+        self.0.iter().any(|own| *own != 0 && other.0.iter().any(|its| *its != 0 && own >> 32 == its >> 32 && own != its))
+    }
 }
 
 /// Reads only the caller's member id, from the headers of a call.
@@ -48,8 +74,8 @@ impl Caller {
     /// Writes the entry: hexadecimal fields joined by `-`.
     pub fn to_value(&self) -> MetadataValue<Ascii> {
         let (known, position) = (u8::from(self.membership.is_some()), self.membership.unwrap_or_default());
-        let text = format!(
-            "{:x}-{:x}-{:x}-{:x}-{:x}-{known}-{:x}-{:x}-{:x}-{:x}-{:x}",
+        let mut text = format!(
+            "{:x}-{:x}-{:x}-{:x}-{:x}-{known}-{:x}-{:x}-{:x}-{:x}-{:x}-{:x}-{:x}",
             self.cluster_id,
             self.member_id,
             self.data_dir_id,
@@ -59,8 +85,11 @@ impl Caller {
             position.index,
             self.target_data_dir_id,
             self.oldest_version,
-            self.origin.number()
+            self.origin.number(),
+            self.incarnation,
+            self.serving_voters
         );
+        text.extend(self.bindings.0.iter().take_while(|bound| **bound != 0).map(|bound| format!("-{bound:x}")));
         MetadataValue::try_from(text).expect("hexadecimal digits are ASCII")
     }
 
@@ -75,8 +104,23 @@ impl Caller {
         let position = LogPosition { term: next()?, index: next()? };
         let (target_data_dir_id, oldest_version) = (next()?, u32::try_from(next()?).ok()?);
         let origin = next().map_or(Origin::NONE, Origin::from_number);
+        let (incarnation, serving_voters) = (next().unwrap_or(0), next().unwrap_or(0));
+        let bindings = Bindings(std::array::from_fn(|_| next().unwrap_or(0)));
         let membership = known.then_some(position);
-        Some(Self { cluster_id, member_id, data_dir_id, target_id, target_data_dir_id, version, oldest_version, membership, origin })
+        Some(Self {
+            cluster_id,
+            member_id,
+            data_dir_id,
+            target_id,
+            target_data_dir_id,
+            version,
+            oldest_version,
+            membership,
+            origin,
+            incarnation,
+            serving_voters,
+            bindings,
+        })
     }
 
     /// Whether there is a protocol version that both speak.
@@ -88,7 +132,20 @@ impl Caller {
     pub fn new(cluster_id: u64, member_id: u64, data_dir_id: u64) -> Self {
         let (oldest_version, version) = crate::protocol();
         let (target_id, target_data_dir_id, membership, origin) = (0, 0, None, Origin::NONE);
-        Self { cluster_id, member_id, data_dir_id, target_id, target_data_dir_id, version, oldest_version, membership, origin }
+        Self {
+            cluster_id,
+            member_id,
+            data_dir_id,
+            target_id,
+            target_data_dir_id,
+            version,
+            oldest_version,
+            membership,
+            origin,
+            incarnation: 0,
+            serving_voters: 0,
+            bindings: Bindings::default(),
+        }
     }
 }
 
@@ -100,13 +157,19 @@ mod tests {
     fn caller_survives_the_wire() {
         for membership in [None, Some(LogPosition { term: 3, index: 0 })] {
             let told = Caller { membership, target_id: 7, target_data_dir_id: 70, ..Caller::new(u64::MAX, 2, 9) };
-            let caller = Caller { origin: Origin::of_snapshot(u64::MAX), ..told };
+            let caller = Caller {
+                origin: Origin::of_snapshot(u64::MAX),
+                incarnation: 5,
+                serving_voters: 3,
+                bindings: Bindings([9, 8, 0, 0, 0, 0, 0]),
+                ..told
+            };
             let mut metadata = MetadataMap::new();
             metadata.insert(KEY, caller.to_value());
             assert_eq!(Caller::from_metadata(&metadata), Some(caller));
             assert_eq!(member_id(&metadata.into_headers()), Some(2));
             // An older release ends the entry before the origin.
-            let text = caller.to_value().to_str().expect("ASCII").rsplit_once('-').expect("fields").0.to_owned();
+            let text = caller.to_value().to_str().expect("ASCII").rsplitn(6, '-').last().expect("fields").to_owned();
             let mut metadata = MetadataMap::new();
             metadata.insert(KEY, MetadataValue::try_from(text).expect("ASCII"));
             assert_eq!(Caller::from_metadata(&metadata), Some(told));

@@ -1,12 +1,12 @@
 //! Channels to peers. They dial only the advertised peer URLs, which are looked up anew at
 //! each (re)connect.
 
-use crate::acknowledged::Acknowledged;
 use crate::codec::{self, Malformed};
+use crate::common_log::CommonLog;
 use crate::contact::Contact;
 use crate::disconnect::Closable;
-use crate::hearsay::Hearsay;
-use crate::roster::{self, Expelled, Expulsion};
+use crate::membership::{Acknowledged, Expulsion, Record, Rejection, Rejections};
+use crate::roster::{self, Expelled};
 use crate::timeouts::{BACKLOG, Timeouts};
 use crate::traffic::Outward;
 use crate::transfer::Interrupted;
@@ -18,12 +18,11 @@ use rusd_storage::headway::Headway;
 use rusd_storage::measure::Counter;
 use rusd_storage::raft::VoteCell;
 use rusd_storage::raft::types::Vote;
-use rusd_storage::types::LogPosition;
 use rusd_transport::limits::{ANSWER_HEADER_BYTES_MAX, CONNECTION_WINDOW_BYTES, ERRORS_MAX, PEER_STREAM_WINDOW_BYTES};
 use rusd_transport::{Cork, Dialer};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -131,9 +130,8 @@ impl PeerTable {
 type OpenClient = (Vec<String>, Client);
 /// Closes the connections to a member that were made since it was last replaced.
 pub(crate) type Closer = Arc<Mutex<CancellationToken>>;
-/// The encoded [`Caller`], and what it was made of: the roster's generation and the
-/// membership position.
-type Header = ((u64, Option<LogPosition>), MetadataValue<Ascii>);
+/// The encoded [`Caller`], and what it was made of: the roster's generation, and this member.
+type Header = ((u64, Caller), MetadataValue<Ascii>);
 
 /// What all connections of this member share.
 pub struct Links {
@@ -143,8 +141,10 @@ pub struct Links {
     pub dialer: Dialer,
     /// Knows who this member is, and judges callers.
     pub roster: Arc<dyn Roster>,
-    /// What the other members say of this one.
-    pub hearsay: Hearsay,
+    /// The peers that reject this member.
+    pub rejections: watch::Sender<Rejections>,
+    /// How many voters the cluster has, while this member knows a leader; else 0.
+    pub serving_voters: AtomicU64,
     /// Set when this member no longer belongs to the cluster.
     pub expelled: Expelled,
     /// The timeouts between members.
@@ -170,7 +170,9 @@ pub struct Links {
     closers: Mutex<HashMap<u64, Closer>>,
     headers: Mutex<HashMap<u64, Header>>,
     metrics: RwLock<HashMap<u64, Arc<PeerMetrics>>>,
-    acknowledged: Mutex<HashMap<u64, Arc<Acknowledged>>>,
+    acknowledged: Mutex<HashMap<u64, Arc<Mutex<Acknowledged>>>>,
+    /// How much of this member's log each voter had when this member last campaigned.
+    pub(crate) common_logs: Mutex<HashMap<u64, CommonLog>>,
     complaints: roster::RateLimit,
 }
 
@@ -188,7 +190,8 @@ impl Links {
             table,
             dialer,
             roster,
-            hearsay: Hearsay::default(),
+            rejections: watch::Sender::default(),
+            serving_voters: AtomicU64::new(0),
             expelled: Expelled::default(),
             timeouts,
             contact: Contact::default(),
@@ -204,6 +207,7 @@ impl Links {
             headers: Mutex::default(),
             metrics: RwLock::default(),
             acknowledged: Mutex::default(),
+            common_logs: Mutex::default(),
             complaints: roster::RateLimit::default(),
         })
     }
@@ -247,6 +251,16 @@ impl Links {
         self.open.lock().retain(|(id, _), (urls, _)| *urls == self.table.to_dial(*id));
     }
 
+    /// What this member says of itself to its peers.
+    pub fn me(&self) -> Caller {
+        Caller { serving_voters: self.serving_voters.load(Relaxed), ..self.roster.caller() }
+    }
+
+    /// Stores that a peer rejects this member, or with `None` that it doesn't any more.
+    pub fn set_rejection(&self, peer: u64, rejection: Option<Rejection>) {
+        self.rejections.send_if_modified(|rejections| rejections.set(peer, rejection));
+    }
+
     /// Makes a request that says who calls.
     pub fn request<T>(&self, target: u64, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
@@ -256,13 +270,13 @@ impl Links {
 
     fn header(&self, target: u64) -> MetadataValue<Ascii> {
         let generation = self.roster.generation();
-        let me = self.roster.caller();
-        let made_of = (generation, me.membership);
+        let me = self.me();
+        let made_of = (generation, me);
         let mut headers = self.headers.lock();
         match headers.get(&target) {
             Some((known, value)) if *known == made_of => value.clone(),
             _ => {
-                let target_data_dir_id = self.roster.data_dir_of(target).unwrap_or(0);
+                let target_data_dir_id = if let Record::Member(bound) = self.roster.record(target) { bound } else { 0 };
                 let value = Caller { target_id: target, target_data_dir_id, ..me }.to_value();
                 headers.insert(target, (made_of, value.clone()));
                 value
@@ -279,7 +293,7 @@ impl Links {
     }
 
     /// What a peer has acknowledged to this member.
-    pub(crate) fn acknowledged(&self, id: u64) -> Arc<Acknowledged> {
+    pub(crate) fn acknowledged(&self, id: u64) -> Arc<Mutex<Acknowledged>> {
         self.acknowledged.lock().entry(id).or_default().clone()
     }
 
@@ -316,14 +330,14 @@ impl Links {
     pub fn note_failure(&self, peer: u64, status: &tonic::Status) {
         let Some(word) = roster::refused(status) else {
             // Who can't be asked any more can't stand by a word either.
-            self.hearsay.taken_back(peer);
+            self.set_rejection(peer, None);
             if let Some(error) = tls_failure(status).filter(|_| self.complaints.allow(peer, "tls")) {
                 tracing::warn!(peer = format!("{peer:x}"), error, "a connection to a peer failed");
             }
             return;
         };
-        self.hearsay.refused(peer, word);
-        if self.complaints.allow(peer, word.verdict.word()) {
+        self.set_rejection(peer, Some(word));
+        if self.complaints.allow(peer, roster::texts(word.verdict).0) {
             tracing::warn!(peer = format!("{peer:x}"), verdict = ?word.verdict, "peer refuses this member: {}", status.message());
         }
     }

@@ -2,9 +2,10 @@
 //! stream; heartbeats are unary, on a channel of their own, so that they neither wait behind an
 //! append nor pay for opening a stream.
 
-use crate::acknowledged::Acknowledged;
 use crate::channel::{Client, Links, Purpose};
 use crate::codec::Malformed;
+use crate::common_log::CommonLog;
+use crate::membership::Acknowledged;
 use crate::{PeerMetrics, codec, pb, transfer};
 use futures::{Stream, StreamExt, future, stream};
 use openraft::alias::SnapshotOf;
@@ -16,6 +17,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkV2};
+use parking_lot::Mutex;
 use rusd_storage::raft::types::{TypeConfig, Vote, position};
 use rusd_storage::transfer::Transferred;
 use rusd_storage::types::LogPosition;
@@ -31,7 +33,7 @@ pub struct Connection {
     target: u64,
     purpose: Purpose,
     metrics: Arc<PeerMetrics>,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<Mutex<Acknowledged>>,
 }
 
 fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
@@ -73,6 +75,23 @@ impl Connection {
             self.links.contact.is_behind.store(true, Relaxed);
         }
         Ok(answer)
+    }
+
+    /// Returns how much of the log the peer is known to have. A guess is tested first, if that may
+    /// spare entries of `request`.
+    async fn common_log(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<CommonLog, RPCError<TypeConfig>> {
+        let known = self.links.common_logs.lock().get(&self.target).copied().unwrap_or_default();
+        let Some(test) = known.test(request) else { return Ok(known) };
+        let (term, last) = (test.vote.leader_id.term, test.prev_log_id);
+        let known = match (self.append_entries(test, RPCOption::new(self.links.timeouts.stall)).await?, last) {
+            (AppendEntriesResponse::Success, Some(last)) => {
+                self.acknowledged.lock().note(term, position(&last));
+                CommonLog::Tested(term, last)
+            }
+            _ => CommonLog::Unknown,
+        };
+        self.links.common_logs.lock().insert(self.target, known);
+        Ok(known)
     }
 
     /// Resolves when the peer's URLs are no longer `urls`.
@@ -121,7 +140,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.metrics.heartbeat_sent.touch();
         let beat = |mut client: Client, request| async move { client.heartbeat(request).await };
-        let (acknowledged, is_first) = (self.acknowledged.in_term(rpc.vote.leader_id.term), rpc.prev_log_id.is_none());
+        let acknowledged = self.acknowledged.lock().in_term(rpc.vote.leader_id.term);
+        let is_first = rpc.prev_log_id.is_none();
         let answer = self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), beat).await?;
         match codec::append_answer_from(answer)? {
             // openraft relies on it that nothing contradicts an empty log.
@@ -152,7 +172,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // openraft pauses after a failure before it makes the next request. So the first
             // request is awaited here: a connection that failed earlier would be tried again
             // without a pause.
-            let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
+            let Some(mut first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
+            if self.common_log(&first).await?.trim(&mut first) {
+                return Ok(Box::pin(stream::once(future::ready(Ok(Ok(first.prev_log_id))))) as BoxStream<'s, _>);
+            }
             let term = first.vote.leader_id.term;
             let input = stream::once(future::ready(first)).chain(input);
             // The URLs are read before the client is made. If they were newer than the client's,
@@ -162,7 +185,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // The stream has no timeout, since even its head may wait behind entries that an
             // earlier stream has sent. It ends with the connection.
             let sent = Arc::new(AtomicU64::new(0));
-            let outgoing = self.outgoing(urls.clone(), self.acknowledged.in_term(term), sent.clone(), input);
+            let acknowledged = self.acknowledged.lock().in_term(term);
+            let outgoing = self.outgoing(urls.clone(), acknowledged, sent.clone(), input);
             let answers = tokio::select! {
                 answers = self.call(None, outgoing, open) => answers?,
                 () = self.moves(urls) => return Err(unreachable("the member has other URLs now")),
@@ -177,7 +201,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                             return Err(Malformed("more is acknowledged than was sent").into());
                         }
                         Ok(Some(last)) => {
-                            acknowledged.note(term, position(last));
+                            acknowledged.lock().note(term, position(last));
                             metrics.followed.touch();
                         }
                         Err(StreamAppendError::HigherVote(vote)) => links.look_at(vote)?,
@@ -197,7 +221,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let ask = |mut client: Client, request| async move { client.request_vote(request).await };
-        self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)
+        let guess =
+            |voters| self.links.common_logs.lock().insert(self.target, CommonLog::guess(rpc.vote.leader_id.term, rpc.last_log_id, voters));
+        guess(None);
+        let answer = self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)?;
+        guess(answer.last_log_id);
+        Ok(answer)
     }
 
     async fn pre_vote(

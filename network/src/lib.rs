@@ -3,22 +3,22 @@
 //!
 //! A connection holds a member *id*; where that member lives is looked up in the shared
 //! [`PeerTable`] at every (re)connect. Whoever calls says who it is in one metadata entry
-//! ([`Caller`]) and is judged ([`Roster`]) before openraft sees anything of it.
+//! ([`Caller`]) and is judged ([`membership::admit`]) before openraft sees anything of it.
 
-mod acknowledged;
 mod call;
 pub mod caller;
 pub mod cause;
 pub mod channel;
 pub mod codec;
+mod common_log;
 pub mod connection;
 pub mod contact;
 mod disconnect;
 pub mod factory;
 pub mod forward;
-pub mod hearsay;
 mod inward;
 pub mod log_targets;
+pub mod membership;
 pub mod metrics;
 pub mod pb;
 pub mod presence;
@@ -36,10 +36,9 @@ pub use channel::{Client, Links, PeerTable, Purpose};
 pub use contact::{Contact, LastSeen};
 pub use factory::Factory;
 pub use forward::{Forwarder, Refusals};
-pub use hearsay::Hearsay;
 pub use metrics::PeerMetrics;
 pub use presence::{Gone, Presence};
-pub use roster::{Expelled, Expulsion, Roster, Verdict, Word};
+pub use roster::{Expelled, Roster};
 pub use service::{Local, Service};
 pub use timeouts::Timeouts;
 

@@ -5,13 +5,14 @@
 //! But a member that serves a membership change must judge whether the cluster survives it. And a
 //! member that was removed, or wiped, must be able to find out from any other member, not only from
 //! a leader that no longer calls it. Its pings are refused like every call of a stranger
-//! (`roster`), and that refusal tells it.
+//! (`membership`), and that refusal tells it.
 
 use crate::call::CallError;
 use crate::cause::cause;
 use crate::channel::{Client, Links, Purpose};
 use crate::pb::{PingRequest, PingResponse};
 use crate::prober::{Probe, Prober};
+use crate::timeouts::{PING_INTERVAL, PING_RETRY};
 use parking_lot::Mutex;
 use rusd_storage::cluster::Origin;
 use std::collections::HashMap;
@@ -19,11 +20,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-
-/// Pause between two pings to a member that answers.
-const UP: Duration = Duration::from_millis(250);
-/// Pause between two pings to a member that doesn't answer.
-const DOWN: Duration = Duration::from_millis(100);
 
 /// What a member's last ping told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +140,7 @@ impl Presence {
             if matches!(probe.answer, Err(CallError::Late(_))) && self.gone(id).is_some_and(|gone| gone.since <= begin) {
                 self.links.disconnect(id);
             }
-            let pause = if probe.answer.is_ok() { UP } else { DOWN };
+            let pause = if probe.answer.is_ok() { PING_INTERVAL } else { PING_RETRY };
             let _ = tokio::time::timeout(pause, hurry.notified()).await;
         }
     }
@@ -156,7 +152,7 @@ impl Presence {
         let answer = self.links.call(id, Purpose::Heartbeat, Some(self.links.timeouts.round_trip), PingRequest {}, ping).await;
         metrics.outcome(answer.is_ok());
         let answer = answer?;
-        self.links.hearsay.taken_back(id);
+        self.links.set_rejection(id, None);
         metrics.round_trips.0.took(begin.elapsed());
         Ok(answer)
     }

@@ -3,8 +3,9 @@
 
 use crate::channel::Links;
 use crate::inward::Inward;
+use crate::membership::{self, Acknowledged, Expulsion, Rejection, Verdict};
 use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
-use crate::roster::{self, Expulsion, RateLimit, Verdict, Word};
+use crate::roster::{self, RateLimit};
 use crate::timeouts::BACKLOG;
 use crate::transfer::{self, Partial, Taking};
 use crate::{Caller, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
@@ -12,7 +13,6 @@ use futures::{Stream, StreamExt, future};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use parking_lot::Mutex;
-use rusd_storage::cluster::IMPORTS_BEGIN;
 use rusd_storage::command::state;
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::types::{TypeConfig, Vote};
@@ -111,20 +111,19 @@ impl Parts {
         if self.links.expelled.is_set() {
             return Err(Status::unavailable("this member is leaving"));
         }
-        let verdict = self.links.roster.judge(caller);
+        let me = self.links.me();
+        let verdict = membership::admit(&me, caller, self.links.roster.record(caller.member_id));
         if verdict == Verdict::Welcome {
             return Ok(());
         }
-        if verdict == Verdict::WipedHere {
-            // The caller says in other words that it would refuse this member.
-            let (data_dir_id, membership) = (caller.data_dir_id, caller.membership.unwrap_or_default());
-            self.links.hearsay.refused(caller.member_id, Word { verdict: Verdict::Wiped, data_dir_id, membership });
+        if let Some(implied) = Rejection::implied_by(caller, verdict) {
+            self.links.set_rejection(caller.member_id, Some(implied));
         }
-        if self.complaints.allow(caller.member_id, verdict.word()) {
+        if self.complaints.allow(caller.member_id, roster::texts(verdict).0) {
             let (peer, cluster) = (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
             tracing::warn!(peer, cluster, ?verdict, "refused a call from a peer");
         }
-        Err(roster::refusal(verdict, &self.links.roster.caller()))
+        Err(roster::refusal(&Rejection::by(&me, verdict)))
     }
 
     /// Logs that a message of a welcome member makes no sense.
@@ -139,14 +138,10 @@ impl Parts {
     /// asserts that nobody's log gets shorter.
     fn must_have(&self, vote: &Vote, acknowledged: Option<state::LogPosition>) -> Result<(), Status> {
         let Some(state::LogPosition { term, index }) = acknowledged else { return Ok(()) };
-        let acknowledged = LogPosition { term, index };
         let (bounds, floor) = self.log.bounds();
-        let last = bounds.map(|(_, last)| last).max(floor);
-        if last >= Some(acknowledged) || !is_current(vote, self.local.vote()) {
-            return Ok(());
-        }
-        let ends = last.map_or_else(|| "is empty".into(), |last| format!("ends at index {}", last.index));
-        self.links.expelled.set(Expulsion::SetBack(format!("its log {ends}, and the leader was told of {index}")));
+        let lost = Acknowledged::fence(LogPosition { term, index }, bounds.map(|(_, last)| last).max(floor));
+        let Some(why) = lost.filter(|_| is_current(vote, self.local.vote())) else { return Ok(()) };
+        self.links.expelled.set(why);
         Err(Status::unavailable("this member has lost entries that it had acknowledged"))
     }
 
@@ -169,8 +164,7 @@ impl Parts {
     fn ask_vote_from(&self, caller: &Caller, message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
         let ask = codec::ask_vote_from(message)?;
         own(caller, &ask.vote, &*self.local)?;
-        let brings_data = ask.last_log_id.as_ref().is_some_and(|last| last.index >= IMPORTS_BEGIN);
-        if self.links.roster.waits_for_data() && !brings_data {
+        if !membership::votes_for(self.links.roster.follows(), ask.last_log_id.map(|last| last.index)) {
             return Err(Status::unavailable("this member waits for data that another one brings"));
         }
         Ok(ask)

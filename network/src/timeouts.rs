@@ -16,6 +16,14 @@
 //! | | | connecting, with TLS; TCP without an acknowledgement; an HTTP/2 ping |
 //! | [`BACKLOG`] | 524 s | an HTTP/2 ping or a snapshot chunk that waits behind data |
 //! | [`KEPT`] | 60 s | how long a broken snapshot transfer can be resumed |
+//! | [`FOUNDER_STARTING`] | 60 s | the wait for a founder that is opening its store |
+//! | [`SOLE_START`] | a ping's retry | the wait of a new sole member for former peers |
+//! | `round_trip`, at least 2 s | | the wait for a founder whose port is closed |
+//! | `stall` | | the wait for the first founder's election; `--force-new-cluster`'s check |
+//! | 1 s, 10 s | as in etcd | a founder's and a joiner's request for the members (`bootstrap.rs`) |
+//! | 2 E, 5 E | | how long a rejected member waits for a leader (`membership::Leaderless`) |
+//! | 5 E | | a sync, before the leader hands over (`sick_disk.rs`) |
+//! | 60 s, 600 s | | a member's hash of its history, at a start and later (`corruption.rs`) |
 //! | request timeout | 5 s + 2 E, as in etcd | what is forwarded for a client |
 //!
 //! openraft has three settings, and uses each for several things. If they were H and E, it would
@@ -49,6 +57,20 @@ pub const BACKLOG: Duration = Duration::from_secs(PEER_STREAM_WINDOW_BYTES as u6
 /// How long a broken transfer can be resumed. Meanwhile it takes disk and memory at the receiver.
 /// The sender keeps the log, and postpones what newer compactions have to do on disk.
 pub const KEPT: Duration = Duration::from_secs(60);
+
+/// The pause between two pings to a member that responds.
+pub const PING_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The pause between two pings to a member that doesn't.
+pub const PING_RETRY: Duration = Duration::from_millis(100);
+
+/// How long a new sole member waits before it elects itself. If it has lost its disk, its former
+/// peers ping it meanwhile. Distant ones come later, and fence it then.
+pub const SOLE_START: Duration = PING_RETRY.saturating_add(Duration::from_millis(50));
+
+/// How long founders wait for one that has opened its port and doesn't respond. It may be reading
+/// a large backup.
+pub const FOUNDER_STARTING: Duration = Duration::from_secs(60);
 
 /// The timeouts that follow from the flags. The table above says what each one limits.
 #[derive(Clone, Copy, Debug)]

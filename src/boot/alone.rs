@@ -17,9 +17,6 @@ use rusd_storage::raft::types::Membership;
 use rusd_transport::Dialer;
 use std::time::Duration;
 
-/// How long another member may take to show that it lives.
-const ASK: Duration = Duration::from_secs(2);
-
 /// What to do if the flag has stood there since it was carried out.
 pub const NOT_AGAIN: &str = "--force-new-cluster was carried out before, and isn't carried out again: take the flag out. If what is missing \
                              now is lost for ever, too, start this member once without the flag, and then with it";
@@ -44,7 +41,7 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &m
         tracing::info!("--force-new-cluster: this member is the only one already; take the flag out");
         return Ok(());
     }
-    refuse_majority(dialer, stored, &membership).await?;
+    refuse_majority(dialer, stored, &membership, config.timeouts().stall).await?;
     if bootstrap::was_forced(&directory) {
         if bootstrap::is_set_back(&directory) {
             return Err(BootstrapError::SetBack(me).into());
@@ -68,11 +65,11 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &m
 
 /// Fails if the other voters that live are a majority with this member. A voter counts as alive if
 /// one of its peer URLs answers for our cluster.
-async fn refuse_majority(dialer: &Dialer, stored: &Stored, membership: &Membership) -> Result<(), BootstrapError> {
+async fn refuse_majority(dialer: &Dialer, stored: &Stored, membership: &Membership, timeout: Duration) -> Result<(), BootstrapError> {
     let voters: Vec<u64> = membership.voter_ids().collect();
     let others = membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));
     let asked = others.map(|(id, node)| async move {
-        let answer = remote::first(dialer, &node.peer_urls, ASK).await;
+        let answer = remote::first(dialer, &node.peer_urls, timeout).await;
         let remote = answer.filter(|remote| remote.cluster_id == stored.cluster_id)?;
         let name = remote.members.into_iter().find(|member| member.id == *id).map(|member| member.name).unwrap_or_default();
         Some(format!("{name} ({id:x})"))

@@ -38,10 +38,11 @@ use crate::backup::takeover::{Ready, TakeOverError};
 use crate::config::Config;
 use crate::grpc::Api;
 use crate::identity::bootstrap::{self, BootstrapError};
+use crate::identity::fenced;
 use crate::names::ETCD_VERSION;
 use crate::names::FOR_PEOPLE;
 use crate::server::Server;
-use crate::server::consensus::StartError;
+use crate::server::consensus::{StartError, reach};
 use crate::server::duties::corruption;
 use crate::server::duties::publish::{self, PublishError};
 use crate::spans::Spans;
@@ -52,7 +53,7 @@ use listening::Listening;
 use patience::{Part, Patience};
 pub use ports::{PortError, Ports};
 pub use results::Results;
-use rusd_network::Expulsion;
+use rusd_network::membership::Expulsion;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
 use rusd_transport::Port;
@@ -121,6 +122,10 @@ pub enum BootError {
     Wiped(u64),
     #[error("{}", crate::identity::bootstrap::other_history(*.member, .others))]
     OtherHistory { member: u64, others: String },
+    #[error("{}. This is known from member {peer:x}", crate::identity::bootstrap::split_brain(*.member))]
+    SplitBrain { member: u64, peer: u64 },
+    #[error("{0} belongs to a cluster already, so this member founds none; start it again, and it is added there")]
+    NotAFounder(String),
     #[error("{}. This is known because {known}", crate::identity::bootstrap::set_back(*.member))]
     SetBack { member: u64, known: String },
     #[error("{}", crate::identity::bootstrap::contradicted(*.member, *.index))]
@@ -270,6 +275,9 @@ async fn live(
             if let BootError::SetBack { member, .. } = error {
                 bootstrap::mark_set_back(&server.engine.directory(), member);
             }
+            if matches!(error, BootError::SplitBrain { .. }) {
+                fenced::mark(&server.engine.directory(), &error.to_string());
+            }
             leave(&listening, false, DRAIN, signals).await;
             Err(error)
         }
@@ -313,12 +321,22 @@ async fn serve_clients(
     patience: &Patience,
 ) -> Result<(), BootError> {
     let server = &listening.api.server;
+    let mut ports = Some((client, client_http));
+    let mut open_ports = || ports.take().map_or(Ok(()), |(client, client_http)| listening.serve_clients(client, client_http));
     let caught_up = async {
         // No client may get an answer from before a write that this member once acknowledged.
         wait_for(|| server.state.applied() >= committed).await;
-        wait_for(|| server.consensus.status().leader != 0).await;
+        let has_leader = || wait_for(|| server.consensus.status().leader != 0);
+        // A pod has a readiness probe that keeps clients away. It may have the last copy of the
+        // data, which serializable reads and `snapshot save` get without a quorum.
+        let is_pod_with_data = server.config.is_orchestrated && committed.is_some();
+        if is_pod_with_data && tokio::time::timeout(server.consensus.timeouts().stall, has_leader()).await.is_err() {
+            open_ports()?;
+        }
+        has_leader().await;
+        Ok::<_, BootError>(())
     };
-    if stop.run_until_cancelled(patience.during(Part::CatchingUp, caught_up)).await.is_none() {
+    if stop.run_until_cancelled(patience.during(Part::CatchingUp, caught_up)).await.transpose()?.is_none() {
         return Ok(());
     }
     // Only a restart has anything to compare.
@@ -338,7 +356,7 @@ async fn serve_clients(
         "published local member to cluster through raft");
     // The leader of a new cluster decides at once on its version, which some clients look for.
     let _ = tokio::time::timeout(VERSION_PATIENCE, wait_for(|| !server.state.cluster_version().is_empty())).await;
-    listening.serve_clients(client, client_http)?;
+    open_ports()?;
     tracing::info!("ready to serve client requests");
     greet(&server.config);
     notify::ready();
@@ -376,6 +394,8 @@ fn expulsion(server: &Server, why: Option<&Expulsion>) -> BootError {
             let others = others.iter().map(|id| format!("{} ({id:x})", name(id))).collect::<Vec<_>>().join(", ");
             BootError::OtherHistory { member, others }
         }
+        Some(Expulsion::SplitBrain(peer)) => BootError::SplitBrain { member, peer: *peer },
+        Some(Expulsion::NotAFounder(peer)) => BootError::NotAFounder(reach::name(server, *peer)),
         Some(Expulsion::SetBack(known)) => BootError::SetBack { member, known: known.clone() },
         // Counted as etcd does.
         Some(Expulsion::Contradicted(committed)) => BootError::Contradicted { member, index: committed.index + 1 },

@@ -24,10 +24,12 @@ use crate::server::consensus::{dead_leader, election, heartbeats, majority};
 use crate::server::duties::compactor::{self, Compactor};
 use crate::server::duties::{backups, cluster_version, corruption, publish, self_check, sick_disk, space, times};
 use crate::server::leases::leadership::RaftLeadership;
-use crate::server::members::belonging;
+use crate::server::members::fencing;
 use crate::watch::history::StateHistory;
 use futures::future::BoxFuture;
+use rusd_network::timeouts::SOLE_START;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -72,14 +74,17 @@ pub fn beside_openraft(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>)
     group.start("view of openraft", |_| consensus.clone().follow());
     group.start("search for a leader", |_| consensus.clone().look_for_leader());
     group.start_endless("heartbeats", heartbeats::run(consensus.clone()));
-    group.start_endless("election timer", election::run(consensus.clone(), server.config.early_election));
+    // The cluster that this member was restored from may still run.
+    let is_just_restored = server.state.origin().is_restored() && server.state.members().iter().all(|member| member.data_dir_id == 0);
+    let delay = if is_just_restored { SOLE_START } else { Duration::ZERO };
+    group.start_endless("election timer", election::run(consensus.clone(), server.config.early_election, delay));
     group.start_endless("forwarding", forwarding);
     group.start_endless("roster", server.roster.clone().follow(consensus.clone()));
     group.start("pings", |end| presence.clone().run(end));
     group.start("dead leaders", |_| dead_leader::watch(consensus.clone(), presence.clone()));
     group.start("returning members", |_| consensus.clone().hurry_after_absence(presence.clone()));
-    group.start("votes for new members", |end| server.members.clone().promote_pending(end));
-    group.start("belonging", |_| belonging::watch(consensus.clone(), server.state.clone(), server.config.election_timeout));
+    group.start_endless("votes for new members", server.members.clone().promote_pending());
+    group.start_endless("fencing", fencing::watch(consensus.clone(), server.state.clone()));
     group.start("log purging", |_| LogPurging::of(server).run());
 }
 

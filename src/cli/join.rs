@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | `join FLAGS` | yes | isn't asked | a member as without `join` |
 //! | | of a removed member | | sets them aside, and goes on without |
-//! | | no | never ran, as far as one can tell | as a member without `join`, which founds it |
+//! | | no | never ran, as far as one can tell | founds it once all founders are there, empty |
 //! | | no | can't be reached | waits, and says for what |
 //! | | no | knows nobody with these peer URLs | adds this member, and starts it |
 //! | | no | knows it as started, so its volume was lost | removes it, adds it again, starts it |
@@ -56,7 +56,8 @@ const LEAVING: Duration = Duration::from_secs(120);
 /// The chart sets it to `true`: whoever has these flags is the only one, so a member without data
 /// has lost them and may be replaced.
 const REPLACES: &str = "RUSD_JOIN_REPLACES";
-/// The chart sets it to `true` once the cluster has run, so that nobody founds another one.
+/// The chart sets it to `true` once it knows that the cluster has run. Then not even the loss of
+/// all volumes founds another one.
 const FOUNDED: &str = "RUSD_FOUNDED";
 /// A file in the data dir of a member that began without having met a cluster. If there is one, it
 /// refuses the member, whose data are worth nothing then.
@@ -104,7 +105,7 @@ pub fn join(matches: &ArgMatches) -> ExitCode {
         super::tell(&format!("rusd join: {sentence}\n"));
         return ExitCode::from(FAILED);
     }
-    member::run(&flags, &environment)
+    member::run(&flags, &environment, true)
 }
 
 pub fn keep(matches: &ArgMatches) -> ExitCode {

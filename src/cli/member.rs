@@ -8,10 +8,10 @@ use crate::logging::{Logging, LoggingError};
 use crate::names::{FOR_PEOPLE, FOR_PROGRAMS};
 use std::process::ExitCode;
 
-/// Reads the flags and serves until the member ends.
-pub fn run(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
+/// Reads the flags and serves until the member ends. `is_orchestrated` is for `rusd join`.
+pub fn run(arguments: &[String], environment: &[(String, String)], is_orchestrated: bool) -> ExitCode {
     match Flags::read(arguments, environment) {
-        Ok(flags) => serve(&flags),
+        Ok(flags) => serve(&flags, is_orchestrated),
         Err(ParseError::Help) => help::show(),
         Err(ParseError::Version) => print(&version::text()),
         Err(ParseError::Usage(refusal)) => {
@@ -32,7 +32,7 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
     }
 }
 
-fn serve(flags: &Flags) -> ExitCode {
+fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
     match Logging::new(flags) {
         Ok(logging) => {
             // What is wrong with a configuration file is told on stderr, wherever the file wants
@@ -60,7 +60,7 @@ fn serve(flags: &Flags) -> ExitCode {
         }
     }
     let config = match Config::new(flags) {
-        Ok(config) => config,
+        Ok(config) => Config { is_orchestrated, ..config },
         Err(error) if error.ends_start() => {
             tracing::error!(fatal = true, %error, advice = error.advice(), "discovery failed");
             return ExitCode::from(FAILED);

@@ -81,7 +81,7 @@ pub fn main() -> ExitCode {
     match arguments.first().map(String::as_str) {
         Some("help") if arguments.len() == 1 => help::show(),
         Some(word) if subcommand_names().any(|name| name == word) => run(&arguments),
-        _ => member::run(&arguments, &environment),
+        _ => member::run(&arguments, &environment, false),
     }
 }
 

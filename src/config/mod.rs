@@ -26,6 +26,7 @@ pub(crate) mod rules;
 mod security;
 mod spans;
 pub mod text;
+mod timing;
 mod ui;
 pub mod urls;
 pub mod value;
@@ -120,6 +121,8 @@ pub struct Config {
     pub join_existing: bool,
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
+    /// Whether `rusd join` has started this member, so that all founders are started by a program.
+    pub is_orchestrated: bool,
     /// `--corrupt-check-time`; zero means that the member chooses the pace.
     pub corrupt_check_time: Duration,
     /// `--compact-hash-check-time`; never zero.
@@ -265,6 +268,7 @@ impl Config {
             },
             discovery,
             join_existing: flags.text("initial-cluster-state") == "existing",
+            is_orchestrated: false,
             force_new_cluster: flags.boolean("force-new-cluster"),
             corrupt_check_time: flags.duration("corrupt-check-time"),
             compact_hash_check_time: flags.duration("compact-hash-check-time"),
@@ -320,16 +324,6 @@ impl Config {
             ui: Ui::new(flags),
             name,
         })
-    }
-
-    /// How long a request may take: 5 s and two election timeouts, as etcd's ReqTimeout.
-    pub fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.election_timeout
-    }
-
-    /// The timeouts between members.
-    pub fn timeouts(&self) -> rusd_network::Timeouts {
-        rusd_network::Timeouts::new(self.heartbeat_interval, self.election_timeout, self.peer_timeout)
     }
 
     /// The shortest time to live of a lease, by etcd's rule: one and a half election timeouts,

@@ -17,7 +17,7 @@ pub use super::claim::Claim;
 use super::claim::same_urls;
 use super::directory::{REMOVED, check_data_dir, clear_forced, refuse_foreign, warn_of_loose_mode};
 pub use super::directory::{clear_set_back, is_set_back, mark_forced, mark_removed, mark_set_back, member_dir, refuse_another, was_forced};
-pub use super::refusal::{BootstrapError, COME_BACK, contradicted, corrupt, other_history, set_back, wiped};
+pub use super::refusal::{BootstrapError, COME_BACK, contradicted, corrupt, other_history, set_back, split_brain, wiped};
 use crate::config::{Config, Discovery, Registry, urls};
 use crate::identity::discovery::domain;
 use crate::identity::discovery::registry::{self, RegistryError};
@@ -47,6 +47,9 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<Stored, Bootst
             if is_set_back(&directory) {
                 return Err(BootstrapError::SetBack(stored.member_id));
             }
+        }
+        if identity::fenced::holds(&directory, config.force_new_cluster) {
+            return Err(BootstrapError::SplitBrain(stored.member_id));
         }
         refuse_another(config, &directory, &stored)?;
         warn_of_loose_mode(&config.data_dir);
@@ -94,6 +97,8 @@ pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Stored, Bootstrap
 pub async fn look_for_cluster(dialer: &Dialer, stored: &Stored, token: &str) -> Result<Option<Stored>, BootstrapError> {
     let others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
     let urls: Vec<String> = others.flat_map(|founder| founder.peer_urls.clone()).collect();
+    // Founders that start together don't answer each other yet, so the wait must be short. A peer
+    // that is too far away for it rejects this member at its first ping.
     let remotes = remote::all(dialer, &urls, ASK_NEW).await;
     let Some((cluster, id)) = place_of(stored, token, &remotes)? else { return Ok(None) };
     tracing::info!(

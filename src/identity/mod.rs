@@ -11,6 +11,7 @@ pub mod bootstrap;
 mod claim;
 mod directory;
 pub mod discovery;
+pub mod fenced;
 mod refusal;
 pub mod remote;
 

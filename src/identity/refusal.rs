@@ -57,6 +57,8 @@ pub enum BootstrapError {
     Removed(PathBuf),
     #[error("{}", set_back(*.0))]
     SetBack(u64),
+    #[error("{}", split_brain(*.0))]
+    SplitBrain(u64),
     #[error(
         "--force-new-cluster needs the data of a member, and {} holds none. See that its disk is mounted and that --data-dir is right, \
          or take another member that has its data. Without the flag this one could found an empty cluster", .0.display()
@@ -125,6 +127,16 @@ pub fn other_history(id: u64, others: &str) -> String {
         "the data of member {id:x} belong to another history of this cluster than those of {others}, without whom nothing can be decided. They \
          were restored from a backup, or founded the cluster anew. Nothing was changed here. If the data here are the right ones, stop the others \
          and start this member with --force-new-cluster. If theirs are, keep a copy of this data dir, and {}",
+        replace(id)
+    )
+}
+
+/// Returns the sentence for a member that has yielded to another incarnation of its cluster.
+pub fn split_brain(id: u64) -> String {
+    format!(
+        "split brain: the data of member {id:x} belong to another history of this cluster than those of other members, which have a quorum \
+         and serve. One side was restored from a backup, or started with an empty data dir. Nothing was changed here. If the data here are \
+         the right ones, stop the others and start this member with --force-new-cluster. If theirs are, keep a copy of this data dir, and {}",
         replace(id)
     )
 }

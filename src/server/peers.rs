@@ -10,7 +10,9 @@ use crate::server::leases::{LeaderLeases, TimeToLive, Until};
 use crate::server::{Error, Server, overview};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
-use rusd_network::{CallError, Caller, Client, Expulsion, Links, Local, Purpose, Roster, pb};
+use rusd_network::caller::Bindings;
+use rusd_network::membership::{Expulsion, Record};
+use rusd_network::{CallError, Caller, Client, Links, Local, Purpose, Roster, pb};
 use rusd_storage::apply::State;
 use rusd_storage::cluster::Origin;
 use rusd_storage::raft::aside;
@@ -23,7 +25,8 @@ use tonic::Status;
 /// The applied membership, by which the callers on the peer port are judged. It is a copy, so that
 /// no call copies member records.
 pub struct StateRoster {
-    me: Caller,
+    /// This member, with what changes only with the members.
+    me: RwLock<Caller>,
     state: Arc<State>,
     generation: AtomicU64,
     data_dirs: RwLock<HashMap<u64, u64>>,
@@ -34,7 +37,7 @@ pub struct StateRoster {
 impl StateRoster {
     /// Reads the members once; [`Self::follow`] keeps them up to date.
     pub fn new(identity: &Identity, state: Arc<State>) -> Arc<Self> {
-        let me = Caller::new(identity.cluster_id, identity.member_id, identity.data_dir_id);
+        let me = RwLock::new(Caller::new(identity.cluster_id, identity.member_id, identity.data_dir_id));
         let (generation, data_dirs, origin) = Default::default();
         let roster = Arc::new(Self { me, state, generation, data_dirs, origin });
         roster.refresh();
@@ -45,6 +48,8 @@ impl StateRoster {
         let members = self.state.members();
         logging::know_members(members.iter().map(|member| (member.id, member.name.clone())));
         *self.data_dirs.write() = members.iter().map(|member| (member.id, member.data_dir_id)).collect();
+        let me = Caller { incarnation: self.state.incarnation(), bindings: Bindings::of(&members), ..*self.me.read() };
+        *self.me.write() = me;
         let origin = self.state.origin();
         if origin != Origin::NONE {
             self.origin.store(origin.number(), Ordering::Release);
@@ -67,11 +72,11 @@ impl StateRoster {
             changed.borrow_and_update();
             self.refresh();
             let members = self.state.members();
-            let own = members.iter().find(|record| record.id == self.me.member_id);
+            let own = members.iter().find(|record| record.id == consensus.member_id());
             consensus.set_learner(own.map(|record| record.is_learner && !record.pending_voter));
             let links = consensus.links();
             links.table.update(members.into_iter().map(|member| (member.id, member.peer_urls)), |id| self.state.is_removed(id));
-            if self.state.is_removed(self.me.member_id) {
+            if self.state.is_removed(consensus.member_id()) {
                 links.expelled.set(Expulsion::Removed);
             }
             if changed.changed().await.is_err() {
@@ -83,21 +88,23 @@ impl StateRoster {
 
 impl Roster for StateRoster {
     fn caller(&self) -> Caller {
-        let oldest_version = self.me.oldest_version.max(self.state.oldest_reader());
+        let me = *self.me.read();
+        let oldest_version = me.oldest_version.max(self.state.oldest_reader());
         let origin = Origin::from_number(self.origin.load(Ordering::Acquire));
-        Caller { membership: self.state.membership_position(), oldest_version, origin, ..self.me }
+        Caller { membership: self.state.membership_position(), oldest_version, origin, ..me }
     }
     fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
-    fn is_removed(&self, id: u64) -> bool {
-        self.state.is_removed(id)
+    fn follows(&self) -> Origin {
+        if self.state.applied().is_none() { Origin::from_number(self.origin.load(Ordering::Acquire)) } else { Origin::NONE }
     }
-    fn waits_for_data(&self) -> bool {
-        Origin::from_number(self.origin.load(Ordering::Acquire)).is_imported() && self.state.applied().is_none()
-    }
-    fn data_dir_of(&self, id: u64) -> Option<u64> {
-        self.data_dirs.read().get(&id).copied()
+    fn record(&self, id: u64) -> Record {
+        match self.data_dirs.read().get(&id) {
+            _ if self.state.is_removed(id) => Record::Removed,
+            Some(bound) => Record::Member(*bound),
+            None => Record::Unknown,
+        }
     }
 }
 

@@ -172,7 +172,7 @@ async fn late_heartbeats_are_told() {
 }
 
 /// A member with a disk and a clock that can be made wrong; `None` without a C compiler.
-fn faulty(cluster: &mut Cluster, member: usize) -> Option<Shim> {
+pub fn faulty(cluster: &mut Cluster, member: usize) -> Option<Shim> {
     let control = cluster.root().join(format!("faults{member}"));
     match Shim::new(&control) {
         Ok(shim) => {

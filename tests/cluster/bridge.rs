@@ -1,10 +1,16 @@
-//! A TCP bridge in front of a member's peer port that breaks connections in the middle.
+//! A TCP bridge in front of a member's peer port that breaks connections in the middle, or makes
+//! them slow.
 
+use crate::harness::cluster::Cluster;
+use crate::harness::ports;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 #[derive(Default)]
 struct State {
@@ -15,6 +21,10 @@ struct State {
     shut: AtomicBool,
     bytes: AtomicU64,
     cuts: AtomicU64,
+    /// The delay in each direction.
+    delay_millis: AtomicU64,
+    /// What a connection carries in each direction; 0 = no limit.
+    bytes_per_sec: AtomicU64,
 }
 
 /// The bridge. It ends when it is dropped.
@@ -59,6 +69,12 @@ impl Bridge {
         self.cut_after(bytes);
     }
 
+    /// From now on all connections have this round trip, and this bandwidth each (0 = no limit).
+    pub fn shape(&self, round_trip: Duration, bytes_per_sec: u64) {
+        self.state.delay_millis.store(round_trip.as_millis() as u64 / 2, Relaxed);
+        self.state.bytes_per_sec.store(bytes_per_sec, Relaxed);
+    }
+
     /// Lets all connections through.
     pub fn heal(&self) {
         self.state.limit.store(0, Relaxed);
@@ -84,26 +100,64 @@ impl Drop for Bridge {
 }
 
 async fn carry(near: TcpStream, far: TcpStream, state: &State) {
-    let (mut from, mut back) = near.into_split();
-    let (mut answers, mut to) = far.into_split();
-    let forth = async {
-        let (mut buffer, mut passed) = (vec![0; 32 << 10], 0);
+    let _ = (near.set_nodelay(true), far.set_nodelay(true));
+    let ((from, back), (answers, to)) = (near.into_split(), far.into_split());
+    let mut passed = 0;
+    let count = |length| {
+        passed += length;
+        state.bytes.fetch_add(length, Relaxed);
+        let limit = state.limit.load(Relaxed);
+        let is_cut = limit > 0 && passed >= limit;
+        if is_cut {
+            state.cuts.fetch_add(1, Relaxed);
+            state.shut.store(state.once.load(Relaxed), Relaxed);
+        }
+        !is_cut
+    };
+    tokio::select! {
+        () = relay(from, to, state, count) => {}
+        () = relay(answers, back, state, |_| true) => {}
+    }
+}
+
+/// Carries one direction, until it ends or `goes_on` says no to the bytes that have just passed.
+async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, mut goes_on: impl FnMut(u64) -> bool) {
+    let (sender, mut in_flight) = tokio::sync::mpsc::channel(64);
+    let read = async move {
+        let mut buffer = vec![0; 32 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
-            if to.write_all(&buffer[..length]).await.is_err() {
-                return;
+            if let Some(micros) = (length as u64 * 1_000_000).checked_div(state.bytes_per_sec.load(Relaxed)) {
+                tokio::time::sleep(Duration::from_micros(micros)).await;
             }
-            passed += length as u64;
-            state.bytes.fetch_add(length as u64, Relaxed);
-            let limit = state.limit.load(Relaxed);
-            if limit > 0 && passed >= limit {
-                state.cuts.fetch_add(1, Relaxed);
-                state.shut.store(state.once.load(Relaxed), Relaxed);
+            let due = Instant::now() + Duration::from_millis(state.delay_millis.load(Relaxed));
+            let _ = sender.send((due, buffer[..length].to_vec())).await;
+        }
+        drop(sender);
+        std::future::pending::<()>().await;
+    };
+    let write = async {
+        while let Some((due, bytes)) = in_flight.recv().await {
+            if due > Instant::now() {
+                tokio::time::sleep_until(due).await;
+            }
+            if to.write_all(&bytes).await.is_err() || !goes_on(bytes.len() as u64) {
                 return;
             }
         }
     };
     tokio::select! {
-        () = forth => {}
-        _ = tokio::io::copy(&mut answers, &mut back) => {}
+        () = read => {}
+        () = write => {}
     }
+}
+
+/// Puts a bridge in front of each member's peer port, before the members start.
+pub async fn before_all(cluster: &mut Cluster) -> Vec<Bridge> {
+    let mut bridges = Vec::new();
+    for member in &mut cluster.members {
+        let listens = ports::free();
+        member.flags.push(format!("--listen-peer-urls=http://127.0.0.1:{listens}"));
+        bridges.push(Bridge::open(member.peer_port, listens).await);
+    }
+    bridges
 }

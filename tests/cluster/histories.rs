@@ -15,7 +15,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Why a member ends whose data the others have gone on without.
-const OTHER_HISTORY: &str = "another history of this cluster";
+pub const OTHER_HISTORY: &str = "another history of this cluster";
 /// Why a member ends whose disk was set back.
 const SET_BACK: &str = "has lost entries that it had acknowledged";
 
@@ -85,7 +85,7 @@ fn empty(cluster: &mut Cluster, member: usize) {
 }
 
 /// Restores a member from a backup, with rusd or etcdutl. Its old data dir stays as it is.
-fn restore(cluster: &mut Cluster, member: usize, backup: &Path, program: PathBuf) {
+pub fn restore(cluster: &mut Cluster, member: usize, backup: &Path, program: PathBuf) {
     empty(cluster, member);
     let it = &cluster.members[member];
     let mut command = Command::new(program);
@@ -119,7 +119,7 @@ async fn replace(cluster: &mut Cluster, member: usize) {
     wait_votes(cluster, others[0], new).await;
 }
 
-async fn must_end(cluster: &mut Cluster, member: usize, why: &str) {
+pub async fn must_end(cluster: &mut Cluster, member: usize, why: &str) {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
     assert!(status.code() == Some(1) && log.contains(why), "m{member} ended with {status}, and not with {why:?}:\n{log}");

@@ -59,7 +59,7 @@ async fn replace(consensus: &Consensus, presence: &Presence) {
     if dead == 0 || dead == consensus.member_id() || !turns_out_dead(consensus, presence, dead).await {
         return;
     }
-    let term = voted_term(consensus);
+    let mut term = voted_term(consensus);
     let mut voters: Vec<u64> = consensus.voters().into_iter().filter(|id| *id != dead).collect();
     voters.sort_unstable();
     if !consensus.release(dead) {
@@ -74,9 +74,14 @@ async fn replace(consensus: &Consensus, presence: &Presence) {
     let count = u32::try_from(voters.len()).unwrap_or(u32::MAX);
     let work = async {
         tokio::time::sleep(TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
-        // Once there is a candidate it gets its time, which depends on the disks.
-        while take_turn(consensus, presence, dead, term).await && voted_term(consensus) == term {
+        while take_turn(consensus, presence, dead, term).await {
+            // openraft answers when this member's vote is on its disk, however slow that is.
+            let Some(voted) = consensus.look(|state| state.vote_ref().leader_id.term).await else { return };
             tokio::time::sleep(TURN * count).await;
+            // The candidate of this term has had its time. After a split vote the turns must go on.
+            if voted_term(consensus) == voted && !consensus.links().contact.leader.is_within(TURN) {
+                term = voted;
+            }
         }
     };
     tokio::select! {
@@ -94,8 +99,8 @@ async fn take_turn(consensus: &Consensus, presence: &Presence, dead: u64, term: 
         if sign_of(consensus, presence, dead).await != Sign::Dead {
             return false;
         }
-        // If this member has voted since, another candidate is running and gets its time.
-        if voted_term(consensus) == term {
+        // If this member has voted or granted a pre-vote, another candidate gets its time.
+        if voted_term(consensus) == term && !consensus.links().contact.candidate.is_within(TURN) {
             consensus.campaign(true).await;
         }
     }

@@ -18,8 +18,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// Campaigns whenever there is no leader. With `early` the first wait is short, as with etcd's
-/// `--initial-election-tick-advance`. It must be cancelled when consensus ends.
-pub async fn run(consensus: Arc<Consensus>, early: bool) {
+/// `--initial-election-tick-advance`. Nothing happens during `delay`. It must be cancelled when
+/// consensus ends.
+pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
     let (timeouts, contact) = (consensus.timeouts(), &consensus.links().contact);
     let mut view = consensus.view.subscribe();
     let mut head_start = if early { timeouts.election * 3 / 4 } else { Duration::ZERO };

@@ -53,7 +53,8 @@ fn reach_of(server: &Server) -> Reach {
 
 /// Whether nothing can be decided with those who can be reached.
 async fn is_lost(server: &Server, reach: &Reach) -> bool {
-    if reach.is_majority() {
+    // A new member may hear its leader before it knows any voter.
+    if reach.is_majority() || reach.voters == 0 {
         return false;
     }
     let leader = server.consensus.status().leader;

@@ -13,15 +13,15 @@
 use crate::identity::remote::{self, AskError};
 use crate::server::Server;
 use futures::future::join_all;
-use rusd_network::Verdict;
 use rusd_network::cause::innermost;
+use rusd_network::membership::Verdict;
 use rusd_transport::{Dialer, port_is_open};
 use std::time::Duration;
 
-/// How long a member may take to say who it is.
-const ANSWER: Duration = Duration::from_secs(1);
+/// How long a member may take to say who it is. This only chooses the words of a log line.
+const ANSWER: Duration = Duration::from_secs(2);
 /// How long a port may take to accept a connection.
-const CONNECT: Duration = Duration::from_millis(200);
+const CONNECT: Duration = Duration::from_secs(1);
 /// What a handshake says if the other side speaks no TLS.
 const NO_TLS: &str = "first record does not look like a TLS handshake";
 
@@ -40,9 +40,9 @@ pub fn name(server: &Server, id: u64) -> String {
 /// to.
 pub async fn describe(server: &Server, ids: &[u64]) -> String {
     let links = server.consensus.links();
-    let words = links.hearsay.words();
+    let rejections = links.rejections.borrow().clone();
     let each = ids.iter().map(|id| {
-        let (name, urls, refusal) = (name(server, *id), links.table.to_dial(*id), words.get(id).map(|word| refused(word.verdict)));
+        let (name, urls, refusal) = (name(server, *id), links.table.to_dial(*id), rejections.verdict_of(*id).map(refused));
         async move {
             match refusal {
                 Some(refusal) => format!("{name} at {}: {refusal}", urls.join(" and ")),

@@ -110,17 +110,17 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Founds the cluster. The founder with the smallest id does so at once, the others only if
-    /// nobody has after an election timeout, which makes split votes rarer. All founders must be
+    /// Founds the cluster. The `first` founder does so at once, the others only if it hasn't asked
+    /// for their vote in time, so that they don't split the vote. All founders must be
     /// given the same `founders`. The call is repeated after a crash while log and vote are empty;
     /// otherwise it does nothing.
     ///
     /// # Errors
     /// This member is no founder, or openraft has stopped.
-    pub async fn initialize(&self, founders: BTreeMap<u64, Vec<String>>) -> Result<(), StartError> {
-        if founders.keys().next() != Some(&self.member_id) {
+    pub async fn initialize(&self, founders: BTreeMap<u64, Vec<String>>, first: bool) -> Result<(), StartError> {
+        if !first {
             let mut leader = self.watch_leader();
-            let _ = tokio::time::timeout(self.timeouts().election, leader.wait_for(|leader| *leader != 0)).await;
+            let _ = tokio::time::timeout(self.timeouts().stall, leader.wait_for(|leader| *leader != 0)).await;
         }
         if self.raft.is_initialized().await.map_err(|_| StartError::Stopped)? {
             return Ok(());

@@ -94,6 +94,8 @@ impl Consensus {
             loop {
                 let RaftStatus { leader, term, .. } = self.status();
                 leadership.log_changes(self.member_id, leader, term);
+                let serving_voters = if leader == 0 { 0 } else { self.raft.voter_ids().count() as u64 };
+                self.links.serving_voters.store(serving_voters, Ordering::Relaxed);
                 self.glance.present.store(leader, Ordering::Release);
                 if self.believed_leader() != leader {
                     // Another one was elected meanwhile.

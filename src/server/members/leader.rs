@@ -8,9 +8,9 @@
 //! can't be rejected after openraft has taken up its voters.
 
 use super::Members;
-use super::check::is_voter;
 use crate::server::Error;
 use crate::server::consensus::membership::{AppendFailure, Effective, Next};
+use rusd_network::membership::is_voter;
 use rusd_network::pb;
 use rusd_storage::Rejection;
 use rusd_storage::command::change_member::Change;
@@ -80,8 +80,12 @@ impl Members {
             if again && self.is_made(change) {
                 return Ok(self.state.members());
             }
+            if self.promote_before(change).await? {
+                continue;
+            }
             let members = self.state.members();
             self.check(change, &members).await.inspect_err(|error| self.count_refusal(change, error))?;
+            let (change, proposal) = &self.without_pending(change, &proposal)?;
             let (base, next) = (effective.at, next(change, effective)?);
             match self.consensus.change_membership(next, proposal.clone(), base, term).await {
                 Ok(at) => {
@@ -90,11 +94,37 @@ impl Members {
                     if matches!(change.change, Some(Change::Promote(_))) {
                         self.promotions.made.inc();
                     }
+                    // If this fails, the next leader does it.
+                    let _ = self.promote_due(&|_| false, None).await;
                     return Ok(self.state.members());
                 }
                 Err(AppendFailure::Busy) => tokio::time::sleep(POLL).await,
                 Err(failure) => return Err(failure.into()),
             }
+        }
+    }
+
+    /// Gives a pending voter its vote if a removal needs it. Returns whether it has.
+    async fn promote_before(&self, change: &ChangeMember) -> Result<bool, ChangeFailure> {
+        let Some(Change::Remove(id)) = &change.change else { return Ok(false) };
+        if self.strict {
+            self.judge(&|id| self.linked_for(id).is_some(), |view| view.may_remove(*id, self.me)).map_err(Error::from)?;
+        }
+        Ok(self.promote_due(&|_| false, Some(*id)).await?)
+    }
+
+    /// Returns the change as it is appended: a new voter votes at once if that leaves the quorum as
+    /// it is.
+    fn without_pending(&self, change: &ChangeMember, encoded: &Encoded) -> Result<(ChangeMember, Encoded), Error> {
+        match &change.change {
+            Some(Change::Add(record)) if record.pending_voter && self.judge(&|_| true, |view| view.vote_is_free()) => {
+                let change =
+                    ChangeMember { change: Some(Change::Add(MemberRecord { is_learner: false, pending_voter: false, ..record.clone() })) };
+                let (_, mut proposal) = Encoded::received(encoded.bytes().clone(), Carries::Members)?;
+                proposal.command = Some(proposal::Command::ChangeMember(change.clone()));
+                Ok((change, Encoded::of(&proposal, Carries::Members)?))
+            }
+            _ => Ok((change.clone(), encoded.clone())),
         }
     }
 
@@ -199,6 +229,7 @@ impl Members {
             if again && self.is_made(change) {
                 return Ok(self.state.members());
             }
+            while self.promote_before(change).await? {}
             self.check(change, &self.state.members()).await?;
         }
         let to = match self.hand_over.to_best(self.consensus.timeouts().round_trip).await {
@@ -225,6 +256,9 @@ fn next(change: &ChangeMember, mut effective: Effective) -> Result<Next, Error> 
     match &change.change {
         Some(Change::Add(record)) => {
             effective.peer_urls.insert(record.id, record.peer_urls.clone());
+            if !record.is_learner {
+                effective.voters.insert(record.id);
+            }
         }
         Some(Change::Remove(id)) => {
             effective.voters.remove(id);
@@ -242,6 +276,7 @@ fn next(change: &ChangeMember, mut effective: Effective) -> Result<Next, Error> 
 fn describe(change: &ChangeMember) -> String {
     match &change.change {
         Some(Change::Add(record)) if record.pending_voter => format!("added {:x}, to vote once it has caught up", record.id),
+        Some(Change::Add(record)) if !record.is_learner => format!("added voter {:x}", record.id),
         Some(Change::Add(record)) => format!("added learner {:x}", record.id),
         Some(Change::Remove(id)) => format!("removed {id:x}"),
         Some(Change::Promote(id)) => format!("promoted {id:x}"),

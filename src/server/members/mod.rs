@@ -13,8 +13,7 @@
 //! once, so a member that has been added, promoted or removed stays so, and doing it again does
 //! nothing. New peer URLs are different: they are never handed over twice.
 
-pub mod belonging;
-mod check;
+pub mod fencing;
 mod leader;
 mod pending;
 mod ready;
@@ -28,7 +27,7 @@ use crate::server::consensus::membership::AppendFailure;
 use crate::server::consensus::waiters::{Unanswered, Waiter, Waiters};
 use crate::server::leases::Leases;
 use crate::server::requests::propose::Propose;
-use check::View;
+use rusd_network::membership::{Unsafe, Voters};
 use rusd_network::{Client, Presence, Purpose, pb};
 use rusd_storage::Rejection;
 use rusd_storage::apply::State;
@@ -58,7 +57,6 @@ pub struct Members {
     strict: bool,
     learners_max: usize,
     request_timeout: Duration,
-    election_timeout: Duration,
     /// Held while a change is made here.
     changing: tokio::sync::Mutex<()>,
     /// What became of requests to promote a learner while this member led.
@@ -115,14 +113,13 @@ impl Members {
             strict: config.strict_reconfig_check,
             learners_max: config.max_learners,
             request_timeout: config.request_timeout(),
-            election_timeout: config.election_timeout,
             changing: tokio::sync::Mutex::new(()),
             promotions: Promotions::default(),
         })
     }
 
-    /// Adds a member under a new id. A voter joins as a learner until it has caught up, and its
-    /// record says so.
+    /// Adds a member under a new id. A voter is proposed as pending; the leader decides whether it
+    /// is.
     pub async fn add(&self, peer_urls: &[String], learner: bool) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let peer_urls = parse(peer_urls)?;
         self.strictly(|view| view.may_add(learner))?;
@@ -160,17 +157,17 @@ impl Members {
         &self.presence
     }
 
-    fn strictly(&self, rule: impl Fn(View<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    fn strictly(&self, rule: impl Fn(Voters<'_>) -> Result<(), Unsafe>) -> Result<(), Error> {
         if !self.strict {
             return Ok(());
         }
         let healthy = |id| self.linked_for(id).is_some_and(|linked| linked >= HEALTHY_AFTER);
-        self.judge(&healthy, rule)
+        Ok(self.judge(&healthy, rule)?)
     }
 
-    fn judge<T>(&self, connected: &dyn Fn(u64) -> bool, rule: impl Fn(View<'_>) -> T) -> T {
+    fn judge<T>(&self, connected: &dyn Fn(u64) -> bool, rule: impl Fn(Voters<'_>) -> T) -> T {
         let linked = |id| self.linked_for(id).is_some();
-        rule(View { members: &self.state.members(), connected, linked: &linked })
+        rule(Voters { members: &self.state.members(), connected, linked: &linked })
     }
 
     /// How long the link to a member has been up. For this member itself it is [`Duration::MAX`].
@@ -264,6 +261,15 @@ impl Members {
         match tokio::time::timeout(APPLY_PATIENCE, waiter.outcome()).await {
             Ok(Ok(result)) => applied(Ok(result)),
             _ => Ok(members),
+        }
+    }
+}
+
+impl From<Unsafe> for Error {
+    fn from(refusal: Unsafe) -> Self {
+        match refusal {
+            Unsafe::NotEnoughStarted => Self::NotEnoughStarted,
+            Unsafe::Unhealthy => Self::Unhealthy,
         }
     }
 }

@@ -1,23 +1,23 @@
-//! Gives new voters their vote once they have caught up.
+//! Gives pending voters their vote when it is due (`rusd_network::membership::Voters`).
 //!
 //! The leader promotes them. It finds them by a flag in their record, which the promoting entry
 //! itself clears. So a leader that dies midway leaves either a flag that the next leader finds, or
 //! none. Two leaders can't both promote a member, since only one of their entries can follow the
 //! membership it was derived from.
 //!
-//! A member has caught up when it gets, within an election timeout, everything that the log held
-//! when that time began (the rounds of the Raft thesis). Then its vote won't keep the others
-//! waiting. It must also have published its name and data dir, and there must be a quorum with it
-//! that can be reached.
+//! A member has caught up when it has published itself, and gets within a round trip's timeout
+//! everything that the log held when that time began (the rounds of the Raft thesis). Then its vote
+//! won't keep the others waiting.
 
 use super::Members;
 use crate::server::consensus::membership::{AppendFailure, Next, Progress};
+use futures::future::join_all;
+use rusd_network::membership::Voters;
 use rusd_storage::command::change_member::Change;
-use rusd_storage::command::{ChangeMember, MemberRecord, proposal};
+use rusd_storage::command::{ChangeMember, proposal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio_util::sync::CancellationToken;
 
 /// Pause between two looks while a member waits for its vote.
 const LOOK: Duration = Duration::from_millis(50);
@@ -30,77 +30,67 @@ struct Round {
 }
 
 impl Members {
-    /// Promotes until `stop`, whenever this member leads and somebody waits.
-    pub async fn promote_pending(self: Arc<Self>, stop: CancellationToken) {
-        let mut changed = self.state.members_changed();
+    /// Promotes whenever this member leads and a promotion is due. It must be cancelled when
+    /// consensus ends.
+    pub async fn promote_pending(self: Arc<Self>) {
+        let (mut changed, within) = (self.state.members_changed(), self.consensus.timeouts().round_trip);
         let mut rounds = BTreeMap::new();
         loop {
             changed.borrow_and_update();
-            let waiting = self.waiting();
-            let leads = self.consensus.leads();
-            if !leads || waiting.is_empty() {
+            let pending: Vec<_> = self.state.members().into_iter().filter(|record| record.pending_voter).collect();
+            if pending.is_empty() {
                 rounds.clear();
-                let mut leader = self.consensus.watch_leader();
-                leader.borrow_and_update();
-                tokio::select! {
-                    _ = changed.changed() => {}
-                    _ = leader.changed() => {}
-                    // A member is believed to lead before a quorum has acknowledged it, and nobody
-                    // announces that acknowledgement.
-                    () = tokio::time::sleep(self.election_timeout), if !waiting.is_empty() => {}
-                    () = stop.cancelled() => return,
+                if changed.changed().await.is_err() {
+                    return;
                 }
                 continue;
             }
-            if stop.run_until_cancelled(self.promote_who_is_ready(waiting, &mut rounds)).await.is_none()
-                || stop.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_none()
-            {
-                return;
+            match self.consensus.progress().filter(|_| self.consensus.leads()) {
+                Some(progress) => {
+                    let published = pending.iter().filter(|record| record.data_dir_id != 0).map(|record| record.id);
+                    let ready: Vec<u64> = published.filter(|id| caught_up(&mut rounds, &progress, *id, within)).collect();
+                    let _one_at_a_time = self.changing.lock().await;
+                    if let Err(error) = self.promote_due(&|id| ready.contains(&id), None).await {
+                        tracing::debug!(%error, "a new member wasn't given its vote");
+                    }
+                }
+                None => rounds.clear(),
             }
+            tokio::time::sleep(LOOK).await;
         }
     }
 
-    fn waiting(&self) -> Vec<MemberRecord> {
-        self.state.members().into_iter().filter(|record| record.pending_voter).collect()
-    }
-
-    async fn promote_who_is_ready(&self, waiting: Vec<MemberRecord>, rounds: &mut BTreeMap<u64, Round>) {
-        let Some(progress) = self.consensus.progress() else { return };
-        for record in waiting {
-            let caught_up = caught_up(rounds, &progress, record.id, self.election_timeout);
-            let there = record.data_dir_id != 0 && self.linked_for(record.id).is_some();
-            if !caught_up || !there || !self.judge(&|_| true, |view| view.survives_promotion()) {
-                continue;
+    /// Makes the promotions that are due, and returns whether there were any. The caller holds the
+    /// lock on changes. `removal` is the member that it is about to remove.
+    pub(super) async fn promote_due(&self, caught_up: &(dyn Fn(u64) -> bool + Sync), removal: Option<u64>) -> Result<bool, AppendFailure> {
+        let mut has_promoted = false;
+        let is_linked = |id| self.linked_for(id).is_some();
+        while self.judge(&is_linked, |view| view.due_promotion(caught_up, removal)).is_some() {
+            let (term, mut effective) = self.settled().await?;
+            let members = self.state.members();
+            let mut there: Vec<u64> = members.iter().map(|record| record.id).filter(|id| is_linked(*id)).collect();
+            if !self.judge(&is_linked, |view| view.vote_is_free()) {
+                // The quorum grows, so it must not count a member that has died since its last ping.
+                let pings = there.iter().map(|id| async move { (*id == self.me || self.is_there(*id).await).then_some(*id) });
+                there = join_all(pings).await.into_iter().flatten().collect();
             }
-            // With a dead second voter nobody could write any more.
-            if !self.is_there(record.id).await {
-                continue;
+            let linked = |id| there.contains(&id);
+            let due = Voters { members: &members, connected: &linked, linked: &linked }.due_promotion(caught_up, removal);
+            let Some(id) = due else { break };
+            let change = proposal::Command::ChangeMember(ChangeMember { change: Some(Change::Promote(id)) });
+            // The waiter isn't needed, because openraft answers when this member has applied it.
+            let (_waiter, encoded) = self.propose.prepare(change).map_err(|_| AppendFailure::Busy)?;
+            let base = effective.at;
+            effective.voters.insert(id);
+            let at = self.consensus.change_membership(Next::Members(effective), encoded, base, term).await?;
+            self.waiters.wait_applied(at.index + 1).await;
+            match caught_up(id) {
+                true => tracing::info!(member = format!("{id:x}"), "a new member has caught up and votes from now on"),
+                false => tracing::info!(member = format!("{id:x}"), "a new member votes from now on, so that any majority is a quorum"),
             }
-            match self.give_vote(record.id).await {
-                Ok(()) => tracing::info!(member = format!("{:x}", record.id), "a new member has caught up and votes from now on"),
-                Err(error) => tracing::debug!(member = format!("{:x}", record.id), %error, "a new member wasn't given its vote"),
-            }
-            // Whatever happened, the measurements so far belong to another membership.
-            rounds.clear();
-            return;
+            has_promoted = true;
         }
-    }
-
-    async fn give_vote(&self, id: u64) -> Result<(), AppendFailure> {
-        let change = ChangeMember { change: Some(Change::Promote(id)) };
-        let command = proposal::Command::ChangeMember(change.clone());
-        // The waiter isn't needed, because openraft answers when this member has applied the entry.
-        let (_waiter, encoded) = self.propose.prepare(command).map_err(|_| AppendFailure::Busy)?;
-        let _one_at_a_time = self.changing.lock().await;
-        let (term, mut effective) = self.settled().await?;
-        // The member may have been removed, or promoted, meanwhile.
-        let still_waits = self.waiting().iter().any(|record| record.id == id) && self.state.would_change(&change).is_ok();
-        if !still_waits {
-            return Err(AppendFailure::Busy);
-        }
-        let base = effective.at;
-        effective.voters.insert(id);
-        self.consensus.change_membership(Next::Members(effective), encoded, base, term).await.map(drop)
+        Ok(has_promoted)
     }
 }
 

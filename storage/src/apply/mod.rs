@@ -87,6 +87,7 @@ impl Parts {
             auth: self.auth.view().image(),
             downgrade: cluster.downgrade().map(Into::into),
             origin: origin(&cluster, self.log.applied()).number(),
+            incarnation: cluster.incarnation(),
             oldest_reader: cluster.oldest_reader(),
             limits: self.limits.view().all(),
         }
@@ -197,6 +198,10 @@ impl State {
     pub fn origin(&self) -> Origin {
         let parts = self.parts();
         origin(&parts.cluster.read(), parts.log.applied())
+    }
+    /// The id of this incarnation of the cluster; 0 if it isn't known.
+    pub fn incarnation(&self) -> u64 {
+        self.parts().cluster.read().incarnation()
     }
     /// The oldest peer protocol whose members can read everything that the log and the state hold;
     /// see [`command::since`].

@@ -155,6 +155,7 @@ impl Small {
         self.cluster.set_version(image.cluster_version);
         image.downgrade.into_iter().for_each(|target| self.cluster.set_downgrade(target));
         self.cluster.set_origin(Origin::from_number(image.origin));
+        self.cluster.set_incarnation(image.incarnation);
         self.cluster.raise_oldest_reader(image.oldest_reader);
         image.leases.into_iter().for_each(|lease| self.lessor.upsert(lease));
         for alarm in image.alarms {

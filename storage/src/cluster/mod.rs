@@ -20,6 +20,7 @@ pub struct Cluster {
     version: String,
     downgrade: Option<String>,
     origin: Origin,
+    incarnation: u64,
     oldest_reader: u32,
 }
 
@@ -96,7 +97,7 @@ impl Cluster {
     /// The first data dir that it names is bound to the member for ever, so that a member whose
     /// data was wiped is noticed.
     pub fn publish(&mut self, publish: &PublishMember) -> Result<MemberRecord, Rejection> {
-        let record = self.members.get_mut(&publish.id).ok_or(Rejection::MemberNotFound)?;
+        let mut record = self.members.get(&publish.id).ok_or(Rejection::MemberNotFound)?.clone();
         if record.data_dir_id != 0 && record.data_dir_id != publish.data_dir_id {
             return Err(Rejection::OtherDataDir);
         }
@@ -104,7 +105,8 @@ impl Cluster {
         record.client_urls.clone_from(&publish.client_urls);
         record.data_dir_id = publish.data_dir_id;
         record.protocol_version = publish.protocol_version;
-        Ok(record.clone())
+        self.upsert(record.clone());
+        Ok(record)
     }
 
     /// Adds a record for a member that is in openraft's membership but has no record yet. These are
@@ -120,6 +122,9 @@ impl Cluster {
 
     /// Stores a record, new or changed.
     pub fn upsert(&mut self, record: MemberRecord) {
+        if self.incarnation == 0 && self.members.values().all(|member| member.data_dir_id == 0) {
+            self.incarnation = record.data_dir_id;
+        }
         self.members.insert(record.id, record);
     }
     /// Removes a member. Its id is never used again.
@@ -142,6 +147,16 @@ impl Cluster {
     /// What the history began with, if whoever began it has written it down.
     pub fn origin(&self) -> Origin {
         self.origin
+    }
+    /// Sets the id of this incarnation, as an image has it.
+    pub fn set_incarnation(&mut self, incarnation: u64) {
+        self.incarnation = incarnation;
+    }
+    /// The id of this incarnation of the cluster: the first data dir id that was published. That is
+    /// random, the same on all members, and applied before any client is served. It is 0 before,
+    /// and after an image of an older release.
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
     }
     /// Notes that the log can't be read with older peer protocols. Returns whether that is new.
     pub fn raise_oldest_reader(&mut self, protocol: u32) -> bool {
@@ -198,6 +213,21 @@ mod tests {
         assert_eq!(cluster.publish(&publish(7)).map(|record| record.data_dir_id), Ok(7));
         assert_eq!(cluster.publish(&publish(7)).map(|record| record.data_dir_id), Ok(7));
         assert_eq!(cluster.publish(&publish(8)), Err(Rejection::OtherDataDir));
+    }
+
+    #[test]
+    fn the_first_published_data_dir_names_the_incarnation_for_ever() {
+        let mut cluster = Cluster::default();
+        [member(1, "http://a"), member(2, "http://b")].into_iter().for_each(|record| cluster.upsert(record));
+        let publish = |cluster: &mut Cluster, id, data_dir_id| {
+            cluster.publish(&PublishMember { id, data_dir_id, ..PublishMember::default() }).expect("a member");
+            cluster.incarnation()
+        };
+        assert_eq!([(1, 0), (2, 20), (1, 10)].map(|(id, data_dir_id)| publish(&mut cluster, id, data_dir_id)), [0, 20, 20]);
+        cluster.remove(2);
+        assert_eq!(publish(&mut cluster, 1, 10), 20);
+        cluster.set_incarnation(0);
+        assert_eq!(publish(&mut cluster, 1, 10), 0, "once it is lost it must not become another one");
     }
 
     #[test]

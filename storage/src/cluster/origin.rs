@@ -1,9 +1,7 @@
 //! What the history of a cluster began with.
 //!
-//! Ids don't tell one history from another. A cluster that is restored from a backup, or founded
-//! anew after its disks were lost, has the cluster id and the member ids that it always had. So a
-//! state also knows its origin. Members whose origins differ have never agreed on anything, and
-//! must not begin to: one would take away what the other has acknowledged.
+//! It is known before the first entry, and so tells incarnations apart that have no id yet
+//! (`rusd_network::membership`).
 
 /// The log index at which imported states begin. Every revision counts as an entry, and an imported
 /// state may have millions of revisions but hardly any entries.
@@ -45,9 +43,9 @@ impl Origin {
         self.0 >= Self::IMPORTED.0
     }
 
-    /// Whether two members may belong to one history.
-    pub fn goes_with(self, other: Self) -> bool {
-        self == other || self == Self::NONE || other == Self::NONE
+    /// Whether the state was restored from a known snapshot.
+    pub const fn is_restored(self) -> bool {
+        self.0 >= Self::FIRST_SNAPSHOT
     }
 }
 
@@ -56,22 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_histories_that_may_be_one_go_together() {
-        let (old, new) = (Origin::of_snapshot(3), Origin::of_snapshot(99));
-        let all = [Origin::FOUNDED, Origin::IMPORTED, old, new];
-        for one in all {
-            assert!(one.goes_with(Origin::NONE) && Origin::NONE.goes_with(one));
-            for other in all {
-                assert_eq!(one.goes_with(other), one == other, "{one:?} and {other:?}");
-            }
-        }
-    }
-
-    #[test]
     fn a_fingerprint_is_never_taken_for_another_origin() {
         for fingerprint in [0, 1, 2, 15, 16, u64::MAX] {
             let origin = Origin::of_snapshot(fingerprint);
-            assert!(origin.is_imported() && origin != Origin::IMPORTED, "{fingerprint}");
+            assert!(origin.is_imported() && origin.is_restored(), "{fingerprint}");
             assert_eq!(Origin::from_number(origin.number()), origin);
         }
         assert!(!Origin::NONE.is_imported() && !Origin::FOUNDED.is_imported());

@@ -189,4 +189,7 @@ pub struct Image {
     /// On the way to another member; stored as a change behind the image: storage/src/command/limits.rs.
     #[prost(message, repeated, tag = "16")]
     pub limits: ::prost::alloc::vec::Vec<crate::command::Limit>,
+    /// The data dir id that was published first in this history. 0: none yet, or an older release has written the image.
+    #[prost(fixed64, tag = "17")]
+    pub incarnation: u64,
 }

@@ -1,0 +1,91 @@
+//! Spares a new leader from sending entries that a follower already has.
+//!
+//! openraft finds the end of a follower's log by a binary search, whose probes carry up to a
+//! megabyte of entries each. After a failover the logs are nearly always equal, and on a long or
+//! narrow link that search delays the first commit by many seconds. So the leader tests its best
+//! guess once, with an empty append, and then answers all probes up to there by itself.
+
+use openraft::raft::AppendEntriesRequest;
+use rusd_storage::raft::types::{LogId, TypeConfig};
+
+/// Up to where a follower has the log of this member, in a term that this member has campaigned in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CommonLog {
+    /// Nothing is known.
+    #[default]
+    Unknown,
+    /// This entry is in this member's log, and probably in the follower's.
+    Guessed(u64, LogId),
+    /// The follower has acknowledged this entry.
+    Tested(u64, LogId),
+}
+
+impl CommonLog {
+    /// The guess of a candidate in `term` whose log ends at `own`, and a voter's at `voters` if that
+    /// is known. An earlier entry of the same term is in this log too.
+    pub fn guess(term: u64, own: Option<LogId>, voters: Option<LogId>) -> Self {
+        let Some(own) = own else { return Self::Unknown };
+        Self::Guessed(term, voters.filter(|voters| voters.leader_id == own.leader_id && *voters < own).unwrap_or(own))
+    }
+
+    /// Returns the empty append that tests the guess, if `request` has entries that it could spare.
+    pub fn test(self, request: &AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
+        let Self::Guessed(term, last) = self else { return None };
+        let spares = term == request.vote.leader_id.term && request.entries.first().is_some_and(|first| first.log_id <= last);
+        spares.then(|| AppendEntriesRequest {
+            vote: request.vote,
+            prev_log_id: Some(last),
+            entries: Vec::new(),
+            leader_commit: request.leader_commit,
+        })
+    }
+
+    /// Takes the entries that the follower has out of `request`. Returns true if those were all.
+    pub fn trim(self, request: &mut AppendEntriesRequest<TypeConfig>) -> bool {
+        let Self::Tested(term, last) = self else { return false };
+        let held = request.entries.iter().take_while(|entry| term == request.vote.leader_id.term && entry.log_id <= last).count();
+        request.prev_log_id = request.entries.drain(..held).next_back().map(|entry| entry.log_id).or(request.prev_log_id);
+        held > 0 && request.entries.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::entry::RaftEntry;
+    use rusd_storage::raft::types::{Entry, Payload, Vote, log_id};
+    use rusd_storage::types::LogPosition;
+
+    fn at(term: u64, index: u64) -> LogId {
+        log_id(LogPosition { term, index })
+    }
+
+    /// Entries `from` to `to` of term 2, sent by the leader of `term`.
+    fn append(term: u64, from: u64, to: u64) -> AppendEntriesRequest<TypeConfig> {
+        let entries = (from..=to).map(|index| Entry::new(at(2, index), Payload::default())).collect();
+        AppendEntriesRequest { vote: Vote::new_committed(term, 1), prev_log_id: Some(at(2, from - 1)), entries, leader_commit: None }
+    }
+
+    #[test]
+    fn a_guess_is_always_an_entry_of_the_own_log() {
+        let guess = |voters| CommonLog::guess(3, Some(at(2, 50)), voters);
+        assert_eq!(guess(Some(at(2, 40))), CommonLog::Guessed(3, at(2, 40)));
+        for voters in [None, Some(at(1, 40)), Some(at(2, 60))] {
+            assert_eq!(guess(voters), CommonLog::Guessed(3, at(2, 50)), "{voters:?}");
+        }
+        assert_eq!(guess(None).test(&append(3, 10, 20)).and_then(|test| test.prev_log_id), Some(at(2, 50)));
+        assert!(guess(None).test(&append(4, 10, 20)).is_none() && guess(None).test(&append(3, 51, 60)).is_none());
+    }
+
+    #[test]
+    fn only_what_was_acknowledged_in_this_term_is_left_out() {
+        let trimmed =
+            |common: CommonLog, mut request| (common.trim(&mut request), request.prev_log_id.map(|id| id.index), request.entries.len());
+        let tested = CommonLog::Tested(3, at(2, 50));
+        assert_eq!(trimmed(tested, append(3, 10, 20)), (true, Some(20), 0));
+        assert_eq!(trimmed(tested, append(3, 41, 60)), (false, Some(50), 10));
+        assert_eq!(trimmed(tested, append(3, 51, 50)), (false, Some(50), 0), "it carries a commit");
+        assert_eq!(trimmed(tested, append(4, 10, 20)), (false, Some(9), 11));
+        assert_eq!(trimmed(CommonLog::Guessed(3, at(2, 50)), append(3, 10, 20)), (false, Some(9), 11));
+    }
+}

@@ -1,0 +1,135 @@
+//! Admission: which peers may talk to this member. Raft sees nothing of the others.
+
+use crate::Caller;
+use rusd_storage::cluster::Origin;
+
+/// How a caller is received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Verdict {
+    /// The caller is a member, or may be one that isn't known here yet.
+    Welcome,
+    /// The caller has another cluster id.
+    OtherCluster,
+    /// The caller was removed for ever.
+    Removed,
+    /// The caller isn't in the membership known here, which is at least as new as the one it knows.
+    /// It may also be a new member that has only the beginning of the log.
+    Stranger,
+    /// The caller is a member with another data dir. Either it was wiped and has forgotten its
+    /// votes and entries, or its cluster has begun anew without this member.
+    Wiped,
+    /// The caller knows *this* member with another data dir, and this one holds nothing,
+    /// so it was wiped.
+    WipedHere,
+    /// The caller belongs to another incarnation of this cluster.
+    OtherHistory,
+    /// The two members have no protocol version in common.
+    OtherVersion,
+    /// The call was meant for another member.
+    WrongTarget,
+    /// The caller claims to be this member. No member calls itself, so openraft must not see it.
+    Myself,
+}
+
+/// What the applied state says of a member id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Record {
+    /// It is a member, bound to this data dir id; 0 until it has published one.
+    Member(u64),
+    /// It was removed.
+    Removed,
+    /// Nothing.
+    Unknown,
+}
+
+/// Decides on a caller, of which this member has `record`.
+///
+/// The incarnation comes first, since removals, data dirs and log positions mean nothing to a
+/// member of another one.
+pub fn admit(me: &Caller, caller: &Caller, record: Record) -> Verdict {
+    let expects_another = caller.target_id != 0 && differ(caller.target_data_dir_id, me.data_dir_id);
+    match record {
+        _ if caller.cluster_id != me.cluster_id => Verdict::OtherCluster,
+        _ if !me.understands(caller) => Verdict::OtherVersion,
+        _ if differ(caller.target_id, me.member_id) => Verdict::WrongTarget,
+        _ if caller.member_id == me.member_id => Verdict::Myself,
+        _ if differ(caller.incarnation, me.incarnation) => Verdict::OtherHistory,
+        // Older releases may disagree on the origin of one state. They agree on its data dirs.
+        _ if differ(caller.origin.number(), me.origin.number()) && record != Record::Member(caller.data_dir_id) => Verdict::OtherHistory,
+        Record::Removed => Verdict::Removed,
+        Record::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
+        // The log has forked: a wiped member passed for new with one that missed its first start.
+        _ if me.bindings.contradict(&caller.bindings) => Verdict::OtherHistory,
+        _ if expects_another && me.origin != Origin::NONE => Verdict::OtherHistory,
+        // A member that knows less than the caller is itself behind, and would stay so for ever if
+        // it refused.
+        Record::Unknown if me.membership.is_some() && me.membership >= caller.membership => Verdict::Stranger,
+        _ if expects_another => Verdict::WipedHere,
+        _ => Verdict::Welcome,
+    }
+}
+
+/// Whether two ids are both known, and not the same. 0 stands for one that isn't known.
+pub(super) fn differ(one: u64, other: u64) -> bool {
+    one != 0 && other != 0 && one != other
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rusd_storage::types::LogPosition;
+
+    fn at(index: u64) -> Option<LogPosition> {
+        Some(LogPosition { term: 1, index })
+    }
+
+    /// 11 has published its data dir, 12 hasn't, and 66 was removed.
+    fn judge(me: &Caller, caller: Caller) -> Verdict {
+        let record = match caller.member_id {
+            _ if me.membership.is_none() => Record::Unknown,
+            11 => Record::Member(110),
+            12 => Record::Member(0),
+            66 => Record::Removed,
+            _ => Record::Unknown,
+        };
+        admit(me, &caller, record)
+    }
+
+    #[test]
+    fn strangers_are_judged_by_the_newer_membership() {
+        let me = &Caller { membership: at(5), ..Caller::new(1, 10, 100) };
+        let call = |id, dir, index| Caller { membership: at(index), ..Caller::new(1, id, dir) };
+        assert_eq!(judge(me, call(11, 110, 0)), Verdict::Welcome);
+        assert_eq!(judge(me, call(12, 7, 0)), Verdict::Welcome, "data dir not published yet");
+        assert_eq!(judge(me, call(11, 111, 9)), Verdict::Wiped);
+        assert_eq!(judge(me, call(66, 1, 9)), Verdict::Removed);
+        assert_eq!(judge(me, call(13, 1, 5)), Verdict::Stranger);
+        assert_eq!(judge(me, call(13, 1, 6)), Verdict::Welcome, "we are the ones behind");
+        assert_eq!(judge(me, Caller::new(2, 11, 110)), Verdict::OtherCluster);
+        assert_eq!(judge(me, Caller { target_id: 99, ..call(11, 110, 5) }), Verdict::WrongTarget);
+        let to = |target_data_dir_id| Caller { target_id: 10, target_data_dir_id, ..call(11, 110, 5) };
+        assert_eq!((judge(me, to(100)), judge(me, to(0))), (Verdict::Welcome, Verdict::Welcome));
+        assert_eq!(judge(me, to(101)), Verdict::WipedHere);
+        assert_eq!(judge(me, Caller { version: 9, oldest_version: 8, ..call(11, 110, 5) }), Verdict::OtherVersion);
+    }
+
+    #[test]
+    fn another_incarnation_is_told_by_ids_origins_and_data_dirs() {
+        let (restored, other) = (Origin::of_snapshot(77), Origin::of_snapshot(78));
+        let me = &Caller { membership: at(1 << 32), origin: restored, incarnation: 100, ..Caller::new(1, 10, 100) };
+        let call = |id, dir, origin| Caller { membership: at(3), origin, ..Caller::new(1, id, dir) };
+        assert_eq!(judge(me, call(12, 7, restored)), Verdict::Welcome);
+        assert_eq!(judge(me, Caller { incarnation: 7, ..call(12, 7, restored) }), Verdict::OtherHistory, "the same backup, another time");
+        assert_eq!(judge(me, call(12, 7, Origin::NONE)), Verdict::Welcome, "it holds nothing, and takes what is here");
+        assert_eq!(judge(me, call(12, 7, Origin::FOUNDED)), Verdict::OtherHistory);
+        assert_eq!(judge(me, call(12, 7, other)), Verdict::OtherHistory, "restored from another backup");
+        assert_eq!(judge(me, call(66, 7, Origin::FOUNDED)), Verdict::OtherHistory, "removed here, which is nothing to it");
+        assert_eq!(judge(me, call(11, 110, Origin::FOUNDED)), Verdict::Welcome, "they have agreed on its data dir");
+        let old = Caller { target_id: 10, target_data_dir_id: 101, ..call(12, 7, Origin::NONE) };
+        assert_eq!(judge(me, old), Verdict::OtherHistory, "it knows this member with the data from before");
+        assert_eq!(judge(me, Caller { member_id: 13, ..old }), Verdict::OtherHistory, "and isn't a member any more");
+        let empty = &Caller::new(1, 10, 100);
+        assert_eq!(judge(empty, old), Verdict::WipedHere);
+        assert_eq!(judge(empty, call(12, 7, restored)), Verdict::Welcome);
+    }
+}

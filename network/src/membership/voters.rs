@@ -1,0 +1,205 @@
+//! Voters: when a new one gets its vote, and what `--strict-reconfig-check` forbids.
+//!
+//! A member that is added as a voter is listed as one at once. If its vote would raise the quorum,
+//! it is *pending* until it has caught up, so that one that never starts costs nothing. That is
+//! safe for one pending voter beside an odd number of real ones: then every majority of the listed
+//! voters holds a quorum. In any other state a promotion is due, caught up or not.
+//!
+//! The strict checks count the listed voters, so their results are etcd's.
+
+use super::quorum;
+use rusd_storage::command::MemberRecord;
+
+/// Why the strict check refuses a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unsafe {
+    /// Too few of the voters have ever started.
+    NotEnoughStarted,
+    /// Too few of the voters are connected.
+    Unhealthy,
+}
+
+/// The members, and which of them the judging member is connected to.
+pub struct Voters<'a> {
+    /// All members.
+    pub members: &'a [MemberRecord],
+    /// Whether the link to a member has been up long enough. It is true for the
+    /// judging member itself.
+    pub connected: &'a dyn Fn(u64) -> bool,
+    /// Whether there is a link to a member at all.
+    pub linked: &'a dyn Fn(u64) -> bool,
+}
+
+/// Whether an operator takes the member for a voter.
+pub fn is_voter(record: &MemberRecord) -> bool {
+    !record.is_learner || record.pending_voter
+}
+
+/// Whether the member has been up once. It publishes its name when it starts.
+fn is_started(record: &MemberRecord) -> bool {
+    !record.name.is_empty()
+}
+
+impl Voters<'_> {
+    fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
+        self.members.iter().filter(|record| is_voter(record))
+    }
+
+    fn connected_voters(&self) -> usize {
+        self.voters().filter(|record| (self.connected)(record.id)).count()
+    }
+
+    /// Whether a voter, or a learner, may be added.
+    pub fn may_add(&self, learner: bool) -> Result<(), Unsafe> {
+        let (voters, started) = (self.voters().count(), self.voters().filter(|record| is_started(record)).count());
+        let grows_from_one = voters == 1 && started == 1;
+        if !learner && !grows_from_one && started < quorum(voters + 1) {
+            return Err(Unsafe::NotEnoughStarted);
+        }
+        if voters != 1 && self.connected_voters() < quorum(voters + 1) {
+            return Err(Unsafe::Unhealthy);
+        }
+        Ok(())
+    }
+
+    /// Whether the member may be removed.
+    pub fn may_remove(&self, id: u64, me: u64) -> Result<(), Unsafe> {
+        let Some(leaving) = self.members.iter().find(|record| record.id == id) else {
+            return self.others_keep_a_quorum(id);
+        };
+        if !is_voter(leaving) {
+            return Ok(());
+        }
+        self.others_keep_a_quorum(id)?;
+        if id != me && !(self.linked)(id) {
+            return Ok(());
+        }
+        let voters = self.voters().count();
+        if self.connected_voters().saturating_sub(1) < quorum(voters - 1) { Err(Unsafe::Unhealthy) } else { Ok(()) }
+    }
+
+    fn others_keep_a_quorum(&self, id: u64) -> Result<(), Unsafe> {
+        let others = || self.voters().filter(|record| record.id != id);
+        let started = others().filter(|record| is_started(record)).count();
+        if started < quorum(others().count()) { Err(Unsafe::NotEnoughStarted) } else { Ok(()) }
+    }
+
+    /// Whether a learner may become a voter. It counts as started.
+    pub fn may_promote(&self) -> Result<(), Unsafe> {
+        let started = self.voters().filter(|record| is_started(record)).count();
+        if started + 1 < quorum(self.voters().count() + 1) { Err(Unsafe::NotEnoughStarted) } else { Ok(()) }
+    }
+
+    /// The ids of the members that really vote.
+    fn real(&self) -> impl Iterator<Item = u64> {
+        self.members.iter().filter(|record| !record.is_learner).map(|record| record.id)
+    }
+
+    /// Whether a quorum of these voters is linked.
+    fn has_quorum(&self, voters: impl Iterator<Item = u64>) -> bool {
+        let voters: Vec<u64> = voters.collect();
+        voters.iter().filter(|id| (self.linked)(**id)).count() >= quorum(voters.len())
+    }
+
+    /// Whether one more vote leaves the quorum as it is. A voter that is added then isn't pending.
+    pub fn vote_is_free(&self) -> bool {
+        self.real().count() % 2 == 0
+    }
+
+    /// Returns the pending voter that is to get its vote now. `removal` is a member that is about
+    /// to be removed: if the others can't do without the vote, it is given first.
+    pub fn due_promotion(&self, caught_up: &dyn Fn(u64) -> bool, removal: Option<u64>) -> Option<u64> {
+        let pending = || self.members.iter().filter(|record| record.pending_voter).map(|record| record.id);
+        let best = pending().filter(|id| Some(*id) != removal).max_by_key(|id| (caught_up(*id), (self.linked)(*id)))?;
+        if self.vote_is_free() {
+            return Some(best);
+        }
+        let is_needed = pending().count() > 1 || (removal.is_some() && !self.has_quorum(self.real().filter(|id| Some(*id) != removal)));
+        ((is_needed || (caught_up(best) && (self.linked)(best))) && self.has_quorum(self.real().chain([best]))).then_some(best)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: u64, name: &str) -> MemberRecord {
+        MemberRecord { id, name: name.into(), ..MemberRecord::default() }
+    }
+    fn learner(id: u64) -> MemberRecord {
+        MemberRecord { is_learner: true, ..member(id, "l") }
+    }
+    fn pending(id: u64, name: &str) -> MemberRecord {
+        MemberRecord { is_learner: true, pending_voter: true, ..member(id, name) }
+    }
+
+    /// Judged by member 1, connected to itself and `up`.
+    fn judge<T>(members: &[MemberRecord], up: &[u64], ask: impl Fn(Voters<'_>) -> T) -> T {
+        let connected = |id| id == 1 || up.contains(&id);
+        ask(Voters { members, connected: &connected, linked: &connected })
+    }
+    fn add(members: &[MemberRecord], up: &[u64], learner: bool) -> String {
+        judge(members, up, |view| view.may_add(learner)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
+    }
+    fn remove(members: &[MemberRecord], up: &[u64], id: u64) -> String {
+        judge(members, up, |view| view.may_remove(id, 1)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
+    }
+    const UNHEALTHY: &str = "Unhealthy";
+    const NOT_STARTED: &str = "NotEnoughStarted";
+
+    #[test]
+    fn adding() {
+        let one = [member(1, "a")];
+        assert_eq!(add(&one, &[], false), "ok");
+        // 1 -> 2 -> 3 with the second never started.
+        for second in [member(2, ""), pending(2, "")] {
+            assert_eq!(add(&[member(1, "a"), second.clone()], &[], false), NOT_STARTED);
+            assert_eq!(add(&[member(1, "a"), second], &[], true), UNHEALTHY);
+        }
+        let three = [member(1, "a"), member(2, "b"), member(3, "c")];
+        assert_eq!(add(&three, &[2, 3], false), "ok");
+        assert_eq!(add(&three, &[2], false), UNHEALTHY, "three of four are needed");
+        assert_eq!(add(&three, &[2], true), UNHEALTHY);
+        assert_eq!(add(&[member(1, "a"), learner(9)], &[], false), "ok", "learners don't count");
+    }
+
+    #[test]
+    fn removing() {
+        let three = [member(1, "a"), member(2, "b"), member(3, "c")];
+        assert_eq!(remove(&three, &[2, 3], 3), "ok");
+        assert_eq!(remove(&three, &[2], 3), "ok", "a dead one may go");
+        assert_eq!(remove(&three, &[2], 2), UNHEALTHY, "not the one that keeps the quorum");
+        assert_eq!(remove(&three, &[2], 1), UNHEALTHY);
+        assert_eq!(remove(&[member(1, "a")], &[], 1), NOT_STARTED);
+        assert_eq!(remove(&[member(1, "a"), pending(2, "")], &[], 2), "ok");
+        assert_eq!(remove(&[member(1, "a"), pending(2, "")], &[], 1), NOT_STARTED);
+        assert_eq!(remove(&[member(1, "a"), learner(2)], &[], 2), "ok");
+    }
+
+    #[test]
+    fn promoting() {
+        let may = |members: &[MemberRecord]| judge(members, &[], |view| view.may_promote()).is_ok();
+        assert!(may(&[member(1, "a"), learner(2)]));
+        assert!(!may(&[member(1, "a"), member(2, ""), member(3, ""), learner(4)]));
+    }
+
+    #[test]
+    fn a_vote_waits_only_while_that_costs_no_majority_its_quorum() {
+        let due = |members: &[MemberRecord], up: &[u64], caught_up, removal| {
+            judge(members, up, |view| view.due_promotion(&|_| caught_up, removal))
+        };
+        let [a, b, c] = [member(1, "a"), member(2, "b"), member(3, "c")];
+        let second = [a.clone(), pending(2, "b")];
+        assert_eq!(due(&second, &[2], true, None), Some(2));
+        assert_eq!(due(&second, &[2], false, None), None);
+        assert_eq!(due(&second, &[], true, None), None, "with a dead second voter nothing commits");
+        assert_eq!(due(&[a.clone(), b.clone(), pending(3, "")], &[2], false, None), Some(3), "two of three, as two of two");
+        let fourth = [a, b, c, pending(4, "d")];
+        assert_eq!(due(&fourth, &[2, 4], true, None), Some(4));
+        assert_eq!(due(&fourth, &[4], true, None), None, "two of four are no quorum");
+        assert_eq!(due(&fourth, &[2, 4], false, Some(3)), None, "a and b can remove the dead c");
+        assert_eq!(due(&fourth, &[2, 4], false, Some(2)), Some(4), "a alone can't remove b");
+        let fifth = [&fourth[..], &[pending(5, "")]].concat();
+        assert_eq!(due(&fifth, &[2, 3, 4], false, None), Some(4), "a, d and the fifth are a majority");
+    }
+}

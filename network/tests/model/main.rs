@@ -1,0 +1,145 @@
+//! Model-checks `rusd_network::membership` with stateright: every order of the members' steps and
+//! of a few faults, on up to five hosts. `docs/internals/membership.md` says what is left out.
+//!
+//! `MODEL_EVENTS=1` allows one more fault in each search.
+
+mod steps;
+mod world;
+
+use stateright::{Checker, Model, Property};
+use steps::{Action, Kind, Scenario, State, Violation, are_one};
+use world::{Without, host_of};
+
+const ONE_SERVES: &str = "two incarnations don't both serve once they reach each other";
+const NO_MIX: &str = "incarnations never mix";
+const LAST_COPY: &str = "the only copy of data is never to be deleted";
+const NO_EXIT: &str = "no healthy member exits";
+const NO_FOUNDING: &str = "pods found no cluster beside data";
+const MAJORITY: &str = "a connected majority of the listed voters commits";
+const SAFE_CHANGE: &str = "a change that the strict check allows commits";
+
+impl Model for Scenario {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![self.first_state()]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if state.violation.is_none() {
+            actions.extend(Scenario::actions(self, state));
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        self.step(state, action)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(ONE_SERVES, one_serves),
+            Property::always(MAJORITY, a_majority_commits),
+            Property::always(NO_MIX, |_, state: &State| state.violation != Some(Violation::Mixed)),
+            Property::always(LAST_COPY, |_, state: &State| state.violation != Some(Violation::LastCopyDiscarded)),
+            Property::always(NO_EXIT, |_, state: &State| state.violation != Some(Violation::HealthyExit)),
+            Property::always(NO_FOUNDING, |_, state: &State| state.violation != Some(Violation::FoundedBesideData)),
+            Property::always(SAFE_CHANGE, |_, state: &State| state.violation != Some(Violation::FatalChange)),
+        ]
+    }
+}
+
+/// If members of two incarnations have a leader each and one pings the other, one is to be fenced.
+fn one_serves(scenario: &Scenario, state: &State) -> bool {
+    let network = scenario.network(state);
+    let serving: Vec<usize> = (0..scenario.hosts).filter(|host| network.leaders[*host].is_some()).collect();
+    let is_split = |(one, other): (usize, usize)| {
+        let pings = network.member(one).peers.iter().any(|id| host_of(*id) == other) && network.are_connected(one, other);
+        pings && !are_one(&network.disk(one).log, &network.disk(other).log)
+    };
+    let mut pairs = serving.iter().flat_map(|one| serving.iter().map(move |other| (*one, *other)));
+    !pairs.any(is_split) || serving.iter().any(|host| network.fence(*host).is_some())
+}
+
+/// The listed voters are those of an incarnation's longest log. One counts if it runs with the data
+/// dir that it has published, or has published none.
+fn a_majority_commits(scenario: &Scenario, state: &State) -> bool {
+    let network = scenario.network(state);
+    (0..scenario.hosts).filter(|host| network.members[*host].is_some()).all(|host| {
+        let (member, log) = (network.member(host), &network.disk(host).log);
+        let is_behind =
+            state.hosts.iter().flat_map(|host| &host.disk).any(|other| other.log.len() > log.len() && other.log.starts_with(log));
+        let runs = |id: &&u64| {
+            let disk = network.are_connected(host, host_of(**id)).then(|| network.disk(host_of(**id)));
+            disk.is_some_and(|disk| disk.id == **id && [0, disk.data_dir].contains(&member.data_dir_of(**id)) && log.starts_with(&disk.log))
+        };
+        let listed = member.listed();
+        let running: Vec<&u64> = listed.iter().filter(runs).collect();
+        is_behind
+            || running.len() <= listed.len() / 2
+            || running.iter().any(|id| network.can_lead(host_of(**id)))
+            || !running.contains(&&member.me.member_id)
+    })
+}
+
+/// Empty hosts, of which the first `founders` have flags that name each other.
+fn empty(hosts: usize, founders: usize, kinds: &'static [Kind], events: u8, crashes: u8) -> Scenario {
+    let more: u8 = std::env::var("MODEL_EVENTS").map_or(0, |more| more.parse().expect("a number"));
+    Scenario { hosts, founders, kinds, events: events + more, crashes, before: Vec::new(), is_orchestrated: false, without: None }
+}
+
+/// The founders have founded the cluster, and it has grown to `members`.
+fn running(members: usize, scenario: Scenario) -> Scenario {
+    let founding = (0..scenario.founders).map(Action::Start).chain([Action::Found(0)]);
+    let growth = (scenario.founders..members).flat_map(|host| [Action::Add(0, host), Action::Start(host), Action::Lead(0)]);
+    Scenario { before: founding.chain(growth).collect(), ..scenario }
+}
+
+/// No property may break. With each of these rules switched off, its property must.
+fn check(scenario: &Scenario, faults: &[(Without, &str)]) {
+    let search = |without| Scenario { without, ..scenario.clone() }.checker();
+    let checked = search(None).spawn_bfs().join();
+    println!("{} states", checked.unique_state_count());
+    let broken: Vec<_> = checked.discoveries().into_iter().map(|(property, path)| (property, path.into_actions())).collect();
+    assert_eq!(broken, []);
+    for (without, property) in faults {
+        let property = checked.model().properties().into_iter().map(|it| it.name).find(|name| name == property).expect("a property");
+        let found = search(Some(*without)).finish_when(stateright::HasDiscoveries::AnyOf([property].into())).spawn_bfs().join();
+        let path = found.discovery(property).unwrap_or_else(|| panic!("without {without:?} it still holds that {property}"));
+        println!("without {without:?}, not {property:?}: {:?}", path.into_actions());
+    }
+}
+
+#[test]
+fn three_founders_are_wiped_and_restored() {
+    check(&empty(3, 3, &[Kind::Wipe, Kind::Restore, Kind::Partition], 2, 2), &[(Without::IncarnationIds, NO_MIX)]);
+}
+
+#[test]
+fn pods_lose_their_volumes() {
+    let pods = Scenario { is_orchestrated: true, ..empty(3, 3, &[Kind::Wipe, Kind::Partition], 3, 2) };
+    check(&pods, &[(Without::UnanimousFounding, NO_FOUNDING)]);
+}
+
+#[test]
+fn a_cluster_that_grew_from_one_member_has_every_fault() {
+    let kinds = &[Kind::Wipe, Kind::Restore, Kind::Rollback, Kind::Change, Kind::Partition];
+    check(&running(3, empty(3, 1, kinds, 2, 2)), &[(Without::Precedence, ONE_SERVES)]);
+}
+
+#[test]
+fn members_of_three_are_replaced() {
+    let replaced = running(3, empty(4, 3, &[Kind::Change], 2, 2));
+    check(&replaced, &[(Without::TolerantJoin, NO_EXIT), (Without::FreeVotes, MAJORITY), (Without::FreeVotes, SAFE_CHANGE)]);
+}
+
+#[test]
+fn three_members_grow_to_five() {
+    check(&running(3, empty(5, 3, &[Kind::Change, Kind::Rollback], 3, 1)), &[]);
+}
+
+#[test]
+fn five_members_have_every_fault() {
+    let kinds = &[Kind::Wipe, Kind::Restore, Kind::Rollback, Kind::Change, Kind::Partition];
+    check(&running(5, empty(5, 5, kinds, 3, 0)), &[]);
+}

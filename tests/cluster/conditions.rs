@@ -1,0 +1,109 @@
+//! Slow disks, distant members and narrow links. `make envelope` compares a whole grid of them with
+//! etcd; these are its worst cases.
+//!
+//! The election timeout is long, so that a busy machine causes no election. The delays are long in
+//! proportion.
+
+use crate::cluster::alerts::faulty;
+use crate::cluster::bridge;
+use crate::cluster::operator::{id_of, insist, leadership, wait_equal};
+use crate::harness::client::Client;
+use crate::harness::cluster::Cluster;
+use crate::harness::eventually;
+use rusd::pb::etcdserverpb as pb;
+use std::time::Duration;
+
+const FLAGS: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=3000"];
+
+fn client(cluster: &Cluster, member: usize) -> Client {
+    Client::patient(&cluster.members[member].client_url())
+}
+
+/// Each sync takes longer than a quarter of the election timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_disks_elect_a_leader_in_one_term() {
+    let mut cluster = Cluster::prepare(3, &FLAGS);
+    let Some(disks) = (0..3).map(|member| faulty(&mut cluster, member)).collect::<Option<Vec<_>>>() else { return };
+    cluster.start_all();
+    cluster.wait_all().await;
+    let (old, term) = leadership(&cluster).await;
+    disks.iter().for_each(|disk| disk.slow(Duration::from_millis(1200)));
+    cluster.kill(old);
+    let survivor = client(&cluster, (old + 1) % 3);
+    insist("a write", || survivor.put("k", "v")).await;
+    assert_eq!(leadership(&cluster).await.1, term + 1);
+}
+
+/// A round trip takes several heartbeat intervals, and longer than etcd's retry of a read.
+#[tokio::test(flavor = "multi_thread")]
+async fn distant_members_keep_their_leader_and_serve() {
+    let mut cluster = Cluster::prepare(3, &FLAGS);
+    let bridges = bridge::before_all(&mut cluster).await;
+    cluster.start_all();
+    cluster.wait_all().await;
+    let (leader, term) = leadership(&cluster).await;
+    bridges.iter().for_each(|bridge| bridge.shape(Duration::from_millis(700), 0));
+    let follower = (leader + 1) % 3;
+    let far = client(&cluster, follower);
+    far.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("a lease");
+    // Together the reads take longer than two election timeouts, in which nothing is written.
+    for _ in 0..5 {
+        for client in [&far, &client(&cluster, leader)] {
+            assert_eq!(client.get("k").await.expect("a linearizable read"), None);
+        }
+    }
+    let renewals = tokio_stream::iter([7, 8].map(|id| pb::LeaseKeepAliveRequest { id }));
+    let mut renewed = far.lease.clone().lease_keep_alive(renewals).await.expect("a stream").into_inner();
+    for ttl in [600, 0] {
+        assert_eq!(renewed.message().await.expect("a keep-alive").map(|response| response.ttl), Some(ttl));
+    }
+    far.put("k", "v").await.expect("a write");
+    assert_eq!(leadership(&cluster).await, (leader, term));
+    let target_id = id_of(&cluster, leader, follower).await;
+    client(&cluster, leader).maintenance.clone().move_leader(pb::MoveLeaderRequest { target_id }).await.expect("a leader transfer");
+    assert_eq!(leadership(&cluster).await, (follower, term + 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_does_not_send_its_log_again() {
+    let mut cluster = Cluster::prepare(3, &FLAGS);
+    let bridges = bridge::before_all(&mut cluster).await;
+    cluster.start_all();
+    cluster.wait_all().await;
+    for _ in 0..40 {
+        client(&cluster, 0).put("k", vec![7; 50_000]).await.expect("a put");
+    }
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    let (old, _) = leadership(&cluster).await;
+    let sent = || bridges.iter().map(|bridge| bridge.bytes()).sum::<u64>();
+    let before = sent();
+    cluster.kill(old);
+    let survivor = client(&cluster, (old + 1) % 3);
+    insist("a write", || survivor.put("k", "v")).await;
+    assert!(sent() - before < 200_000, "{} bytes were sent", sent() - before);
+}
+
+/// One entry takes several election timeouts to cross the link, and so does a snapshot's chunk.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_entries_and_snapshots_cross_a_narrow_link() {
+    let mut cluster = Cluster::prepare(3, &[&FLAGS[..], &["--snapshot-count=10", "--snapshot-catchup-entries=1"]].concat());
+    let bridges = bridge::before_all(&mut cluster).await;
+    cluster.start_all();
+    cluster.wait_all().await;
+    let (leader, term) = leadership(&cluster).await;
+    let (near, away) = (client(&cluster, leader), (leader + 1) % 3);
+    cluster.kill(away);
+    bridges.iter().for_each(|bridge| bridge.shape(Duration::ZERO, 200_000));
+    // The request may time out, but its entry must arrive.
+    let _ = near.put("large", vec![7; 1_400_000]).await;
+    eventually("a purged log", || async {
+        near.put("small", "v").await.ok()?;
+        cluster.log(leader).contains("compacted Raft logs").then_some(())
+    })
+    .await;
+    cluster.start(away);
+    cluster.wait_ready(away).await;
+    assert_eq!(client(&cluster, away).get("large").await.expect("a read").map(|value| value.len()), Some(1_400_000));
+    assert!(cluster.log(away).contains("received and saved database snapshot"), "{}", cluster.log(away));
+    assert_eq!(leadership(&cluster).await, (leader, term));
+}

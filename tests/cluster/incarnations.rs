@@ -1,0 +1,145 @@
+//! A cluster is founded a second time under the same ids. The two incarnations never mix, and only
+//! one of them serves.
+
+use crate::cluster::histories::{OTHER_HISTORY, STEADY, must_end, must_have, put, restore, save};
+use crate::cluster::operator::{QUICK, grow, insist, wait_equal};
+use crate::harness::cluster::Cluster;
+use crate::harness::{eventually, rusd};
+use std::fs;
+
+const SPLIT_BRAIN: &str = "split brain";
+
+/// A cluster that has grown from one member to three, as with kubeadm. Returns it with the flags
+/// that the first member has always had.
+async fn grown() -> Cluster {
+    let mut cluster = Cluster::running(1, &QUICK).await;
+    let alone = cluster.initial_cluster.clone();
+    grow(&mut cluster, 0, &QUICK, &[0]).await;
+    grow(&mut cluster, 0, &QUICK, &[0, 1]).await;
+    put(&cluster, 0, "kept").await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    cluster.initial_cluster = alone;
+    cluster
+}
+
+fn wipe(cluster: &mut Cluster, member: usize) {
+    cluster.kill(member);
+    fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wiped_first_member_does_not_go_on_beside_the_others() {
+    let mut cluster = grown().await;
+    wipe(&mut cluster, 0);
+    put(&cluster, 1, "without").await;
+    for _ in 0..2 {
+        cluster.start(0);
+        // On a busy machine it may found its cluster before the first ping arrives.
+        must_end(&mut cluster, 0, "rusd replace").await;
+    }
+    must_have(&cluster, &[1, 2], &["kept", "without"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others_return() {
+    let mut cluster = grown().await;
+    (1..3).for_each(|member| cluster.kill(member));
+    wipe(&mut cluster, 0);
+    cluster.start(0);
+    put(&cluster, 0, "alone").await;
+    (1..3).for_each(|member| cluster.start(member));
+    must_end(&mut cluster, 0, SPLIT_BRAIN).await;
+    must_have(&cluster, &[1, 2], &["kept"]).await;
+    // It stays out of service when nobody can tell it.
+    (1..3).for_each(|member| cluster.kill(member));
+    cluster.start(0);
+    must_end(&mut cluster, 0, SPLIT_BRAIN).await;
+    cluster.members[0].flags.push("--force-new-cluster".into());
+    cluster.start(0);
+    must_have(&cluster, &[0], &["alone"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_members_with_a_quorum_yield_to_a_restored_one() {
+    let mut cluster = grown().await;
+    let backup = save(&cluster, "backup.db");
+    (0..3).for_each(|member| cluster.kill(member));
+    restore(&mut cluster, 0, &backup, rusd());
+    cluster.start(0);
+    put(&cluster, 0, "restored").await;
+    (1..3).for_each(|member| cluster.start(member));
+    // The first one that yields leaves the other without a quorum.
+    eventually("a fenced member", || async { (1..3).any(|member| cluster.log(member).contains(SPLIT_BRAIN)).then_some(()) }).await;
+    must_have(&cluster, &[0], &["kept", "restored"]).await;
+}
+
+/// m0 and m1 found the cluster, and then m1, wiped, does it again with m2. Neither m0 nor m2 knows
+/// the other's data dir.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_foundings_do_not_merge() {
+    let mut cluster = Cluster::prepare(3, &STEADY);
+    for (founders, key) in [([0, 1], "first"), ([2, 1], "second")] {
+        founders.into_iter().for_each(|member| cluster.start(member));
+        put(&cluster, founders[0], key).await;
+        wait_equal(&cluster, &founders).await;
+        cluster.kill(founders[0]);
+        wipe(&mut cluster, 1);
+    }
+    [0, 2].into_iter().for_each(|member| cluster.start(member));
+    for member in [0, 2] {
+        eventually("a rejection", || async { cluster.log(member).contains("different histories of this cluster").then_some(()) }).await;
+    }
+    for (member, key) in [(0, "first"), (2, "second")] {
+        [0, 2].into_iter().for_each(|member| cluster.kill(member));
+        cluster.members[member].flags.push("--force-new-cluster".into());
+        cluster.start(member);
+        must_have(&cluster, &[member], &[key]).await;
+    }
+}
+
+/// m1 misses the first start of m2, and so takes it for new after it was wiped. Both sides use the
+/// same terms and indexes for other entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_has_forked_does_not_merge() {
+    let mut cluster = Cluster::prepare(3, &STEADY);
+    [0, 1].into_iter().for_each(|member| cluster.start(member));
+    put(&cluster, 0, "kept").await;
+    put(&cluster, 1, "kept").await;
+    wait_equal(&cluster, &[0, 1]).await;
+    [0, 1].into_iter().for_each(|member| cluster.kill(member));
+    for (old, key) in [(0, "first"), (1, "second")] {
+        [old, 2].into_iter().for_each(|member| cluster.start(member));
+        put(&cluster, 2, key).await;
+        wait_equal(&cluster, &[old, 2]).await;
+        if old == 0 {
+            cluster.kill(old);
+            wipe(&mut cluster, 2);
+        }
+    }
+    cluster.start(0);
+    must_end(&mut cluster, 0, OTHER_HISTORY).await;
+    must_have(&cluster, &[1, 2], &["kept", "second"]).await;
+}
+
+/// As the chart starts its pods, before it knows that the cluster has run.
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_without_data_found_nothing_while_a_founder_is_absent() {
+    let mut cluster = Cluster::prepare(3, &QUICK);
+    for member in &mut cluster.members {
+        member.prefix = ["sh", "-c", r#"exec "$0" join "$@""#].map(String::from).into();
+        // With no other endpoint `join` asks nobody, so the test needn't wait until it gives up.
+        member.environment = vec![("RUSD_JOIN_REPLACES".into(), "true".into()), ("ETCDCTL_ENDPOINTS".into(), member.client_url())];
+    }
+    cluster.start_all();
+    cluster.wait_all().await;
+    put(&cluster, 0, "kept").await;
+    cluster.kill(0);
+    (1..3).for_each(|member| wipe(&mut cluster, member));
+    (1..3).for_each(|member| cluster.start(member));
+    for member in 1..3 {
+        eventually("a wait", || async { cluster.log(member).contains("waiting for all founders").then_some(()) }).await;
+    }
+    cluster.start(0);
+    let survivor = cluster.client(0);
+    assert_eq!(insist("a serializable read", || survivor.read("kept", true)).await.as_deref(), Some(&b"here"[..]));
+}
