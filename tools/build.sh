@@ -6,9 +6,9 @@
 # tools/k8s pin the versions. The load generator has a module of its own, because it needs older
 # dependencies, promtool because it brings hundreds, and so have the etcd and etcdutl of the release
 # before, and etcd's own tests. A binary is rebuilt only if its go.mod or go.sum has changed or, for
-# our own programs `bench` (tools/bench) and `k8swalk` (tools/k8s), their sources. With names as
-# arguments only those are built: tools/build.sh etcdctl. Our programs, the former ones, promtool,
-# etcd's own tests (e2e-tests common-tests) and those of Kubernetes (kube-apiserver
+# our own programs `bench`, `envelope` (both tools/bench) and `k8swalk` (tools/k8s), their sources.
+# With names as arguments only those are built: tools/build.sh etcdctl. Our programs, the former
+# ones, promtool, etcd's own tests (e2e-tests common-tests) and those of Kubernetes (kube-apiserver
 # kube-controller-manager kubectl), which take minutes, are only built when they are named.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -34,6 +34,7 @@ package() {
         promtool) echo "$here/alerts github.com/prometheus/prometheus/cmd/promtool" ;;
         benchmark) echo "$here/benchmark go.etcd.io/etcd/v3/tools/benchmark" ;;
         bench) echo "$here/bench rusd/tools/bench" ;;
+        envelope) echo "$here/bench rusd/tools/bench/envelope" ;;
         e2e-tests | common-tests) echo "$here/tests go.etcd.io/etcd/tests/v3/${1%-tests}" ;;
         kube-apiserver | kube-controller-manager | kubectl) echo "$here/k8s k8s.io/kubernetes/cmd/$1" ;;
         k8swalk) echo "$here/k8s rusd/tools/k8s/walk" ;;

@@ -16,15 +16,15 @@ import (
 )
 
 // MakeCertificates makes a CA, a server and a client, all with ECDSA P-256 keys, and writes them into dir. It returns what the client shows,
-// and the flags with which a server asks for it.
-func MakeCertificates(dir string) (Credentials, []string, error) {
+// and the flags with which a server asks for it. The server's certificate, server.crt, is valid for 127.0.0.1 and the given addresses.
+func MakeCertificates(dir string, addresses ...net.IP) (Credentials, []string, error) {
 	at := func(name string) string { return filepath.Join(dir, name) }
 	ca := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "bench-ca"}, IsCA: true, BasicConstraintsValid: true,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
 	}
 	server := &x509.Certificate{
-		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "bench-server"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "bench-server"}, IPAddresses: append([]net.IP{net.IPv4(127, 0, 0, 1)}, addresses...),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	client := &x509.Certificate{

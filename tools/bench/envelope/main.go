@@ -1,0 +1,195 @@
+// Command envelope checks that rusd stays available wherever etcd does. It runs three members of each, with the same flags, under a grid of
+// network, disk and CPU conditions, prints a Markdown table, and fails if rusd does worse. docs/envelope.md describes the method.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"rusd/tools/bench/envelope/testbed"
+	"rusd/tools/bench/report"
+)
+
+type options struct {
+	etcd, rusd                   server
+	only, dir, out               string
+	parallel                     int
+	seed                         uint64
+	corners, list, keep, verbose bool
+}
+
+func main() {
+	o := options{etcd: server{name: "etcd"}, rusd: server{name: "rusd"}}
+	flag.StringVar(&o.etcd.binary, "etcd", "tools/bin/etcd", "the etcd to compare with")
+	flag.StringVar(&o.rusd.binary, "rusd", "target/release/rusd", "the rusd to test")
+	flag.StringVar(&o.only, "only", "", "names of cells or shell patterns, separated by commas; empty: all")
+	flag.BoolVar(&o.corners, "corners", false, "run only the corner cells, which suit a debug build; skip if the machine can't run them")
+	flag.BoolVar(&o.list, "list", false, "list the cells and exit")
+	flag.IntVar(&o.parallel, "parallel", 7, "number of cells that run at the same time")
+	flag.Uint64Var(&o.seed, "seed", 0, "seed for jitter, packet loss and values; 0: random")
+	flag.StringVar(&o.dir, "dir", "target/envelope", "parent directory for data and logs")
+	flag.BoolVar(&o.keep, "keep", false, "keep the members' logs even if the run passes")
+	flag.StringVar(&o.out, "out", "", "Markdown page whose table is replaced; needs the whole grid")
+	flag.BoolVar(&o.verbose, "v", false, "log each phase")
+	flag.Parse()
+	log.SetFlags(0)
+	log.SetPrefix("envelope: ")
+	if flag.NArg() > 0 {
+		log.Fatalf("unexpected argument %q", flag.Arg(0))
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	context.AfterFunc(ctx, stop)                            // a second Ctrl-C exits at once
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // a closed output must not prevent the cleanup
+	if err := run(ctx, o); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(ctx context.Context, o options) (err error) {
+	cells, err := selectCells(o.only, o.corners)
+	switch {
+	case err != nil:
+		return err
+	case o.list:
+		for _, c := range cells {
+			fmt.Printf("%-20s %s\n", c.name, c.conditions())
+		}
+		return nil
+	case o.parallel < 1:
+		return errors.New("-parallel must be positive")
+	case o.out != "" && len(cells) < len(grid):
+		return errors.New("-out needs the whole grid")
+	case o.out != "":
+		if _, _, err := splitPage(o.out); err != nil {
+			return err
+		}
+	}
+	if err := probe(cells); err != nil {
+		if o.corners {
+			log.Printf("SKIPPED, nothing was tested: this needs root and /dev/net/tun: %v", err)
+			return nil
+		}
+		return fmt.Errorf("this needs root, /dev/net/tun and the cgroup CPU controller: %w", err)
+	}
+	if err := os.MkdirAll(o.dir, 0o755); err != nil {
+		return err
+	}
+	if o.dir, err = os.MkdirTemp(o.dir, "run-"); err != nil {
+		return err
+	}
+	defer func() {
+		if o.keep || (err != nil && ctx.Err() == nil) {
+			log.Printf("the members' logs are in %s", o.dir)
+		} else {
+			_ = os.RemoveAll(o.dir)
+		}
+	}()
+	o.seed = cmp.Or(o.seed, uint64(rand.Uint32()))
+	log.Printf("%d cells, %d at a time, seed %d", len(cells), min(o.parallel, len(cells)), o.seed)
+	for _, s := range []*server{&o.etcd, &o.rusd} {
+		if err := s.calibrate(ctx, filepath.Join(o.dir, "calibration", s.name)); err != nil {
+			return fmt.Errorf("a single member of %s doesn't work: %w", s.binary, err)
+		}
+	}
+	began := time.Now()
+	outcomes, err := runGrid(ctx, o, cells)
+	if err != nil {
+		return err
+	}
+	text := origin(o, began) + table(outcomes)
+	fmt.Print(text)
+	if o.out != "" {
+		err = updatePage(o.out, text)
+	}
+	return errors.Join(err, judgeGrid(outcomes))
+}
+
+// probe returns an error if this machine can't create the conditions of the cells.
+func probe(cells []cell) error {
+	var limits testbed.Limits
+	for _, c := range cells {
+		limits = testbed.Limits{Fsync: max(limits.Fsync, c.fsync), Cores: max(limits.Cores, c.cores)}
+	}
+	network, err := testbed.NewNetwork([]testbed.Limits{limits}, cell{}.link, 0)
+	if err != nil {
+		return err
+	}
+	return network.Close()
+}
+
+// runGrid runs the cells, the slowest first, and returns their outcomes in the given order.
+func runGrid(ctx context.Context, o options, cells []cell) ([]outcome, error) {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	outcomes, order := make([]outcome, len(cells)), make([]*outcome, len(cells))
+	for i, c := range cells {
+		outcomes[i].cell, order[i] = c, &outcomes[i]
+	}
+	slices.SortStableFunc(order, func(a, b *outcome) int { return cmp.Compare(b.cell.phaseTimeout(), a.cell.phaseTimeout()) })
+	queue := make(chan *outcome, len(order))
+	for _, next := range order {
+		queue <- next
+	}
+	close(queue)
+	_ = concurrently(min(o.parallel, len(cells)), func(worker int) error {
+		_ = pause(ctx, time.Duration(worker)*time.Second) // staggered, so that the cells' bursts of CPU don't coincide
+		for next := range queue {
+			if ctx.Err() != nil {
+				break
+			}
+			if err := runCell(ctx, o, next); err != nil {
+				abort(fmt.Errorf("%s: %w", next.cell.name, err))
+			}
+		}
+		return nil
+	})
+	return outcomes, context.Cause(ctx)
+}
+
+// runCell adds rounds to the outcome until the cell is decided.
+func runCell(ctx context.Context, o options, out *outcome) error {
+	for v := undecided; v == undecided; {
+		number, began := len(out.rounds)+1, time.Now()
+		var results [2]*result
+		err := concurrently(len(results), func(i int) (err error) {
+			s := []server{o.etcd, o.rusd}[i]
+			name := fmt.Sprintf("%s/%d/%s", out.cell.name, number, s.name)
+			logger := log.New(io.Discard, name+": ", log.Ltime|log.LUTC|log.Lmsgprefix)
+			if o.verbose {
+				logger.SetOutput(os.Stderr)
+			}
+			results[i], err = runTrial(ctx, s, out.cell, filepath.Join(o.dir, name), o.seed+uint64(number), logger)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		out.rounds = append(out.rounds, round{etcd: results[0], rusd: results[1]})
+		v, _ = judge(out.rounds)
+		word := map[verdict]string{undecided: "another round", pass: "pass", fail: "FAIL"}[v]
+		log.Printf("%s, round %d, %.0f s: %s", out.cell.name, number, time.Since(began).Seconds(), word)
+	}
+	return nil
+}
+
+// origin returns a paragraph that says where and how the table was measured.
+func origin(o options, began time.Time) string {
+	machine := report.ThisMachine()
+	congestion, _ := os.ReadFile("/proc/sys/net/ipv4/tcp_congestion_control")
+	return fmt.Sprintf("Measured on %s in %.0f s, with seed %d and up to %d cells at a time, on %d x %s, Linux %s, TCP congestion control %s.\n\n",
+		began.Format(time.DateOnly), time.Since(began).Seconds(), o.seed, o.parallel, machine.Cores, machine.CPU, machine.Kernel,
+		strings.TrimSpace(string(congestion)))
+}

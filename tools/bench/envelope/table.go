@@ -1,0 +1,108 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"strings"
+
+	"rusd/tools/bench/report"
+)
+
+const beginMarker, endMarker = "<!-- envelope: begin -->\n", "<!-- envelope: end -->"
+
+// table returns the results in Markdown: a row for each server in each cell, and a list of every failure in any round.
+func table(outcomes []outcome) string {
+	var rows, notes strings.Builder
+	rows.WriteString("| cell | conditions | server | failed phases | elections | failover s | write ms | verdict |\n|---|---|---|---|---|---:|---:|---|\n")
+	for _, o := range outcomes {
+		var etcd, rusd []*result
+		note := func(format string, args ...any) {
+			fmt.Fprintf(&notes, "- `%s`%s\n", o.cell.name, fmt.Sprintf(format, args...))
+		}
+		word := "pass"
+		if v, reason := judge(o.rounds); v != pass {
+			word = "**FAIL**"
+			note(": %s", reason)
+		}
+		for i, r := range o.rounds {
+			etcd, rusd = append(etcd, r.etcd), append(rusd, r.rusd)
+			for _, deficit := range r.deficits() {
+				note(", round %d, rusd: %s", i+1, deficit)
+			}
+			for _, violation := range r.etcd.violations[:min(1, len(r.etcd.violations))] {
+				note(", round %d, etcd: %s", i+1, violation)
+			}
+		}
+		fmt.Fprintf(&rows, "| %s | %s | etcd | %s | |\n", o.cell.name, o.cell.conditions(), columns(etcd))
+		fmt.Fprintf(&rows, "| | | rusd | %s | %s |\n", columns(rusd), word)
+	}
+	more, fewer, _ := electionBias(outcomes)
+	fmt.Fprintf(&rows, "\nIn the first rounds, rusd needed more elections than etcd in %d of %d cells, and fewer in %d.\n", more, len(outcomes), fewer)
+	if notes.Len() > 0 {
+		rows.WriteString("\n" + notes.String())
+	}
+	return rows.String()
+}
+
+// columns returns the failed phases and the elections of each round, and the median failover time and write latency of all rounds.
+func columns(results []*result) string {
+	var failed, counts []string
+	var failoverSecs, writeMs []float64
+	anyFailed := false
+	for _, r := range results {
+		names := []string{"none"}
+		if len(r.failed) > 0 {
+			names, anyFailed = nil, true
+		}
+		for _, f := range r.failed {
+			names = append(names, f.phase)
+		}
+		if len(r.passed)+len(r.failed) < len(phases) {
+			names = append(names, "rest skipped")
+		}
+		failed = append(failed, strings.Join(names, ", "))
+		count := fmt.Sprintf("%d+%d+%d", r.elections.founding, r.elections.failover, r.elections.unprovoked)
+		if r.elections.total() == 0 {
+			count = "-" // no member reported a term
+		}
+		counts = append(counts, count)
+		if r.failover > 0 {
+			failoverSecs = append(failoverSecs, r.failover.Seconds())
+		}
+		writeMs = append(writeMs, r.writeMs...)
+	}
+	if !anyFailed {
+		failed = failed[:1]
+	}
+	return strings.Join([]string{strings.Join(failed, "; "), strings.Join(counts, "; "), median("%.1f", failoverSecs), median("%.0f", writeMs)}, " | ")
+}
+
+func median(format string, values []float64) string {
+	if len(values) == 0 {
+		return "-"
+	}
+	return fmt.Sprintf(format, report.Median(values))
+}
+
+// splitPage returns the text of the page up to the begin marker, and from the end marker on.
+func splitPage(path string) (head, tail string, err error) {
+	page, err := os.ReadFile(path)
+	if err != nil {
+		return "", "", err
+	}
+	head, rest, _ := strings.Cut(string(page), beginMarker)
+	_, tail, found := strings.Cut(rest, endMarker)
+	if !found {
+		return "", "", fmt.Errorf("%s lacks the lines %q and %q", path, strings.TrimSpace(beginMarker), endMarker)
+	}
+	return head + beginMarker, endMarker + tail, nil
+}
+
+// updatePage replaces the text between the markers.
+func updatePage(path, text string) error {
+	head, tail, err := splitPage(path)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, []byte(head+text+tail), 0o644)
+}
