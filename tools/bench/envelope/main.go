@@ -109,6 +109,7 @@ func run(ctx context.Context, o options) (err error) {
 	if err != nil {
 		return err
 	}
+	o.keep = o.keep || slices.ContainsFunc(outcomes, outcome.hadDeficit)
 	text := origin(o, began) + table(outcomes)
 	fmt.Print(text)
 	if o.out != "" {

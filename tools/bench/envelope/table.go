@@ -23,6 +23,8 @@ func table(outcomes []outcome) string {
 		if v, reason := judge(o.rounds); v != pass {
 			word = "**FAIL**"
 			note(": %s", reason)
+		} else if o.hadDeficit() {
+			word = "pass, see below"
 		}
 		for i, r := range o.rounds {
 			etcd, rusd = append(etcd, r.etcd), append(rusd, r.rusd)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	grpcstatus "google.golang.org/grpc/status"
 )
 
 const (
@@ -151,7 +152,7 @@ func (t *trial) agreedLeader(ctx context.Context) (leader *member, err error) {
 	for _, m := range t.running() {
 		status, statusErr := m.status(ctx)
 		if statusErr != nil {
-			err = fmt.Errorf("status of %s: %w", m.name, statusErr)
+			err = fmt.Errorf("no leader is known: %s reports no status (%v)", m.name, grpcstatus.Code(statusErr))
 			continue
 		}
 		t.term = max(t.term, status.RaftTerm)

@@ -82,6 +82,11 @@ type outcome struct {
 	rounds []round
 }
 
+// hadDeficit returns whether any round had a deficit, which deserves a look even if the cell passed.
+func (o outcome) hadDeficit() bool {
+	return slices.ContainsFunc(o.rounds, func(r round) bool { return len(r.deficits()) > 0 })
+}
+
 // electionBias compares the elections of the first rounds of all cells, which repetition has not selected. It returns in how many cells rusd
 // needed more and fewer, and the probability of so many with more if both servers were alike (a one-sided sign test).
 func electionBias(outcomes []outcome) (more, fewer int, probability float64) {

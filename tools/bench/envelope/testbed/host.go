@@ -39,6 +39,7 @@ type Host struct {
 }
 
 func newHost(ip net.IP, limits Limits) (*Host, error) {
+	nice := raisePriority()
 	h := &Host{IP: ip, work: make(chan func()), closed: make(chan struct{})}
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
@@ -52,6 +53,7 @@ func newHost(ip net.IP, limits Limits) (*Host, error) {
 		}
 	}()
 	err := h.onThread(func() (err error) {
+		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, nice) // on Linux this affects only the calling thread
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return fmt.Errorf("creating a network namespace: %w", err)
 		}
