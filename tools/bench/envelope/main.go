@@ -50,8 +50,9 @@ func main() {
 	if flag.NArg() > 0 {
 		log.Fatalf("unexpected argument %q", flag.Arg(0))
 	}
+	// Repeated signals are ignored, because timeout(1) and make send two, and the cleanup must finish.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	context.AfterFunc(ctx, stop)                            // a second Ctrl-C exits at once
+	defer stop()
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // a closed output must not prevent the cleanup
 	if err := run(ctx, o); err != nil {
 		log.Fatal(err)
