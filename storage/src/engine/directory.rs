@@ -6,11 +6,11 @@
 //! | `LOCK` | held (flock) while a process uses the directory |
 //! | `FORMAT` | storage format; `creating` until the first Db is complete |
 //! | `CURRENT` | name of the Db directory in use; replaced by one durable rename |
-//! | `db-N/` | a sled Db; all but the current are half snapshots, which the next open removes |
+//! | `db-N/` | a sled Db; all but the current are half snapshots, which the next start removes |
 //!
 //! `FORMAT` also says `journal` while a journal may hold the newest writes.
 
-use super::files::{Locked, create_durably, failed, lock, restrict, sync_directory, write_durably};
+use super::files::{Locked, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably};
 use super::place::Place;
 use super::space::free_bytes;
 use crate::error::StorageError;
@@ -31,7 +31,7 @@ const JOURNAL: &str = "journal";
 /// The locked member directory.
 pub struct Directory {
     path: Place,
-    _lock: Locked,
+    _lock: Option<Locked>,
     /// Numbers of the partial Dbs that are being filled, or that wait for the switch to them.
     live: Arc<Mutex<HashSet<u64>>>,
     leaving: Arc<Leaving>,
@@ -87,22 +87,27 @@ pub enum Current {
 }
 
 impl Directory {
-    /// Creates (0700) and locks the directory, checks the format and says which Db to open.
-    /// Removes partial Dbs.
-    pub fn open(path: &Path) -> Result<(Self, Current), StorageError> {
-        create_durably(path)?;
-        restrict(path);
-        let directory = Self { path: Place::new(path), _lock: lock(path)?, live: Arc::default(), leaving: Arc::default() };
-        let current = directory.find_current()?;
-        let keep = match current {
-            Current::Create(_) => Vec::new(),
-            Current::Open(number) => vec![number],
+    /// Locks the directory, checks the format and says which Db to open. Unless it is `read_only`,
+    /// a directory without a store is created (0700) and marked. Nothing is removed.
+    pub fn open(path: &Path, read_only: bool) -> Result<(Self, Current), StorageError> {
+        let lock = if read_only {
+            lock_shared(path)?
+        } else {
+            create_durably(path).map_err(failed("create", path))?;
+            restrict(path);
+            Some(lock(path)?)
         };
+        let directory = Self { path: Place::new(path), _lock: lock, live: Arc::default(), leaving: Arc::default() };
+        let current = directory.find_current(read_only)?;
+        Ok((directory, current))
+    }
+
+    /// Removes every Db but `current`, which has been verified.
+    pub fn remove_others(&self, current: Option<u64>) -> Result<(), StorageError> {
         // The name in CURRENT may not be durable yet, and what it replaced must not
         // go before it is.
-        sync_directory(path).map_err(failed("sync", path))?;
-        directory.remove_all_but(&keep, &directory.live.lock())?;
-        Ok((directory, current))
+        sync_directory(&self.path).map_err(failed("sync", &self.path))?;
+        self.remove_all_but(current.as_slice(), &self.live.lock())
     }
 
     /// The path of the member directory.
@@ -126,13 +131,15 @@ impl Directory {
         free_bytes(&self.path)
     }
 
-    fn find_current(&self) -> Result<Current, StorageError> {
+    fn find_current(&self, read_only: bool) -> Result<Current, StorageError> {
         let path = self.path.join("FORMAT");
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 self.refuse_leftovers()?;
-                write_durably(&path, &format!("{FORMAT} {CREATING}\n"))?;
+                if !read_only {
+                    write_durably(&path, &format!("{FORMAT} {CREATING}\n"))?;
+                }
                 return Ok(Current::Create(1));
             }
             Err(error) => return Err(failed("read", &path)(error)),

@@ -2,35 +2,41 @@
 //! bytes inserted between two calls, only insert plain values, and never let sled make blob files.
 //! Only one thread inserts: the writer thread, or the one that receives a snapshot.
 //!
-//! When sled opens a file, it takes everything after the first unreadable byte of its newest
-//! segments for a torn write and drops it silently. After a bit flip or a truncation of the file
-//! that would be acknowledged data. So every insertion carries the next number of a *sequence*, and
-//! the file `SYNCED` beside sled's holds the newest number known to be durable. `SYNCED` is written
-//! after each fdatasync and never synced itself: after a power cut its number may be too old, but
-//! never too new. A Db whose newest insertion is older than that number is damaged. Behind that
-//! number `SYNCED` has the newest record of the journal, if there is one, for the same purpose.
+//! An existing Db is opened in two steps. At first it is only read, without sled
+//! (`disk/stored.rs`). sled gets it once it has been verified (`disk/writable.rs`).
+//!
+//! Everything after the first unreadable byte of the newest segments counts as a torn write. After
+//! a bit flip or a truncation of the file that would be acknowledged data. So every insertion
+//! carries the next number of a *sequence*, and the file `SYNCED` holds the newest number known to
+//! be durable (`disk/synced.rs`). A Db whose newest insertion is older than that is damaged.
 
+mod stored;
 mod synced;
+mod writable;
 
-use super::files::{allocate, failed, sync_directory};
+#[cfg(test)]
+pub use writable::open_unlocked;
+
+use super::files::{allocate, failed};
 use super::frame::Header;
+use super::journal;
 use super::pages;
 use super::place::Place;
-use super::readable;
+use super::sled_reader::SEGMENT_BYTES;
 use super::{FRAME_BYTES_MAX, Faults, Options, frame};
 use crate::error::StorageError;
 use bytes::Bytes;
+use parking_lot::RwLock;
 use std::collections::VecDeque;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use stored::Stored;
+use writable::Writable;
 
-/// sled's segment size. A page stays below a quarter of it, so that no blob file is made: 17 frames
-/// of 64 KiB are 1.06 MiB.
-const SEGMENT_BYTES: usize = 8 << 20;
 /// How many bytes may be inserted between two fdatasyncs. Beyond this sled may reuse a segment
 /// whose successor is not on disk yet.
 pub const UNSYNCED_BYTES_MAX: usize = SEGMENT_BYTES / 5;
@@ -40,10 +46,6 @@ pub const INSERTED_BYTES_MIN: usize = 8 << 10;
 /// How many slots are created at a time. A tree whose keys exist in advance is already split, which
 /// keeps its leaves small.
 const SLOTS_STEP: u32 = 256;
-/// How often opening is retried while our own previous Db still holds sled's lock, and the pause
-/// between two tries: 2 s in all.
-const LOCK_TRIES: usize = 200;
-const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 /// The directory is searched for blob files once in this many syncs.
 const BLOB_CHECK_SYNCS: u64 = 4096;
 
@@ -70,21 +72,31 @@ pub enum RingName {
     State,
 }
 
+impl RingName {
+    fn tree(self) -> &'static str {
+        match self {
+            Self::Log => "log",
+            Self::State => "state",
+        }
+    }
+}
+
 /// An opened Db with its two rings.
 pub struct Disk {
     path: Place,
-    db: sled::Db,
-    log: sled::Tree,
-    state: sled::Tree,
+    /// What an existing Db is read through until sled has it.
+    stored: RwLock<Option<Stored>>,
+    writable: OnceLock<Writable>,
     file: File,
     without_sync: bool,
     faults: Option<Arc<dyn Faults>>,
     /// Sequence number of the last insertion. Only the inserting thread changes it.
     sequence: AtomicU64,
+    /// The same without insertions of the journal's key, which earlier releases don't read.
+    data_sequence: AtomicU64,
     syncs: AtomicU64,
     /// Whether the disk has refused a sync.
     refused: AtomicBool,
-    watermark: File,
     ahead: Ahead,
 }
 
@@ -123,55 +135,24 @@ impl Slots {
 }
 
 impl Disk {
-    /// Opens (or creates) the Db at `path`. It removes half-written sled snapshots, makes sure that
-    /// sled reads what is on the disk, and turns sled's panics on damage into errors.
-    pub fn open(path: &Path, options: &Options) -> Result<Self, StorageError> {
-        let before = prepare(path)?;
-        let config = sled::Config::new().path(path).cache_capacity(options.cache_bytes).segment_size(SEGMENT_BYTES).flush_every_ms(None);
-        let opened = guarded(path, "database", || {
-            let db = open_unlocked(&config)?;
-            let (log, state) = (db.open_tree("log")?, db.open_tree("state")?);
-            db.flush()?;
-            Ok((db, log, state))
-        });
-        let (db, log, state) = opened?;
-        let file_path = path.join("db");
-        // Linux tells each open file of the writes that have failed since it was opened, so the
-        // first one is kept.
-        let file = before.map_or_else(|| open_file(&file_path), Ok).map_err(failed("open", &file_path))?;
-        let synced_path = path.join("SYNCED");
-        let watermark = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&synced_path);
-        let watermark = watermark.map_err(failed("open", &synced_path))?;
-        let (sequence, syncs) = (AtomicU64::new(0), AtomicU64::new(0));
-        let (without_sync, faults) = (options.without_sync, options.faults.clone());
-        let disk = Self {
+    fn new(path: &Path, file: File, options: &Options) -> Self {
+        Self {
             path: Place::new(path),
-            db,
-            log,
-            state,
+            stored: RwLock::default(),
+            writable: OnceLock::new(),
             file,
-            without_sync,
-            faults,
-            sequence,
-            syncs,
+            without_sync: options.without_sync,
+            faults: options.faults.clone(),
+            sequence: AtomicU64::new(0),
+            data_sequence: AtomicU64::new(0),
+            syncs: AtomicU64::new(0),
             refused: AtomicBool::new(false),
-            watermark,
             ahead: Ahead::default(),
-        };
-        disk.settle()?;
-        Ok(disk)
+        }
     }
 
-    fn settle(&self) -> Result<(), StorageError> {
-        self.file.sync_all().map_err(failed("sync", &self.path))?;
-        if let Ok(file) = File::open(self.path.join("conf")) {
-            file.sync_all().map_err(failed("sync", &self.path))?;
-        }
-        let blobs = self.path.join("blobs");
-        for directory in [Some(&*blobs).filter(|blobs| blobs.exists()), Some(&*self.path), self.path.parent()].into_iter().flatten() {
-            sync_directory(directory).map_err(failed("sync", directory))?;
-        }
-        self.check_no_blobs()
+    fn writable(&self) -> &Writable {
+        self.writable.get().expect("nothing is written before the Db is verified")
     }
 
     fn check_no_blobs(&self) -> Result<(), StorageError> {
@@ -208,13 +189,15 @@ impl Disk {
 
     fn ring(&self, ring: RingName) -> &sled::Tree {
         match ring {
-            RingName::Log => &self.log,
-            RingName::State => &self.state,
+            RingName::Log => &self.writable().log,
+            RingName::State => &self.writable().state,
         }
     }
 
     fn next_sequence(&self) -> u64 {
-        self.sequence.fetch_add(1, Ordering::Relaxed) + 1
+        let next = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
+        self.data_sequence.store(next, Ordering::Relaxed);
+        next
     }
 
     /// Inserts a frame into a free slot. The caller counts bytes and syncs.
@@ -266,12 +249,14 @@ impl Disk {
 
     /// The frame in a slot, verified. `None` for a free or absent slot.
     pub fn read(&self, ring: RingName, slot: u32) -> Result<Option<(Header, sled::IVec, usize)>, StorageError> {
-        let tree = self.ring(ring);
-        let value = guarded(&self.path, "read of a frame", || {
-            let value = tree.get(slot.to_be_bytes())?;
-            let_go(tree, slot, value.as_ref().map_or(0, |value| value.len()))?;
-            Ok(value)
-        })?;
+        let value = match self.writable.get() {
+            None => self.stored_value(ring, slot)?.map(sled::IVec::from),
+            Some(_) => guarded(&self.path, "read of a frame", || {
+                let value = self.ring(ring).get(slot.to_be_bytes())?;
+                let_go(self.ring(ring), slot, value.as_ref().map_or(0, |value| value.len()))?;
+                Ok(value)
+            })?,
+        };
         match value {
             None => Ok(None),
             Some(value) if frame::decode_marker(&value).is_some() => Ok(None),
@@ -299,38 +284,6 @@ impl Disk {
         Ok(Some(body.into()))
     }
 
-    /// The last slot of a ring, from which a scan can tell how far it is; 0 if there is none.
-    pub fn last_slot(&self, ring: RingName) -> Result<u32, StorageError> {
-        let last = guarded(&self.path, "read of a frame", || self.ring(ring).last())?;
-        Ok(last.and_then(|(key, _)| <[u8; 4]>::try_from(&key[..]).ok()).map_or(0, u32::from_be_bytes))
-    }
-
-    /// Passes every slot to `see` in slot order: its verified frame, or `None` for a free slot.
-    pub fn scan(
-        &self,
-        ring: RingName,
-        mut see: impl FnMut(u32, Option<(Header, Bytes)>) -> Result<(), StorageError>,
-    ) -> Result<(), StorageError> {
-        let mut slots = self.ring(ring).iter();
-        loop {
-            let Some((key, value)) = guarded(&self.path, "scan of a ring", || slots.next().transpose())? else { return Ok(()) };
-            let slot = <[u8; 4]>::try_from(&key[..]).map(u32::from_be_bytes).map_err(|_| StorageError::Damaged {
-                path: self.file_path(),
-                what: format!("key of the {ring:?} ring"),
-                detail: "not a slot number".into(),
-            })?;
-            if let Some(sequence) = frame::decode_marker(&value) {
-                self.sequence.fetch_max(sequence, Ordering::Relaxed);
-                see(slot, None)?;
-            } else {
-                let (header, body) = frame::decode(&value).map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
-                guarded(&self.path, "scan of a ring", || let_go(self.ring(ring), slot, value.len()))?;
-                self.sequence.fetch_max(frame::sequence(&value), Ordering::Relaxed);
-                see(slot, Some((header, Bytes::from_owner(value).slice(body..))))?;
-            }
-        }
-    }
-
     /// An error that names the damaged file, ring and slot.
     pub fn damaged(&self, ring: RingName, slot: u32, detail: String) -> StorageError {
         StorageError::Damaged { path: self.file_path(), what: format!("frame in slot {slot} of the {ring:?} ring"), detail }
@@ -338,24 +291,13 @@ impl Disk {
 
     /// Stores a small value, such as the vote or the floor, with a checksum of its own.
     pub fn put_meta(&self, key: &str, value: &[u8]) -> Result<(), StorageError> {
+        let sequence = if key == journal::KEY { self.sequence.fetch_add(1, Ordering::Relaxed) + 1 } else { self.next_sequence() };
         let mut bytes = vec![0; 4];
-        bytes.extend_from_slice(&self.next_sequence().to_le_bytes());
+        bytes.extend_from_slice(&sequence.to_le_bytes());
         bytes.extend_from_slice(value);
         let checksum = crc32c::crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&checksum.to_le_bytes());
-        guarded(&self.path, "insert of a key", || self.db.insert(key, bytes).map(drop))
-    }
-
-    /// Reads what `put_meta` wrote.
-    pub fn get_meta(&self, key: &str) -> Result<Option<Vec<u8>>, StorageError> {
-        let Some(bytes) = guarded(&self.path, "read of a key", || self.db.get(key))? else { return Ok(None) };
-        let intact = bytes.split_first_chunk::<4>().filter(|(sum, rest)| u32::from_le_bytes(**sum) == crc32c::crc32c(rest));
-        let Some((sequence, value)) = intact.and_then(|(_, rest)| rest.split_first_chunk::<8>()) else {
-            let detail = "its checksum does not match".into();
-            return Err(StorageError::Damaged { path: self.file_path(), what: format!("key {key}"), detail });
-        };
-        self.sequence.fetch_max(u64::from_le_bytes(*sequence), Ordering::Relaxed);
-        Ok(Some(value.to_vec()))
+        guarded(&self.path, "insert of a key", || self.writable().db.insert(key, bytes).map(drop))
     }
 
     /// Makes everything inserted so far durable, unless [`Options::without_sync`] forbids it.
@@ -368,7 +310,7 @@ impl Disk {
             // write may replace the buffer meanwhile.
             let _pinned = sled::pin();
             // This thread waits for the write, so it may as well write.
-            sled_locks::here(|| self.db.flush().map(drop))
+            sled_locks::here(|| self.writable().db.flush().map(drop))
         })?;
         if !self.without_sync {
             self.file
@@ -384,7 +326,7 @@ impl Disk {
     /// is about to end.
     pub fn abandon(&self) {
         if self.refused.load(Ordering::Relaxed) {
-            std::mem::forget(self.db.clone());
+            std::mem::forget(self.writable().db.clone());
         }
     }
 
@@ -416,6 +358,13 @@ impl Disk {
         Ok(())
     }
 
+    /// Gives the blocks behind the end of the file back to the file system.
+    pub fn release_ahead(&self) {
+        if let Err(error) = self.file.metadata().and_then(|file| self.file.set_len(file.len())) {
+            tracing::debug!(%error, "the headroom wasn't released");
+        }
+    }
+
     /// Size of sled's file.
     pub fn file_bytes(&self) -> u64 {
         self.file.metadata().map_or(0, |metadata| metadata.len())
@@ -427,45 +376,6 @@ impl Disk {
 fn let_go(tree: &sled::Tree, slot: u32, bytes: usize) -> sled::Result<()> {
     let touches = if bytes < LARGE_BYTES { 0 } else { TOUCHES };
     (0..touches).try_for_each(|_| tree.contains_key(slot.to_be_bytes()).map(drop))
-}
-
-/// Returns the file of an existing Db, all of which is on the disk.
-fn prepare(path: &Path) -> Result<Option<File>, StorageError> {
-    let Ok(entries) = fs::read_dir(path) else { return Ok(None) };
-    for entry in entries.flatten() {
-        if entry.file_name().to_string_lossy().ends_with(".generating") {
-            fs::remove_file(entry.path()).map_err(failed("remove", &entry.path()))?;
-        }
-    }
-    let file_path = path.join("db");
-    let file = open_file(&file_path).ok();
-    if let Some(file) = &file {
-        pages::settle(file, path).map_err(failed("sync", &file_path))?;
-        readable::check(file).map_err(failed("read", &file_path))?;
-    }
-    sync_directory(path).map_err(failed("sync", path))?;
-    Ok(file)
-}
-
-fn open_file(path: &Path) -> std::io::Result<File> {
-    OpenOptions::new().read(true).write(true).open(path)
-}
-
-/// Opens sled's Db, and waits while its file is locked: sled's pool threads may hold the file a
-/// moment longer than the Db that was dropped. It can't be another process, since we hold the lock
-/// of the member directory.
-fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
-    for _ in 0..LOCK_TRIES {
-        match config.open() {
-            Err(sled::Error::Io(error))
-                if error.kind() == std::io::ErrorKind::Other && error.to_string().contains("could not acquire lock") =>
-            {
-                std::thread::sleep(LOCK_PAUSE);
-            }
-            opened => return opened,
-        }
-    }
-    config.open()
 }
 
 /// Runs a sled call and turns its errors and panics into a `StorageError`.

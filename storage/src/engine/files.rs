@@ -32,6 +32,21 @@ pub fn allocate(file: &File, end: u64, bytes: u64) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Asks btrfs to overwrite the blocks of an empty file in place. Otherwise every write needs new
+/// blocks, and fails on a full disk although the file has enough. Other file systems refuse this.
+pub fn disable_copy_on_write(file: &File) {
+    const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
+    let mut flags: libc::c_int = 0;
+    // SAFETY: both calls get a descriptor that `file` keeps open, and a pointer to an int.
+    #[allow(unsafe_code)]
+    unsafe {
+        if libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) == 0 {
+            flags |= FS_NOCOW_FL;
+            libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags);
+        }
+    }
+}
+
 /// Makes the names in a directory durable.
 ///
 /// # Errors
@@ -44,12 +59,12 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Creates the directory and its missing parents, and makes the new names durable.
-pub fn create_durably(path: &Path) -> Result<(), StorageError> {
+pub fn create_durably(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists()).collect();
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     for created in missing {
         let parent = created.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        sync_directory(parent).map_err(failed("sync", parent))?;
+        sync_directory(parent)?;
     }
     Ok(())
 }
@@ -99,7 +114,11 @@ impl Drop for Locked {
 /// Another process has the lock, or the file system knows none.
 pub fn lock(directory: &Path) -> Result<Locked, StorageError> {
     let path = directory.join("LOCK");
+    let is_new = fs::symlink_metadata(&path).is_err();
     let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path).map_err(failed("open", &path))?;
+    if is_new {
+        keep_owner(&path);
+    }
     match file.try_lock() {
         Ok(()) => Ok(Locked(file)),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked(directory.to_path_buf())),
@@ -109,6 +128,21 @@ pub fn lock(directory: &Path) -> Result<Locked, StorageError> {
             );
             Err(StorageError::Io { action: "lock", path, detail })
         }
+    }
+}
+
+/// Keeps a member from starting in a directory while it is read, and creates nothing. Where the
+/// file is missing or can't be locked, no member can be running.
+pub fn lock_shared(directory: &Path) -> Result<Option<Locked>, StorageError> {
+    let path = directory.join("LOCK");
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(failed("read", &path))?,
+    };
+    match file.try_lock_shared() {
+        Ok(()) => Ok(Some(Locked(file))),
+        Err(TryLockError::WouldBlock) => Err(StorageError::Locked(directory.to_path_buf())),
+        Err(TryLockError::Error(_)) => Ok(None),
     }
 }
 
@@ -125,12 +159,14 @@ pub fn write_durably(path: &Path, text: &str) -> Result<(), StorageError> {
     write().map_err(failed("write", path))
 }
 
-/// Gives a file to the owner of its directory. Root may look at the store of a member that another
+/// Gives a file to the owner of its directory. Root may defragment the store of a member that another
 /// user runs, and that must be able to start afterwards.
-fn keep_owner(path: &Path) {
-    if let Some(Ok(directory)) = path.parent().map(fs::metadata) {
+pub fn keep_owner(path: &Path) {
+    if let Some(Ok(directory)) = path.parent().map(fs::metadata)
+        && fs::symlink_metadata(path).is_ok_and(|file| file.uid() != directory.uid())
+    {
         // Only root may do this, and only root needs it.
-        let _ = std::os::unix::fs::chown(path, Some(directory.uid()), Some(directory.gid()));
+        let _ = std::os::unix::fs::lchown(path, Some(directory.uid()), Some(directory.gid()));
     }
 }
 

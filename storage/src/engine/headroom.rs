@@ -51,14 +51,17 @@ pub fn keep_reserve(directory: &Path) {
 
 /// Gives the reserve back to the disk.
 pub fn free_reserve(directory: &Path) {
-    if let Err(error) = std::fs::remove_file(directory.join(RESERVE)) {
+    let path = directory.join(RESERVE);
+    // XFS frees the blocks of a removed file later, and those of a truncated one at once.
+    let _ = File::options().write(true).truncate(true).open(&path);
+    if let Err(error) = std::fs::remove_file(path) {
         tracing::debug!(%error, "no space was held ready");
     }
 }
 
 /// Whether there is no space for this process, be it that the disk is full or that a
 /// quota is used up.
-fn is_refusal(error: &Error) -> bool {
+pub fn is_refusal(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
@@ -138,8 +141,8 @@ mod tests {
     fn the_file_gets_blocks_behind_its_end() {
         use std::os::unix::fs::MetadataExt;
         let path = tempfile::tempdir().expect("it is made");
-        let (directory, _) = Directory::open(path.path()).expect("it opens");
-        let disk = Disk::open(&directory.db(1), &crate::engine::Options::default()).expect("it opens");
+        let (directory, _) = Directory::open(path.path(), false).expect("it opens");
+        let disk = Disk::create(&directory.db(1), &crate::engine::Options::default()).expect("it opens");
         let total = disk_space(path.path()).expect("a disk").total;
         let wanted = Space { total, free: 0 }.headroom();
         assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Left);

@@ -22,17 +22,19 @@
 //! | 48.. | items: 1, length, vote; or 2, length, term, index, entry |
 //!
 //! The Db's key `journal` names the file as long as it may hold something. So nobody need give the
-//! same flag again, and a start without the file is refused.
+//! same flag again, and a start without the file is refused. So is a start with a file that is
+//! shorter than it was made, or older than `SYNCED` says.
 
 use super::direct::Direct;
-use super::files::{Locked, create_durably, failed, sync_directory};
+use super::files::{Locked, create_durably, disable_copy_on_write, failed, sync_directory};
+use super::headroom::is_refusal;
 use super::queue::Job;
 use super::{Engine, LogEntry, Recovered};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::Bytes;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -103,11 +105,12 @@ pub struct Journal {
 }
 
 impl Journal {
-    fn create(directory: &Path, id: u64) -> Result<Self, StorageError> {
+    fn create(directory: &Path, id: u64) -> io::Result<Self> {
         create_durably(directory)?;
-        let directory = fs::canonicalize(directory).map_err(failed("find", directory))?;
+        let directory = fs::canonicalize(directory)?;
         let path = directory.join(format!("rusd-{id:016x}{SUFFIX}"));
-        let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path).map_err(failed("create", &path))?;
+        let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
+        disable_copy_on_write(&file);
         // A second process, which looks at a copy of the Db, must not take the file for one that
         // was left behind.
         let locked = || if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) { Err(ErrorKind::ResourceBusy.into()) } else { Ok(()) };
@@ -116,16 +119,10 @@ impl Journal {
         let mut pages = (0..JOURNAL_BYTES as u64).step_by(PAGE_BYTES);
         let mut fill = || pages.try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at));
         let filled = locked().and_then(|()| fill()).and_then(|()| file.sync_all());
-        filled.map_err(|error| {
-            remove(&path);
-            failed("write", &path)(error)
-        })?;
+        let named = || [Some(&*directory), directory.parent()].into_iter().flatten().try_for_each(sync_directory);
+        filled.and_then(|()| named()).inspect_err(|_| remove(&path))?;
         let direct = Direct::open(&path);
-        let journal = Self { file: Locked::new(file), direct, path, id, epoch: 0, records: 0, end: 0, next: vec![0; HEADER] };
-        for directory in [Some(&*directory), directory.parent()].into_iter().flatten() {
-            sync_directory(directory).map_err(failed("sync", directory))?;
-        }
-        Ok(journal)
+        Ok(Self { file: Locked::new(file), direct, path, id, epoch: 0, records: 0, end: 0, next: vec![0; HEADER] })
     }
 
     /// Where it is.
@@ -190,8 +187,8 @@ impl Journal {
     }
 
     /// Makes the next record durable.
-    pub fn write(&mut self, committed: Option<LogPosition>, without_sync: bool) -> std::io::Result<Record> {
-        let items = u32::try_from(self.next.len() - HEADER).map_err(|_| std::io::ErrorKind::FileTooLarge)?;
+    pub fn write(&mut self, committed: Option<LogPosition>, without_sync: bool) -> io::Result<Record> {
+        let items = u32::try_from(self.next.len() - HEADER).map_err(|_| ErrorKind::FileTooLarge)?;
         let (term, index) = committed.map_or((0, 0), |at| (at.term, at.index + 1));
         self.next[4..8].copy_from_slice(&items.to_le_bytes());
         let record = [self.id, self.epoch, self.records];
@@ -221,7 +218,7 @@ impl Journal {
 
     /// Returns another journal in the same directory if somebody has removed the file, so that it
     /// would be gone with this process.
-    pub fn lost(&self) -> Option<Result<Self, StorageError>> {
+    pub fn lost(&self) -> Option<io::Result<Self>> {
         let is_lost = self.file.metadata().is_ok_and(|file| file.nlink() == 0);
         is_lost.then(|| Self::create(self.path.parent().unwrap_or(Path::new(".")), self.id.wrapping_add(1)))
     }
@@ -343,36 +340,52 @@ pub fn left_behind(key: Option<Vec<u8>>, damaged: impl FnOnce() -> StorageError)
     key.map_or(Ok(None), |bytes| Mark::decode(&bytes).ok_or_else(damaged))
 }
 
-/// Adds to the Db what only the journal of the last run has. `directories` are looked into first:
-/// the file may have been moved. `promised` is the newest record that the Db has heard of.
-pub fn bring_in(
-    engine: &Engine,
-    mark: &Mark,
-    directories: [Option<&Path>; 2],
-    promised: Option<Record>,
-    recovered: Recovered,
-) -> Result<Recovered, StorageError> {
+/// A journal of the last run whose content is queued for the writer.
+pub struct Replayed {
+    /// The file, unless it must stay.
+    obsolete: Option<PathBuf>,
+}
+
+impl Replayed {
+    /// Waits until the Db has all of it, and removes the file.
+    pub fn retire(self, engine: &Engine) -> Result<(), StorageError> {
+        use_journal(engine, None)?;
+        self.obsolete.iter().for_each(|path| remove(path));
+        Ok(())
+    }
+}
+
+/// Reads the journal of the last run, and adds what only it has to `recovered` and to the engine's
+/// queue. The file may have been moved, so it is first looked for in the directory of the flag and
+/// beside the Db. `promised` is the newest record that `SYNCED` knows.
+pub fn replay(engine: &Engine, mark: &Mark, promised: Option<Record>, recovered: &mut Recovered) -> Result<Replayed, StorageError> {
+    let (options, beside) = (&engine.shared().options, engine.shared().directory.path());
+    let directories = [options.journal_dir.as_deref(), Some(beside)];
     let mut moved = directories.into_iter().flatten().filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
     let moved = moved.find(|path| path.exists());
-    // What is found by its old path alone may belong to the store of which this one is a
-    // copy, so it stays.
-    let is_ours = moved.is_some();
-    let path = moved.unwrap_or_else(|| mark.path.clone());
-    let found = look_into(&path, mark, promised, engine.shared().options.without_sync)?;
-    let is_whole = found.lost.is_none();
+    let path = moved.as_ref().unwrap_or(&mark.path);
+    let found = look_into(path, mark, promised, options.without_sync)?;
     if let Some(detail) = &found.lost {
         let error = StorageError::JournalLost { path: path.clone(), detail: detail.clone() };
-        if !engine.shared().options.without_journal {
+        if !options.without_journal {
             return Err(error);
         }
         tracing::warn!(%error, "going on without what is lost");
     }
-    let recovered = take_in(engine, found, recovered)?;
-    // An incomplete one stays: the disk that belongs to it may turn up.
-    if is_ours && is_whole {
-        remove(&path);
+    // What is found by its old path alone may belong to the store of which this one is a copy, so
+    // it stays. So does an incomplete one: the disk that belongs to it may turn up.
+    let obsolete = moved.filter(|_| found.lost.is_none());
+    take_in(engine, found, recovered)?;
+    Ok(Replayed { obsolete })
+}
+
+/// Whether the file is from before `promised` was written. The first record of that epoch has been
+/// at its front since then, unless that of a later epoch has replaced it.
+fn predates(file: &Bytes, [id, epoch, _]: Record) -> bool {
+    match record_at(file, 0) {
+        Some(([of, during, ..], _)) => of != id || during < epoch,
+        None => file.iter().all(|byte| *byte == 0),
     }
-    Ok(recovered)
 }
 
 /// Reads what the last run has promised by the file at `path`.
@@ -381,7 +394,7 @@ fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: b
         Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
         _ => Ok(file),
     });
-    let mut file = match opened {
+    let file = match opened {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found { lost: Some(error.to_string()), ..Found::default() }),
         // Somebody uses it, or keeps it from this process.
@@ -389,7 +402,7 @@ fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: b
     };
     let mut bytes = Vec::new();
     // Up to a bad sector it is read nevertheless.
-    let failure = file.read_to_end(&mut bytes).err();
+    let failure = file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes).err();
     let bytes = Bytes::from(bytes);
     let (mut found, end) = read(&bytes, mark.id, mark.epoch);
     let had_more = promised.is_some_and(|[id, epoch, number]| (id, epoch) == (mark.id, mark.epoch) && number >= found.records);
@@ -398,20 +411,26 @@ fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: b
         found.lost = Some(format!("{} records can be read, and there were more", found.records));
     } else if let Some(error) = failure {
         found.lost = Some(error.to_string());
+    } else if bytes.len() < JOURNAL_BYTES {
+        found.lost = Some(format!("it has {} of its {JOURNAL_BYTES} bytes", bytes.len()));
+    } else if promised.is_some_and(|promised| promised[0] == mark.id && predates(&bytes, promised)) {
+        found.lost = Some("it is an older copy".into());
     }
     Ok(found)
 }
 
-/// Adds to the Db what it lacks.
-fn take_in(engine: &Engine, found: Found, mut recovered: Recovered) -> Result<Recovered, StorageError> {
+/// Queues what the Db lacks.
+fn take_in(engine: &Engine, found: Found, recovered: &mut Recovered) -> Result<(), StorageError> {
     let next = recovered.last.map(|last| last.index + 1).or(found.entries.first().map(|first| first.position.index)).unwrap_or(0);
     let lacking: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
     if let Some((expected, entry)) = (next..).zip(&lacking).find(|(expected, entry)| entry.position.index != *expected) {
         let detail = format!("entry {} stands where entry {expected} should", entry.position.index);
         return Err(StorageError::Damaged { path: engine.directory(), what: "the newest writes".into(), detail });
     }
-    tracing::info!(entries = lacking.len(), "taking in what was written last");
-    recovered.vote = found.vote.or(recovered.vote);
+    if !engine.shared().options.read_only {
+        tracing::info!(entries = lacking.len(), "taking in what was written last");
+    }
+    recovered.vote = found.vote.or(recovered.vote.take());
     recovered.last = lacking.last().map(|entry| entry.position).or(recovered.last);
     recovered.committed = found.committed.max(recovered.committed).min(recovered.last);
     if let Some(vote) = &recovered.vote {
@@ -421,8 +440,7 @@ fn take_in(engine: &Engine, found: Found, mut recovered: Recovered) -> Result<Re
         engine.save_committed(committed);
     }
     engine.append(lacking, Box::new(|_| ()));
-    use_journal(engine, None)?;
-    Ok(recovered)
+    Ok(())
 }
 
 /// Gives the writer thread another journal, or none, and waits until it counts.
@@ -434,11 +452,20 @@ fn use_journal(engine: &Engine, journal: Option<Journal>) -> Result<(), StorageE
 
 impl Engine {
     /// From now on what is appended is promised by a file in `directory`. It blocks. `id` tells the
-    /// file from those of other members.
+    /// file from those of other members and of earlier runs. If that disk is full, the Db is synced
+    /// for every write.
     ///
     /// # Errors
     /// The directory can't be used, or the disk fails.
     pub fn keep_journal(&self, directory: &Path, id: u64) -> Result<(), StorageError> {
-        use_journal(self, Some(Journal::create(directory, id)?))
+        match Journal::create(directory, id) {
+            Ok(journal) => use_journal(self, Some(journal)),
+            Err(error) if is_refusal(&error) => {
+                let path = directory.display();
+                tracing::warn!(%path, %error, "no space for the journal; syncing the database on every write until restart");
+                Ok(())
+            }
+            Err(error) => Err(failed("create the journal in", directory)(error)),
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! | file | what |
 //! |---|---|
 //! | `content`, `options` | what it keeps, and how it is opened |
+//! | `checkpoint` | the thread that keeps `SYNCED` durable |
 //! | `directory` | lock, format version, pointer to the current Db |
 //! | `files` | what is done without on file systems that know less |
 //! | `pages` | what is read from a file is on the disk |
@@ -13,11 +14,13 @@
 //! | `journal` | what was promised since the last sync, on a disk of its own |
 //! | `log`, `state` | where entries and state frames are |
 //! | `queue`, `writer` | group commit: many producers, one thread that inserts and syncs |
-//! | `open` | verification and repair |
+//! | `open`, `start` | verification, which only reads; then repair and the first writes |
+//! | `sled_reader` | reads sled's files without changing them |
 //! | `relocate` | a smaller file, while the store is in use |
 //! | `space`, `headroom` | how much a disk has, and how much may still be written |
 //! | `root` | who may use what is kept for root |
 
+mod checkpoint;
 mod content;
 mod direct;
 mod directory;
@@ -36,7 +39,9 @@ mod queue;
 mod readable;
 mod relocate;
 mod root;
+mod sled_reader;
 mod space;
+mod start;
 mod state;
 mod writer;
 
@@ -45,6 +50,7 @@ pub use files::{lock, sync_directory, write_synced};
 pub use metrics::EngineMetrics;
 pub use options::{Faults, Options};
 pub use space::{Space, disk_space, free_bytes, megabytes};
+pub use start::Verified;
 pub use state::Incoming;
 
 use crate::error::StorageError;
@@ -100,6 +106,7 @@ struct Shared {
     /// Highest number that was given to a Db directory, partial ones included.
     last_db: AtomicU64,
     committed: Mutex<Option<LogPosition>>,
+    checkpoints: checkpoint::Checkpoints,
     failure: tokio::sync::watch::Sender<Option<StorageError>>,
     metrics: Arc<EngineMetrics>,
     /// Counters of the state. They live here because a snapshot replaces the state but
@@ -161,17 +168,6 @@ impl Engine {
         if let Err(job) = self.shared().queue.push(job) {
             job.fail(&StorageError::Ended("the member is going down"));
         }
-    }
-
-    /// Locks the member directory, opens the current Db, verifies every frame, shows each complete
-    /// state frame to `visit` (in no particular order), and repairs what a crash may leave. If a
-    /// frame turns out to be replaced by another one, everything is shown again without it.
-    pub fn open(
-        directory: &Path,
-        options: Options,
-        visit: &mut dyn FnMut(Shown) -> Result<(), StorageError>,
-    ) -> Result<(Self, Recovered), StorageError> {
-        open::open(directory, options, visit)
     }
 
     // ---- log: called by raft::log_store
@@ -266,6 +262,7 @@ impl Engine {
     /// frame's last entry.
     pub fn save_committed(&self, committed: LogPosition) {
         *self.shared().committed.lock() = Some(committed);
+        self.shared().checkpoints.committed();
     }
 
     // ---- state: called by statelog

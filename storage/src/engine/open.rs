@@ -1,5 +1,5 @@
-//! Opening the store: verify every frame, repair what a crash may leave, and refuse
-//! everything else.
+//! Verifying a store: read every frame and the journal, plan the repair of what a crash may leave,
+//! and refuse everything else. Nothing is written to an existing store here; `start.rs` does that.
 //!
 //! | found | what it means | what happens |
 //! |---|---|---|
@@ -9,14 +9,15 @@
 //! | run lacking an earlier part, bad checksum, gap or overlap | damage | refused |
 //! | state frame that a complete frame replaces | compaction was cut before the markers | wiped |
 
+use super::checkpoint::Checkpoints;
 use super::directory::{Current, Directory};
-use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
-use super::frame::{HEADER, Header};
-use super::headroom::{DiskWatch, free_reserve};
+use super::disk::{Disk, RingName, Slots};
+use super::frame::Header;
+use super::headroom::DiskWatch;
 use super::journal;
 use super::log::{LogFrame, LogView};
 use super::queue::Queue;
-use super::space::free_bytes;
+use super::start::Verified;
 use super::state::Stored;
 use super::writer::{Writer, decode_position};
 use super::{Engine, FrameId, Inner, Options, Recovered, Shared, Shown, StateFrame};
@@ -28,14 +29,14 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 type Visit<'a> = &'a mut dyn FnMut(Shown) -> Result<(), StorageError>;
 
 /// A frame or run, as its slots describe it.
 struct Run {
     header: Header,
-    /// (part, slot, bytes) of each part; in the order of parts once `repair` has sorted them.
+    /// (part, slot, bytes) of each part; in the order of parts once `plan_repair` has sorted them.
     parts: Vec<(u32, u32, u64)>,
 }
 
@@ -57,27 +58,44 @@ struct Ring {
     max_id: u64,
 }
 
-/// With less space than this a Db may not open.
-const OPEN_BYTES: u64 = 8 << 20;
-
-/// See [`Engine::open`].
-pub fn open(path: &Path, options: Options, visit: Visit<'_>) -> Result<(Engine, Recovered), StorageError> {
-    let (directory, current) = Directory::open(path)?;
-    let (number, new) = match current {
-        Current::Create(number) => (number, true),
-        Current::Open(number) => (number, false),
-    };
-    if free_bytes(path).is_some_and(|free| free < OPEN_BYTES) {
-        // sled writes a small file when it opens a Db.
-        free_reserve(path);
+impl Engine {
+    /// Verifies the store with [`Self::verify`], and starts it.
+    pub fn open(directory: &Path, options: Options, visit: Visit<'_>) -> Result<(Self, Recovered), StorageError> {
+        Self::verify(directory, options, visit)?.start()
     }
+
+    /// Locks the member directory, verifies every frame of the current Db, and shows each complete
+    /// state frame to `visit` (in no particular order). If a frame turns out to be replaced by
+    /// another one, everything is shown again without it. A store that exists isn't changed.
+    pub fn verify(directory: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, StorageError> {
+        verify(directory, options, visit)
+    }
+}
+
+/// Opens the current Db for reading, or creates the first one.
+fn open_disk(directory: &Directory, current: &Current, options: &Options) -> Result<(u64, Disk), StorageError> {
+    match *current {
+        Current::Open(number) => Ok((number, Disk::open(&directory.db(number), options)?)),
+        Current::Create(_) if options.read_only => Err(StorageError::Io {
+            action: "read",
+            path: directory.path().into(),
+            detail: "the member hasn't created its store yet".into(),
+        }),
+        Current::Create(number) => {
+            directory.remove_others(None)?;
+            let disk = Disk::create(&directory.db(number), options)?;
+            directory.point_to(number)?;
+            directory.complete()?;
+            Ok((number, disk))
+        }
+    }
+}
+
+fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, StorageError> {
+    let (directory, current) = Directory::open(path, options.read_only)?;
     let headway = Arc::clone(&options.headway);
     headway.begin("opening the data file", 0, 0);
-    let disk = Disk::open(&directory.db(number), &options)?;
-    if new {
-        directory.point_to(number)?;
-        directory.complete()?;
-    }
+    let (number, disk) = open_disk(&directory, &current, &options)?;
     let floor = floor_of(&disk)?;
     let vote = disk.get_meta("vote")?.map(Bytes::from);
     let journal = journal::left_behind(disk.get_meta(journal::KEY)?, || damaged(&disk, "journal key", "it can't be decoded"))?;
@@ -86,9 +104,9 @@ pub fn open(path: &Path, options: Options, visit: Visit<'_>) -> Result<(Engine, 
     let mut state = load(&disk, RingName::State, None, &headway, &mut |header, body| runs.part(header, body))?;
     let later = runs.later;
     disk.check_watermark()?;
-    let promised = disk.promised();
+    let synced = disk.synced();
     headway.begin("checking the data", 0, 0);
-    let voided = repair(&disk, &mut log, &mut state)?;
+    let (wiped, voided) = plan_repair(&disk, &mut log, &mut state)?;
     let recovered_log = recover_log(&disk, &mut log, floor)?;
     let next_id = log.max_id.max(state.max_id) + 1;
     let frame_bytes = log.runs.values().chain(state.runs.values()).map(Run::bytes).sum();
@@ -101,8 +119,7 @@ pub fn open(path: &Path, options: Options, visit: Visit<'_>) -> Result<(Engine, 
     }
     let states = state.runs.iter().map(|(id, run)| (*id, Stored::Slots { slots: run.slots(), bytes: run.bytes() })).collect();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
-    let recovered = Recovered { vote: vote.clone(), purged: floor, last: view.last, committed: recovered_log.committed };
-    let journal_dir = options.journal_dir.clone();
+    let mut recovered = Recovered { vote: vote.clone(), purged: floor, last: view.last, committed: recovered_log.committed };
     let disk = Arc::new(disk);
     // A new Db must not be filled where an old one couldn't be removed.
     let last_db = AtomicU64::new(directory.highest().max(number));
@@ -118,6 +135,7 @@ pub fn open(path: &Path, options: Options, visit: Visit<'_>) -> Result<(Engine, 
         current_db: AtomicU64::new(number),
         last_db,
         committed: Mutex::new(recovered_log.committed),
+        checkpoints: Checkpoints::default(),
         failure: tokio::sync::watch::channel(None).0,
         metrics: Arc::default(),
         measures: Arc::default(),
@@ -126,50 +144,28 @@ pub fn open(path: &Path, options: Options, visit: Visit<'_>) -> Result<(Engine, 
         is_open: AtomicBool::new(false),
         relocating: Mutex::default(),
     });
-    let writer = Writer {
-        shared: Arc::clone(&shared),
-        disk,
-        log_slots: log.slots,
-        state_slots: state.slots,
-        vote,
-        floor,
-        state_upto,
-        unsynced: 0,
-        packed: vec![0; HEADER],
-        packed_span: None,
-        packed_from: 0,
-        appending: 0,
-        framed: VecDeque::new(),
-        journal: None,
-        answered: false,
-        pending: VecDeque::new(),
-        waiting: VecDeque::new(),
-    };
-    let engine = start(writer, shared)?;
-    let recovered = match &journal {
-        Some(journal) => journal::bring_in(&engine, journal, [journal_dir.as_deref(), Some(path)], promised, recovered)?,
-        None => {
-            engine.shared().directory.forget_journal();
-            recovered
-        }
-    };
-    journal::remove_unnamed(path);
-    engine.shared().is_open.store(true, Ordering::Relaxed);
-    headway.end();
-    Ok((engine, recovered))
+    let writer = Writer::new(Arc::clone(&shared), disk, [log.slots, state.slots], vote, floor, state_upto);
+    let engine = Engine { inner: Arc::new(Inner { shared, thread: Mutex::default() }) };
+    let journal = journal.map(|mark| journal::replay(&engine, &mark, synced.promised, &mut recovered)).transpose()?;
+    if engine.shared().options.read_only {
+        recovered.committed = recovered.committed.max(committed_part(&engine, synced.committed, recovered.last)?);
+    }
+    Ok(Verified { engine, recovered, writer, wiped, journal })
+}
+
+/// How much of the log is committed if `known` is. The leader of its term never replaces an entry,
+/// so an earlier entry of that term is committed, too.
+fn committed_part(engine: &Engine, known: Option<LogPosition>, last: Option<LogPosition>) -> Result<Option<LogPosition>, StorageError> {
+    let Some((known, last)) = known.zip(last) else { return Ok(None) };
+    let index = known.index.min(last.index);
+    let entries = engine.read_log(index, index.saturating_add(1), 0)?;
+    Ok(entries.first().map(|entry| entry.position).filter(|position| position.term == known.term))
 }
 
 /// The position up to which the log was purged.
 fn floor_of(disk: &Disk) -> Result<Option<LogPosition>, StorageError> {
     let Some(bytes) = disk.get_meta("floor")? else { return Ok(None) };
     decode_position(&bytes).map(Some).ok_or_else(|| damaged(disk, "floor key", "it has another length"))
-}
-
-/// Starts the thread of the writer.
-fn start(writer: Writer, shared: Arc<Shared>) -> Result<Engine, StorageError> {
-    let thread = std::thread::Builder::new().name("rusd-writer".into()).spawn(move || writer.run());
-    let thread = thread.map_err(|error| StorageError::NoThread { task: "writer", detail: error.to_string() })?;
-    Ok(Engine { inner: Arc::new(Inner { shared, thread: Mutex::new(Some(thread)) }) })
 }
 
 fn damaged(disk: &Disk, what: &str, detail: impl Into<String>) -> StorageError {
@@ -248,22 +244,22 @@ fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &Headw
     Ok(ring)
 }
 
-/// Durably frees what a crash left half-done, before anything new is inserted. Returns true if a
-/// complete state frame was freed, because another one replaces it.
-fn repair(disk: &Disk, log: &mut Ring, state: &mut Ring) -> Result<bool, StorageError> {
-    let mut repair = Repair { disk, marked: 0 };
+/// Takes out of the rings what a crash left half-done. Returns the slots that must be marked as
+/// free, in this order, and whether a complete state frame is among them because another one
+/// replaces it.
+fn plan_repair(disk: &Disk, log: &mut Ring, state: &mut Ring) -> Result<(Vec<(RingName, u32)>, bool), StorageError> {
+    let mut repair = Repair { disk, wiped: Vec::new() };
     repair.wipe_incomplete(RingName::Log, log)?;
     repair.wipe_incomplete(RingName::State, state)?;
     let void: HashSet<u64> = state.runs.values().flat_map(|run| run.header.replaced.iter().copied()).collect();
     let voided = void.iter().any(|id| state.runs.contains_key(id));
-    void.into_iter().try_for_each(|id| repair.wipe(RingName::State, state, id))?;
-    disk.sync()?;
-    Ok(voided)
+    void.into_iter().for_each(|id| repair.wipe(RingName::State, state, id));
+    Ok((repair.wiped, voided))
 }
 
 struct Repair<'a> {
     disk: &'a Disk,
-    marked: usize,
+    wiped: Vec<(RingName, u32)>,
 }
 
 impl Repair<'_> {
@@ -278,22 +274,18 @@ impl Repair<'_> {
                 incomplete.push(*id);
             }
         }
-        incomplete.into_iter().try_for_each(|id| self.wipe(name, ring, id))
+        incomplete.into_iter().for_each(|id| self.wipe(name, ring, id));
+        Ok(())
     }
 
     /// Frees a run from its last part backwards, as the writer does. If this is interrupted, the
     /// rest is recognized as a run that lacks its last parts.
-    fn wipe(&mut self, name: RingName, ring: &mut Ring, id: u64) -> Result<(), StorageError> {
-        let Some(run) = ring.runs.remove(&id) else { return Ok(()) };
+    fn wipe(&mut self, name: RingName, ring: &mut Ring, id: u64) {
+        let Some(run) = ring.runs.remove(&id) else { return };
         for slot in run.slots().into_iter().rev() {
-            self.marked += 1;
-            if self.marked.is_multiple_of(UNSYNCED_BYTES_MAX / INSERTED_BYTES_MIN) {
-                self.disk.sync()?;
-            }
-            self.disk.mark(name, slot)?;
+            self.wiped.push((name, slot));
             ring.slots.release(slot);
         }
-        Ok(())
     }
 }
 

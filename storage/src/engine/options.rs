@@ -36,6 +36,9 @@ pub struct Options {
     /// Opens the store without what the journal of the last run has promised, if that can't be
     /// read. This member must never vote beside others afterwards.
     pub without_journal: bool,
+    /// Only reads the directory, which may belong to another user or be on a read-only mount.
+    /// Whatever is queued stays in memory, and whatever waits for the disk fails.
+    pub read_only: bool,
     /// How far the opening is.
     pub headway: Arc<Headway>,
     /// Lets tests make syncs fail.
@@ -67,6 +70,7 @@ impl Default for Options {
             without_sync: false,
             journal_dir: None,
             without_journal: false,
+            read_only: false,
             headway: Arc::default(),
             faults: None,
         }

@@ -8,20 +8,16 @@
 //!
 //! After an orderly end that isn't needed, and a large store opens much faster from memory. Such an
 //! end is one after whose last sync nobody has written. It leaves the file `CLOSED`, which says
-//! what the store's file looked like then. The time in it lies before that of any later write,
-//! however coarsely the file system counts.
+//! what the store's file looked like then, and which the next start removes before it writes.
 
+use super::files::keep_owner;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::Duration;
 
 const CLOSED: &str = "CLOSED";
-/// How far the time of the last change is set back. Some file systems count in steps
-/// of two seconds.
-const BACK: Duration = Duration::from_secs(4);
 
 /// Syncs the file of the store in `directory`, and drops what the memory has of it unless that is
 /// known to be on the disk.
@@ -47,13 +43,19 @@ pub fn settle(file: &File, directory: &Path) -> io::Result<()> {
 /// Notes that all of the file is on the disk. To be called right after a sync, by who has synced
 /// everything since [`settle`].
 pub fn note_end(file: &File, directory: &Path) {
-    let note = || -> io::Result<()> {
-        let modified = file.metadata()?.modified()?;
-        file.set_modified(modified.checked_sub(BACK).unwrap_or(modified))?;
-        fs::write(directory.join(CLOSED), fingerprint(file)?)
-    };
-    if let Err(error) = note() {
-        tracing::debug!(%error, "the next start reads from the disk");
+    let path = directory.join(CLOSED);
+    match fingerprint(file).and_then(|text| fs::write(&path, text)) {
+        Ok(()) => keep_owner(&path),
+        Err(error) => tracing::debug!(%error, "the next start reads from the disk"),
+    }
+}
+
+/// Withdraws that note, before anything is written. The time of the file may not show a write: the
+/// clock of a file system stands still for up to two seconds.
+pub fn forget_end(directory: &Path) -> io::Result<()> {
+    match fs::remove_file(directory.join(CLOSED)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 
@@ -97,6 +99,7 @@ mod tests {
             assert!(was_closed(&file, directory.path()), "end {end}");
             // The clock of a file system may stand still between the two, and the length
             // need not change.
+            forget_end(directory.path()).expect("removed");
             let again = File::options().write(true).open(&path).expect("a file");
             std::os::unix::fs::FileExt::write_all_at(&again, b"more", 0).expect("written");
             assert!(!was_closed(&file, directory.path()), "end {end}: somebody has written since");

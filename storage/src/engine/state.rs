@@ -104,7 +104,7 @@ impl Incoming {
             return Err(StorageError::Occupied(format!("{} is in the way, and can't be removed", path.display())));
         }
         let partial = Partial { path, leaving: directory.leaving(), keep: false };
-        let disk = Arc::new(Disk::open(&partial.path, options)?);
+        let disk = Arc::new(Disk::create(&partial.path, options)?);
         let (slots, log_slots, states) = (Slots::default(), Slots::default(), States::new());
         Ok(Self { disk, number, slots, log_slots, states, next_id, unsynced: 0, failed: false, partial, live })
     }
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn nothing_is_filled_where_something_is_left() {
         let path = tempfile::tempdir().expect("a directory");
-        let (directory, _) = Directory::open(path.path()).expect("it opens");
+        let (directory, _) = Directory::open(path.path(), false).expect("it opens");
         std::fs::create_dir_all(directory.db(7)).expect("made");
         let create = |number| Incoming::create(&directory, number, &Options::default(), Arc::new(AtomicU64::new(1)));
         assert_eq!(directory.highest(), 7);

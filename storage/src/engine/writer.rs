@@ -21,6 +21,7 @@ mod switch;
 
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
 use super::files::failed;
+use super::frame::HEADER;
 use super::journal::{self, Journal};
 use super::log::{LogFrame, decode_entries};
 use super::queue::Job;
@@ -74,6 +75,36 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// A writer that continues a recovered store. `slots` are those of the log and of the state.
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        disk: Arc<Disk>,
+        [log_slots, state_slots]: [Slots; 2],
+        vote: Option<Bytes>,
+        floor: Option<LogPosition>,
+        state_upto: Option<LogPosition>,
+    ) -> Self {
+        Self {
+            shared,
+            disk,
+            log_slots,
+            state_slots,
+            vote,
+            floor,
+            state_upto,
+            unsynced: 0,
+            packed: vec![0; HEADER],
+            packed_span: None,
+            packed_from: 0,
+            appending: 0,
+            framed: VecDeque::new(),
+            journal: None,
+            answered: false,
+            pending: VecDeque::new(),
+            waiting: VecDeque::new(),
+        }
+    }
+
     /// Works until the queue is closed and empty.
     pub fn run(mut self) {
         let mut last_drain = (Instant::now(), 0);
@@ -104,7 +135,7 @@ impl Writer {
         let ended = if self.journal.is_some() { self.replace_journal(None) } else { self.sync() };
         match ended {
             Ok(()) => {
-                self.disk.raise_watermark();
+                self.raise_watermark();
                 self.disk.note_end();
             }
             Err(error) => self.fail(&error),
@@ -155,7 +186,7 @@ impl Writer {
             self.sync()?;
             self.shared.metrics.commits.took(begun.elapsed());
             self.complete_waiting();
-            self.disk.raise_watermark();
+            self.raise_watermark();
             Ok(())
         }
     }
@@ -189,6 +220,7 @@ impl Writer {
                 self.shared.metrics.commits.took(begun.elapsed());
                 self.complete_waiting();
                 self.disk.note_promised(record);
+                self.shared.checkpoints.written();
                 Ok(true)
             }
             Err(error) => {
@@ -303,7 +335,7 @@ impl Writer {
         self.flush_packed()?;
         self.publish();
         self.renew_journal()?;
-        self.disk.raise_watermark();
+        self.raise_watermark();
         Ok(())
     }
 
@@ -331,6 +363,11 @@ impl Writer {
         self.unsynced = 0;
         self.shared.metrics.fdatasynced(begun.elapsed());
         Ok(())
+    }
+
+    pub(super) fn raise_watermark(&self) {
+        self.disk.raise_watermark();
+        self.shared.checkpoints.written();
     }
 
     /// A point at which a test may simulate a crash.

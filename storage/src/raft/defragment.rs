@@ -5,20 +5,19 @@
 //! a received snapshot (`Engine::switch`), which is safe if the power fails at any point. Log
 //! entries that the state covers are left behind; a follower that still needs them gets a snapshot.
 
-use super::{check_order, damaged};
-use crate::engine::{Engine, FrameId, MARGIN_BYTES, Options, Shown, Span, StateFrame, Usage};
+use super::damaged;
+use crate::engine::{Engine, FrameId, MARGIN_BYTES, Options, Shown, Span, StateFrame};
 use crate::error::StorageError;
 use std::path::Path;
 use std::sync::mpsc;
 
-/// Rewrites the store, if that gives back at least `threshold_bytes` and the disk has room for both
-/// files meanwhile.
+/// Rewrites a store that has been verified.
 ///
 /// # Errors
 /// The store can't be opened, or the disk fails.
-pub fn defragment(directory: &Path, options: Options, threshold_bytes: u64) -> Result<(), StorageError> {
+pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError> {
     let (mut frames, headway): (Vec<(FrameId, Span)>, _) = (Vec::new(), options.headway.clone());
-    let (engine, recovered) = Engine::open(directory, options, &mut |shown| {
+    let (engine, _) = Engine::open(directory, options, &mut |shown| {
         match shown {
             Shown::Frame(id, frame) => frames.push((id, frame.span)),
             Shown::Anew => frames.clear(),
@@ -26,11 +25,8 @@ pub fn defragment(directory: &Path, options: Options, threshold_bytes: u64) -> R
         Ok(())
     })?;
     let applied = frames.iter().map(|(_, span)| span.last).max();
-    check_order(directory, applied, &recovered)?;
     let before = engine.usage();
-    if is_worth_it(&engine, before, threshold_bytes)
-        && let Some(last) = applied
-    {
+    if let Some(last) = applied {
         tracing::info!(current_db_size_bytes = before.file_bytes, current_db_size_in_use_bytes = before.frame_bytes, "defragmenting");
         frames.sort_unstable_by_key(|(id, _)| id.0);
         let mut incoming = engine.begin_install()?;
@@ -51,7 +47,10 @@ pub fn defragment(directory: &Path, options: Options, threshold_bytes: u64) -> R
     engine.close()
 }
 
-fn is_worth_it(engine: &Engine, usage: Usage, threshold_bytes: u64) -> bool {
+/// Whether a rewrite gives back at least `threshold_bytes`, and the disk has space for both files
+/// meanwhile.
+pub fn is_worth_it(engine: &Engine, threshold_bytes: u64) -> bool {
+    let usage = engine.usage();
     let freeable = usage.file_bytes.saturating_sub(usage.frame_bytes);
     let needed = usage.frame_bytes + usage.frame_bytes / 4 + MARGIN_BYTES;
     let fits = engine.free_bytes().is_none_or(|free| free >= needed);

@@ -5,6 +5,7 @@ mod alone;
 mod contradiction;
 mod defragment;
 mod import;
+mod inspect;
 pub mod log_store;
 mod responder;
 mod sole;
@@ -13,6 +14,7 @@ pub mod types;
 
 pub use contradiction::{Claim, of_one_log};
 pub use import::{End, Import};
+pub use inspect::inspect;
 pub use log_store::{LogStore, VoteCell};
 pub use responder::{Loss, Losses, Responder};
 pub use sole::{SoleMember, Voters};
@@ -21,7 +23,7 @@ pub use state_machine::{StateMachine, aside};
 use crate::apply::{Recovering, State};
 use crate::cluster::IMPORTS_BEGIN;
 use crate::command::{ApplyResult, TokenChange};
-use crate::engine::{self, Completion, Engine, Shown};
+use crate::engine::{self, Completion, Engine, Shown, Verified};
 use crate::error::StorageError;
 use crate::statelog::{Recovery, StateLog};
 use crate::types::LogPosition;
@@ -83,40 +85,51 @@ pub struct Opened {
     pub has_vote: bool,
 }
 
-/// Opens the member directory, and rebuilds the state from it.
+/// Opens the member directory, and rebuilds the state from it. Nothing in the directory is
+/// overwritten or removed before log and state have passed every check.
 ///
 /// # Errors
 /// The directory is locked, damaged, of an unknown format, or the disk fails.
 pub fn open(directory: &Path, options: Options, sink: Arc<dyn ResultSink>) -> Result<Opened, StorageError> {
-    if let Some(threshold) = options.defragment_from_bytes {
-        defragment::defragment(directory, options.engine.clone(), threshold)?;
+    let mut found = verify(directory, &options)?;
+    if options.defragment_from_bytes.is_some_and(|threshold| defragment::is_worth_it(&found.0.engine, threshold)) {
+        drop(found);
+        defragment::defragment(directory, options.engine.clone())?;
+        found = verify(directory, &options)?;
     }
+    let (verified, state, vote) = found;
+    let (engine, recovered) = verified.start()?;
+    let log_store = LogStore::new(engine.clone(), Arc::clone(&state), vote, recovered.committed.map(types::log_id));
+    let state_machine = StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
+    Ok(Opened { engine, state, log_store, state_machine, committed: recovered.committed, has_vote: vote.is_some() })
+}
+
+/// Reads and checks the store, and returns it with its state and its vote.
+fn verify(directory: &Path, options: &Options) -> Result<(Verified, Arc<State>, Option<types::Vote>), StorageError> {
     let mut recovery = Recovery::new();
     let mut parts = Recovering::new(options.memory_bytes)?;
-    let engine_options = engine::Options { memory_bytes: options.memory_bytes, ..options.engine };
+    let engine_options = engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
     let headway = Arc::clone(&engine_options.headway);
-    let (engine, recovered) = Engine::open(directory, engine_options, &mut |shown| match shown {
+    let verified = Engine::verify(directory, engine_options, &mut |shown| match shown {
         Shown::Frame(id, frame) => recovery.frame(id, frame, &mut |record| parts.record(record)),
         Shown::Anew => {
             (recovery, parts) = (Recovery::new(), Recovering::new(options.memory_bytes)?);
             Ok(())
         }
     })?;
+    let Verified { engine, recovered, .. } = &verified;
     headway.begin("ordering the index of keys", 0, 0);
     let (applied, deltas, frames) = recovery.finish()?;
     let vote = match &recovered.vote {
         None => None,
         Some(bytes) => Some(log_store::decode_vote(bytes.clone()).ok_or_else(|| damaged(directory, "vote", "it can't be decoded"))?),
     };
-    check_order(directory, applied, &recovered)?;
+    check_order(directory, applied, recovered)?;
     let vote = vote_of_import(vote, recovered.last);
-    check_terms(directory, applied, vote, recovered.last, &engine)?;
+    check_terms(directory, applied, vote, recovered.last, engine)?;
     let log = StateLog::new(engine.clone(), frames, applied);
     let state = Arc::new(State::new(parts.finish(log, deltas)?, options.slow_apply));
-    let log_store = LogStore::new(engine.clone(), Arc::clone(&state), vote, recovered.committed.map(types::log_id));
-    let state_machine = StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
-    headway.end();
-    Ok(Opened { engine, state, log_store, state_machine, committed: recovered.committed, has_vote: vote.is_some() })
+    Ok((verified, state, vote))
 }
 
 /// Checks the order of log and state. The state may be behind the log, but never ahead of it, and

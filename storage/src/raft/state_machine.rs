@@ -65,7 +65,11 @@ impl StateMachine {
 
     /// Applies the entry after `last`. Before the first one there is nothing to compare with, but
     /// then the log begins with it: what isn't applied is never purged.
-    fn apply_one(&self, last: Option<LogPosition>, (entry, responder): EntryResponder<TypeConfig>) -> Result<LogPosition, StorageError> {
+    pub(super) fn apply_one(
+        &self,
+        last: Option<LogPosition>,
+        (entry, responder): EntryResponder<TypeConfig>,
+    ) -> Result<LogPosition, StorageError> {
         let at = position(&entry.log_id);
         if let Some(last) = last.filter(|last| at.index != last.index + 1)
             && !self.engine.any_order()

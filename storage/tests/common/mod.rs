@@ -19,6 +19,10 @@ use rusd_storage::raft::{Opened, Options, ResultSink, open};
 use rusd_storage::{KeyValue, LogPosition, StorageError};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// How many journals this process has made.
+static JOURNALS: AtomicU64 = AtomicU64::new(0);
 
 /// Collects the results of applied entries.
 #[derive(Default)]
@@ -96,8 +100,9 @@ impl Member {
         let answers = Arc::new(Answers::default());
         let options = Options { memory_bytes, ..Options::default() };
         let opened = open(directory, options, answers.clone()).map_err(|error| format!("it does not open: {error}"))?;
-        // As members do. The file's name must be new, and the last one is gone by now.
-        opened.engine.keep_journal(directory, u64::from(std::process::id())).map_err(|error| format!("it has no journal: {error}"))?;
+        // As members do. No two journals of a store have the same id.
+        let id = u64::from(std::process::id()) << 32 | JOURNALS.fetch_add(1, Ordering::Relaxed);
+        opened.engine.keep_journal(directory, id).map_err(|error| format!("it has no journal: {error}"))?;
         if opened.engine.log_bounds().0.is_none() && opened.state.applied().is_none() {
             opened.engine.save_vote(encode_vote(&Vote::new(1, 1)), Box::new(|result| result.expect("the disk is well")));
             let blank = |index| encode(&Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()));

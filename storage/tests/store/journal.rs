@@ -94,6 +94,63 @@ fn a_journal_that_lost_something_is_refused() {
     check(&engine, &recovered, 49);
 }
 
+/// After a power cut `SYNCED` may not know of any record.
+#[test]
+fn a_journal_that_was_cut_is_refused() {
+    let (directory, disk) = killed();
+    std::fs::remove_file(directory.path().join("db-1/SYNCED")).expect("it was there");
+    let [path] = &files(disk.path())[..] else { panic!("one file") };
+    let whole = std::fs::read(path).expect("it reads");
+    for bytes in [0, 100, 512, whole.len() - 1] {
+        std::fs::write(path, &whole[..bytes]).expect("it writes");
+        assert!(matches!(open(directory.path(), Some(disk.path().into())), Err(StorageError::JournalLost { .. })), "{bytes} bytes");
+    }
+    std::fs::write(path, whole).expect("it writes");
+    let (engine, recovered) = open(directory.path(), Some(disk.path().into())).expect("nothing was changed");
+    check(&engine, &recovered, 49);
+}
+
+/// A power cut has taken the newest version of `SYNCED`, and the journal is older still.
+#[test]
+fn a_journal_from_before_the_last_checkpoint_is_refused() {
+    let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
+    let (engine, _) = open(directory.path(), None).expect("a new store");
+    engine.keep_journal(disk.path(), 7).expect("a journal");
+    let (mut journals, mut synced) = (Vec::new(), Vec::new());
+    for index in 0..3 {
+        journals.push(copy(disk.path()).expect("copied"));
+        synced = std::fs::read(directory.path().join("db-1/SYNCED")).expect("it reads");
+        wait(|done| engine.append(vec![entry(index)], done));
+        // By this the journal begins anew.
+        wait(|done| engine.sync(done));
+    }
+    wait(|done| engine.append(vec![entry(3)], done));
+    let left = copy(directory.path()).expect("copied");
+    engine.close().expect("a healthy disk");
+    std::fs::write(left.path().join("db-1/SYNCED"), synced).expect("it writes");
+    for journal in &journals[..2] {
+        let error = open(left.path(), Some(journal.path().into())).err().expect("an entry is missing").to_string();
+        assert!(error.contains("it is an older copy"), "{error}");
+    }
+}
+
+/// Releases without a journal don't read its key, and compare the first number of `SYNCED` with the
+/// newest insertion that they do read.
+#[test]
+fn a_journal_leaves_no_trace_that_earlier_releases_miss() {
+    let synced = |with_journal: bool| {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (engine, _) = open(directory.path(), None).expect("a new store");
+        wait(|done| engine.append((0..10).map(entry).collect(), done));
+        if with_journal {
+            engine.keep_journal(directory.path(), 7).expect("a journal");
+        }
+        engine.close().expect("a healthy disk");
+        std::fs::read(directory.path().join("db-1/SYNCED")).expect("it reads")[..12].to_vec()
+    };
+    assert_eq!(synced(true), synced(false));
+}
+
 /// The database is whole without it. Who has no other copy must get at what is there.
 #[test]
 fn without_its_journal_a_store_has_the_rest() {

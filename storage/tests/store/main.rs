@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `engine`, `engine_scale` | frames in sled: order, and sizes |
 //! | `journal` | what is promised on another disk |
+//! | `untouched` | what only reads, or refuses, changes no file |
 //! | `raft` | openraft's own suite for log stores and state machines |
 //! | `apply`, `auth`, `leases`, `large` | what entries do, also to thousands of keys and users |
 //! | `limits` | how much keys may hold |
@@ -37,3 +38,4 @@ mod resume;
 mod self_check;
 mod smaller;
 mod snapshot;
+mod untouched;

@@ -1,71 +1,137 @@
-//! The file `SYNCED`, by which a lost end of the Db is noticed. `disk.rs` says how.
+//! The file `SYNCED`, by which a lost end of the Db or of the journal is noticed.
+//!
+//! Each field is written after the fact that it states, and nobody waits until it is durable
+//! (`checkpoint.rs`). After a power cut a field may be too old, but never too new. Each is followed
+//! by its CRC-32C.
+//!
+//! | offset | field |
+//! |---|---|
+//! | 0 | sequence number of the newest durable insertion, not counting the journal's key |
+//! | 16 | the newest durable record of the journal: id, epoch, number |
+//! | 48 | sequence number of the newest durable insertion of all |
+//! | 64 | a committed log position: term, index |
+//!
+//! Releases without a journal read only the first field, and must be able to find its insertion.
 
 use super::Disk;
+use crate::engine::files::failed;
 use crate::engine::journal::Record;
 use crate::error::StorageError;
+use crate::types::LogPosition;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Where `SYNCED` has the newest record of the journal.
-const PROMISED_AT: u64 = 16;
+const DATA_SEQUENCE_AT: usize = 0;
+const PROMISED_AT: usize = 16;
+const SEQUENCE_AT: usize = 48;
+const COMMITTED_AT: usize = 64;
+/// The fields are within one sector.
+const FILE_BYTES_MAX: u64 = 512;
+
+/// What the file said when the Db was opened.
+#[derive(Clone, Copy, Default)]
+pub struct Synced {
+    sequence: Option<u64>,
+    /// The newest record of the journal that is known to be durable.
+    pub promised: Option<Record>,
+    /// The newest position that is known to be committed. The local log may lack it.
+    pub committed: Option<LogPosition>,
+}
+
+impl Synced {
+    pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
+        let (path, mut bytes) = (directory.join("SYNCED"), Vec::new());
+        match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("read", &path)(error)),
+            _ => {}
+        }
+        let sequence = field(&bytes, DATA_SEQUENCE_AT);
+        if sequence.is_none() && bytes.first_chunk().is_some_and(|first| *first != [0; 12]) {
+            tracing::warn!(path = %path.display(), "ignored: its checksum does not match");
+        }
+        Ok(Self {
+            sequence: sequence.max(field(&bytes, SEQUENCE_AT)).map(|[sequence]| sequence),
+            promised: field(&bytes, PROMISED_AT),
+            committed: field(&bytes, COMMITTED_AT).map(|[term, index]| LogPosition { term, index }),
+        })
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u64; N]> {
+    let (numbers, checksum) = bytes.get(at..at + N * 8 + 4)?.split_at(N * 8);
+    let number = |at: usize| u64::from_le_bytes(numbers[at * 8..at * 8 + 8].try_into().expect("eight bytes"));
+    (checksum == crc32c::crc32c(numbers).to_le_bytes()).then(|| std::array::from_fn(number))
+}
+
+/// The file, open for writing. It doesn't keep the Db open.
+pub struct SyncedFile(Arc<File>);
+
+impl SyncedFile {
+    /// An old field is still correct, so a failure does no harm.
+    fn write(&self, at: usize, numbers: &[u64]) {
+        let mut bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        if let Err(error) = self.0.write_all_at(&bytes, at as u64) {
+            tracing::debug!(%error, "SYNCED not written");
+        }
+    }
+
+    /// Records a committed position.
+    pub fn note_committed(&self, committed: LogPosition) {
+        self.write(COMMITTED_AT, &[committed.term, committed.index]);
+    }
+
+    /// Makes the fields durable.
+    pub fn sync(&self) {
+        if let Err(error) = self.0.sync_data() {
+            tracing::debug!(%error, "SYNCED not synced");
+        }
+    }
+}
+
 impl Disk {
+    /// What `SYNCED` said when the Db was opened. To be called before the Db becomes writable.
+    pub fn synced(&self) -> Synced {
+        self.stored.read().as_ref().map(|stored| stored.synced).unwrap_or_default()
+    }
+
+    /// The file `SYNCED` of a writable Db.
+    pub fn synced_file(&self) -> SyncedFile {
+        SyncedFile(Arc::clone(&self.writable().watermark))
+    }
+
     /// Checks that the newest insertion found is at least as new as the one that `SYNCED`
-    /// says was durable. To be called after both rings and all keys were read, and before
-    /// anything is inserted.
+    /// says was durable. To be called after both rings and all keys were read.
     pub fn check_watermark(&self) -> Result<(), StorageError> {
-        let mut bytes = [0; 12];
-        if self.watermark.read_exact_at(&mut bytes, 0).is_err() || bytes == [0; 12] {
-            return Ok(());
-        }
-        let (value, checksum) = bytes.split_at(8);
-        if checksum != crc32c::crc32c(value).to_le_bytes() {
-            tracing::warn!(path = %self.path.join("SYNCED").display(), "ignored: its checksum does not match");
-            return Ok(());
-        }
-        let synced = u64::from_le_bytes(value.try_into().expect("eight bytes"));
         let found = self.sequence.load(Ordering::Relaxed);
-        if found >= synced {
-            return Ok(());
-        }
-        let detail = format!("{synced} changes were durable, the newest that can be read is {found}");
+        let foreign = self.stored.read().as_ref().and_then(|stored| stored.reader.foreign_snapshots().first().cloned());
+        let detail = match (self.synced().sequence, foreign) {
+            (Some(synced), _) if found < synced => format!("{synced} changes were durable, the newest that can be read is {found}"),
+            // Only SYNCED can tell an older copy of the directory from a file that was cut.
+            (None, Some(foreign)) => format!("{} lists pages that aren't there", foreign.display()),
+            _ => return Ok(()),
+        };
         Err(StorageError::Damaged { path: self.file_path(), what: "the newest frames".into(), detail })
     }
 
-    /// Writes the newest sequence number to `SYNCED`. Call it after a sync, before anything else is
-    /// inserted, but not while somebody waits for that sync: an old number there is still correct,
-    /// so neither a delay nor a failure does any harm.
+    /// Writes the newest sequence numbers to `SYNCED`. Call it after a sync, before anything else
+    /// is inserted, but not while somebody waits for that sync: a delay does no harm.
     pub fn raise_watermark(&self) {
-        if self.without_sync {
-            return;
-        }
-        let mut bytes = [0; 12];
-        let value = self.sequence.load(Ordering::Relaxed).to_le_bytes();
-        bytes[..8].copy_from_slice(&value);
-        bytes[8..].copy_from_slice(&crc32c::crc32c(&value).to_le_bytes());
-        if let Err(error) = self.watermark.write_all_at(&bytes, 0) {
-            tracing::debug!(%error, "SYNCED not written");
+        if !self.without_sync {
+            let file = self.synced_file();
+            file.write(DATA_SEQUENCE_AT, &[self.data_sequence.load(Ordering::Relaxed)]);
+            file.write(SEQUENCE_AT, &[self.sequence.load(Ordering::Relaxed)]);
         }
     }
 
-    /// Notes the newest durable record of the journal. As with [`Self::raise_watermark`], an old
-    /// one does no harm.
+    /// Notes the newest durable record of the journal.
     pub fn note_promised(&self, record: Record) {
-        if self.without_sync {
-            return;
+        if !self.without_sync {
+            self.synced_file().write(PROMISED_AT, &record);
         }
-        let mut bytes = record.map(u64::to_le_bytes).concat();
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        if let Err(error) = self.watermark.write_all_at(&bytes, PROMISED_AT) {
-            tracing::debug!(%error, "SYNCED not written");
-        }
-    }
-
-    /// What was noted last.
-    pub fn promised(&self) -> Option<Record> {
-        let mut bytes = [0; 28];
-        self.watermark.read_exact_at(&mut bytes, PROMISED_AT).ok()?;
-        let (record, checksum) = bytes.split_at(24);
-        let number = |at: usize| u64::from_le_bytes(record[at * 8..at * 8 + 8].try_into().expect("eight bytes"));
-        (checksum == crc32c::crc32c(record).to_le_bytes()).then(|| [0, 1, 2].map(number))
     }
 }

@@ -1,0 +1,101 @@
+//! Hands a Db to sled, which writes to it from the first moment.
+
+use super::{Disk, RingName, guarded};
+use crate::engine::files::{disable_copy_on_write, failed, keep_owner, sync_directory};
+use crate::engine::sled_reader::SEGMENT_BYTES;
+use crate::engine::{Options, pages};
+use crate::error::StorageError;
+use std::fs::{self, File, OpenOptions};
+use std::path::Path;
+use std::sync::Arc;
+
+/// How often opening is retried while our own previous Db still holds sled's lock, and the pause
+/// between two tries: 2 s in all.
+const LOCK_TRIES: usize = 200;
+const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
+
+/// What is open for writing.
+pub struct Writable {
+    pub db: sled::Db,
+    pub log: sled::Tree,
+    pub state: sled::Tree,
+    /// The file `SYNCED`.
+    pub watermark: Arc<File>,
+}
+
+impl Disk {
+    /// Creates an empty Db at `path`.
+    pub fn create(path: &Path, options: &Options) -> Result<Self, StorageError> {
+        fs::create_dir_all(path).map_err(failed("create", path))?;
+        let file_path = path.join("db");
+        let file = File::create_new(&file_path).map_err(failed("create", &file_path))?;
+        disable_copy_on_write(&file);
+        let disk = Self::new(path, file, options);
+        disk.open_sled(options)?;
+        Ok(disk)
+    }
+
+    /// Lets sled open a Db that has been verified. Does nothing with one that was just created.
+    pub fn make_writable(&self, options: &Options) -> Result<(), StorageError> {
+        let mut stored = self.stored.write();
+        let Some(reader) = stored.as_ref().map(|stored| &stored.reader) else { return Ok(()) };
+        pages::forget_end(&self.path).map_err(failed("write", &self.path))?;
+        let entries = fs::read_dir(&*self.path).map_err(failed("list", &self.path))?.flatten().map(|entry| entry.path());
+        let unfinished = entries.filter(|path| path.extension().is_some_and(|extension| extension == "generating"));
+        for path in unfinished.chain(reader.foreign_snapshots().iter().cloned()) {
+            fs::remove_file(&path).map_err(failed("remove", &path))?;
+        }
+        sync_directory(&self.path).map_err(failed("sync", &self.path))?;
+        self.open_sled(options)?;
+        reader.check_recovery()?;
+        *stored = None;
+        Ok(())
+    }
+
+    fn open_sled(&self, options: &Options) -> Result<(), StorageError> {
+        let config = sled::Config::new().path(&*self.path).cache_capacity(options.cache_bytes);
+        let config = config.segment_size(SEGMENT_BYTES).flush_every_ms(None);
+        let (db, log, state) = guarded(&self.path, "database", || {
+            let db = open_unlocked(&config)?;
+            let (log, state) = (db.open_tree(RingName::Log.tree())?, db.open_tree(RingName::State.tree())?);
+            db.flush()?;
+            Ok((db, log, state))
+        })?;
+        let path = self.path.join("SYNCED");
+        let watermark = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(failed("open", &path))?;
+        self.writable.get_or_init(|| Writable { db, log, state, watermark: Arc::new(watermark) });
+        keep_owner(&self.path);
+        fs::read_dir(&*self.path).into_iter().flatten().flatten().for_each(|entry| keep_owner(&entry.path()));
+        self.settle()
+    }
+
+    /// Makes durable what sled has written while it opened.
+    fn settle(&self) -> Result<(), StorageError> {
+        self.file.sync_all().map_err(failed("sync", &self.path))?;
+        if let Ok(file) = File::open(self.path.join("conf")) {
+            file.sync_all().map_err(failed("sync", &self.path))?;
+        }
+        let blobs = self.path.join("blobs");
+        for directory in [Some(&*blobs).filter(|blobs| blobs.exists()), Some(&*self.path), self.path.parent()].into_iter().flatten() {
+            sync_directory(directory).map_err(failed("sync", directory))?;
+        }
+        Ok(())
+    }
+}
+
+/// Opens sled's Db, and waits while its file is locked: sled's pool threads may hold the file a
+/// moment longer than the Db that was dropped. It can't be another process, since we hold the lock
+/// of the member directory.
+pub fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
+    for _ in 0..LOCK_TRIES {
+        match config.open() {
+            Err(sled::Error::Io(error))
+                if error.kind() == std::io::ErrorKind::Other && error.to_string().contains("could not acquire lock") =>
+            {
+                std::thread::sleep(LOCK_PAUSE);
+            }
+            opened => return opened,
+        }
+    }
+    config.open()
+}

@@ -1,0 +1,86 @@
+//! Starts a store that has been verified. This is the first moment at which anything in its
+//! directory is overwritten or removed.
+
+use super::disk::{INSERTED_BYTES_MIN, RingName, UNSYNCED_BYTES_MAX};
+use super::headroom::free_reserve;
+use super::journal::{self, Replayed};
+use super::writer::Writer;
+use super::{Engine, Recovered, checkpoint};
+use crate::error::StorageError;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::{Builder, JoinHandle};
+
+/// With less space than this a Db may not open.
+const OPEN_BYTES: u64 = 8 << 20;
+/// With less than this even without the reserve, the headroom is given back too. The writer takes
+/// again what is left of it.
+const FULL_BYTES: u64 = 1 << 20;
+
+/// A store that was read and found intact. If this is dropped, its files stay as they are.
+pub struct Verified {
+    /// It can be read. Whatever is queued waits for [`Self::start`].
+    pub engine: Engine,
+    /// What was found, the journal included.
+    pub recovered: Recovered,
+    pub(super) writer: Writer,
+    /// The slots of what a crash has left half-done.
+    pub(super) wiped: Vec<(RingName, u32)>,
+    pub(super) journal: Option<Replayed>,
+}
+
+impl Verified {
+    /// Repairs what a crash has left, removes leftovers and starts the writer; with
+    /// [`super::Options::read_only`] none of that.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn start(self) -> Result<(Engine, Recovered), StorageError> {
+        let Self { engine, recovered, writer, wiped, journal } = self;
+        let shared = engine.shared();
+        let (directory, headway) = (&shared.directory, &shared.options.headway);
+        if shared.options.read_only {
+            shared.queue.close();
+            headway.end();
+            return Ok((engine, recovered));
+        }
+        headway.begin("opening the data file", 0, 0);
+        directory.remove_others(Some(shared.current_db.load(Ordering::Acquire)))?;
+        // sled writes a small file when it opens a Db.
+        if directory.free_bytes().is_some_and(|free| free < OPEN_BYTES) {
+            free_reserve(directory.path());
+        }
+        if directory.free_bytes().is_some_and(|free| free < FULL_BYTES) {
+            writer.disk.release_ahead();
+        }
+        writer.disk.make_writable(&shared.options)?;
+        for slots in wiped.chunks(UNSYNCED_BYTES_MAX / INSERTED_BYTES_MIN) {
+            slots.iter().try_for_each(|(ring, slot)| writer.disk.mark(*ring, *slot))?;
+            writer.disk.sync()?;
+        }
+        writer.raise_watermark();
+        *engine.inner.thread.lock() = Some(spawn(writer)?);
+        match journal {
+            Some(journal) => journal.retire(&engine)?,
+            None => directory.forget_journal(),
+        }
+        journal::remove_unnamed(directory.path());
+        shared.is_open.store(true, Ordering::Relaxed);
+        headway.end();
+        Ok((engine, recovered))
+    }
+}
+
+/// Starts the writer thread, and the checkpoint thread, which ends with it.
+fn spawn(writer: Writer) -> Result<JoinHandle<()>, StorageError> {
+    let no_thread = |task| move |error: std::io::Error| StorageError::NoThread { task, detail: error.to_string() };
+    let [shared, for_checkpoints, for_writer] = [(); 3].map(|()| Arc::clone(&writer.shared));
+    let checkpoints = Builder::new().name("rusd-checkpoint".into()).spawn(move || checkpoint::run(&for_checkpoints));
+    let checkpoints = checkpoints.map_err(no_thread("checkpoints"))?;
+    let thread = Builder::new().name("rusd-writer".into()).spawn(move || {
+        writer.run();
+        for_writer.checkpoints.stop();
+        let _ = checkpoints.join();
+    });
+    thread.inspect_err(|_| shared.checkpoints.stop()).map_err(no_thread("writer"))
+}
