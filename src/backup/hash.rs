@@ -2,17 +2,16 @@
 //! dir of a rusd.
 
 use super::contents::{self, ContentsError};
-use super::import::{self, Nobody};
-use super::rewrite::{Patience, locked};
+use super::inspect::open_rusd;
+use super::rewrite::{Patience, locked, when_unlocked};
 use crate::identity;
 use bytes::Bytes;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError as DatabaseError};
 use rusd_etcdfiles::schema::{self, Revision};
 use rusd_storage::mvcc::ReadError;
-use rusd_storage::{Rejection, StorageError, raft};
+use rusd_storage::{Rejection, StorageError};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
-use std::sync::Arc;
 
 /// Why there is no hash.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +51,7 @@ pub fn of(path: &Path, revision: i64, patience: Patience) -> Result<(u32, i64, i
 }
 
 fn of_rusd(member: &Path, revision: i64, patience: Patience) -> Result<(u32, i64, i64), HashError> {
-    let opened = super::rewrite::open_rusd(member, import::options(), patience, |options| raft::open(member, options, Arc::new(Nobody)))?;
+    let opened = when_unlocked(member, patience, || open_rusd(member))?;
     let hashed = opened.state.store().hash_kv(revision);
     opened.engine.close()?;
     match hashed {

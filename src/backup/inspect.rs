@@ -1,19 +1,16 @@
-//! Looks into a snapshot file or a data dir, of rusd or etcd. A store of rusd's is opened as at a
-//! start, which mends what a crash has left; nothing else is changed.
+//! Looks into a snapshot file or a data dir, of rusd or etcd, and changes nothing.
 
 use super::contents::ContentsError;
 use super::export::ExportError;
-use super::import::Nobody;
 use super::recognize::{Unfit, recognize};
 use super::status::Status;
 use crate::identity;
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{Log, WalError};
-use rusd_storage::raft::{self, Opened, Options};
+use rusd_storage::raft::{self, Opened};
 use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// Why nothing can be told.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +40,7 @@ impl From<ReadError> for InspectError {
 pub struct Inspected {
     /// The figures.
     pub status: Status,
-    /// Entries of the log that the next start may add to them.
+    /// Entries of the log that aren't known to be committed. The next start may add them.
     pub to_apply: u64,
 }
 
@@ -101,9 +98,10 @@ pub(super) fn locate(path: &Path) -> Result<Place, InspectError> {
     member.map(Place::Rusd).ok_or_else(|| InspectError::Neither(path.into()))
 }
 
-/// Opens the store of a member that is stopped.
+/// Opens the store of a member that is stopped, read-only.
 pub(super) fn open_rusd(member: &Path) -> Result<Opened, StorageError> {
-    raft::open(member, Options { memory_bytes: super::import::MEMORY_BYTES, ..Options::default() }, Arc::new(Nobody))
+    let id = identity::load(member).ok().flatten().map(|stored| stored.member_id);
+    raft::inspect(member, id, super::import::MEMORY_BYTES)
 }
 
 fn inspect_rusd(member: &Path, depth: Option<usize>) -> Result<Inspected, InspectError> {

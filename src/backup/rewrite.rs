@@ -54,7 +54,7 @@ pub fn defragment(data_dir: &Path, patience: Patience) -> Result<(), RewriteErro
     let path = member.join("snap/db");
     if identity::is_there(&member) && !path.exists() {
         let options = raft::Options { defragment_from_bytes: Some(1), ..import::options() };
-        let opened = open_rusd(&member, options, patience, |options| raft::open(&member, options, Arc::new(Nobody)))?;
+        let opened = when_unlocked(&member, patience, || raft::open(&member, options.clone(), Arc::new(Nobody)))?;
         return Ok(opened.engine.close()?);
     }
     let database = lock(&path, patience)?;
@@ -65,15 +65,10 @@ pub fn defragment(data_dir: &Path, patience: Patience) -> Result<(), RewriteErro
 }
 
 /// Opens the store of a rusd as soon as nobody else uses it.
-pub fn open_rusd<T>(
-    member: &Path,
-    options: raft::Options,
-    patience: Patience,
-    open: impl Fn(raft::Options) -> Result<T, StorageError>,
-) -> Result<T, StorageError> {
+pub fn when_unlocked<T>(member: &Path, patience: Patience, open: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
     let begin = Instant::now();
     loop {
-        match open(options.clone()) {
+        match open() {
             Err(StorageError::Locked(_)) if patience.is_none_or(|patience| begin.elapsed() < patience) => {
                 tracing::debug!(path = %member.display(), "waiting until nobody uses the data dir");
                 std::thread::sleep(PAUSE);

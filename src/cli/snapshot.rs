@@ -85,8 +85,7 @@ fn status() -> Command {
 fn check() -> Command {
     Command::new("check")
         .about("Read all of a snapshot, or of the data dir of a member that is stopped, and tell whether it is whole")
-        .after_help("Both may be rusd's or etcd's. A data dir of rusd's is opened as at a start, which mends what a crash has left; nothing else is changed. \
-             The code is 0 if all is well, else 1.")
+        .after_help("Both may be rusd's or etcd's. Nothing is changed, so a read-only mount will do. The code is 0 if all is well, else 1.")
         .arg(file())
 }
 
@@ -180,7 +179,7 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
     Ok(print(&format!("{} is whole: revision {revision}, {total_key} keys, {}\n", path.display(), human(total_size))))
 }
 
-/// After a crash the log may have more than the state.
+/// The log of a member of a cluster may end with entries that weren't committed yet.
 fn tell_of_log(to_apply: u64) {
     if to_apply > 0 {
         tell(&format!("The log has {to_apply} more entries, which the next start of the member may add.\n"));

@@ -98,15 +98,25 @@ struct Scratch {
 
 impl Scratch {
     fn new(directory: &Path) -> io::Result<Self> {
+        let mounts = mounts::all();
+        if mounts::of(&mounts, directory).is_some_and(|mount| SYNC_WITHOUT_NAME.contains(&mount.kind.as_str()))
+            && let Ok(file) = OpenOptions::new().write(true).mode(0o600).custom_flags(libc::O_TMPFILE).open(directory)
+        {
+            return Ok(Self { file, name: None });
+        }
+        // A name is kept out of a data dir, unless that is the top of its file system.
+        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+        let above = directory.join("..");
+        let outside =
+            (directory.join("member").exists() && device(&above) == device(directory)).then(|| Self::named(&above).ok()).flatten();
+        outside.map_or_else(|| Self::named(directory), Ok)
+    }
+
+    fn named(directory: &Path) -> io::Result<Self> {
         let path = directory.join(NAME);
         // A process that was killed may have left it.
         let _ = fs::remove_file(&path);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-        let mounts = mounts::all();
-        if mounts::of(&mounts, directory).is_some_and(|mount| SYNC_WITHOUT_NAME.contains(&mount.kind.as_str())) {
-            fs::remove_file(&path)?;
-            return Ok(Self { file, name: None });
-        }
         NAMED.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(path.clone());
         Ok(Self { file, name: Some(path) })
     }
@@ -216,6 +226,7 @@ mod tests {
     fn a_measurement_leaves_nothing() {
         let directory = tempfile::tempdir().expect("a directory");
         std::fs::write(directory.path().join(NAME), "left by one that was killed").expect("it writes");
+        drop(Scratch::named(directory.path()).expect("it takes that name"));
         let times = measure(directory.path(), Duration::from_millis(1)).expect("it measures");
         assert!(!times.0.is_empty());
         assert_eq!(fs::read_dir(directory.path()).expect("it lists").count(), 0);
