@@ -110,6 +110,8 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
 fn refuse_unwritable(directory: &Path) -> Result<(), BootstrapError> {
     let path = directory.join(".touch");
     let tried = std::fs::write(&path, b"").and_then(|()| std::fs::remove_file(&path));
+    // XFS and btrfs refuse even an empty file when they are full. A store has a reserve for that.
+    let tried = tried.or_else(|error| if error.kind() == std::io::ErrorKind::StorageFull { Ok(()) } else { Err(error) });
     tried.map_err(|error| BootstrapError::Unwritable { path, error })
 }
 
