@@ -37,11 +37,19 @@ impl Disk {
     /// # Errors
     /// There are no root rights, or no loop devices.
     pub fn new(directory: &Path, name: &str, size_mib: u32) -> Result<Self, String> {
+        Self::formatted(directory, name, size_mib, "mkfs.ext4 -q -F")
+    }
+
+    /// The same with the file system that this command makes.
+    ///
+    /// # Errors
+    /// As above, or the system lacks that command or that file system.
+    pub fn formatted(directory: &Path, name: &str, size_mib: u32, mkfs: &str) -> Result<Self, String> {
         let mut disk =
             Self { image: directory.join(format!("{name}.image")), mount: directory.join(format!("{name}.disk")), mounted: false };
         std::fs::create_dir(&disk.mount).map_err(|error| error.to_string())?;
         run(&format!("truncate -s {size_mib}M"), &[&disk.image])?;
-        run("mkfs.ext4 -q -F", &[&disk.image])?;
+        run(mkfs, &[&disk.image])?;
         disk.mount()?;
         Ok(disk)
     }
@@ -91,6 +99,16 @@ impl Disk {
             while file.write_all(&vec![1; block]).is_ok() {}
         }
         let _ = file.sync_all();
+    }
+
+    /// Takes whatever is free by now, also what a file system frees only when it is synced.
+    #[allow(dead_code)] // Only `tests/space` uses it.
+    pub fn top_up(&self) {
+        let mut file = File::options().create(true).append(true).open(self.ballast()).expect("a file");
+        for block in [1 << 20, 4096, 4096] {
+            while file.write_all(&vec![1; block]).is_ok() {}
+            let _ = run("sync -f", &[&self.mount]);
+        }
     }
 
     /// Fills the disk, except for this many MiB.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `quota` | `--quota-backend-bytes` and the NOSPACE alarm, the same with etcd and rusd |
 //! | `small_disks` | members on disks that fill up, and come back without a larger one |
+//! | `file_systems` | a full XFS or btrfs, and a full disk of `--wal-dir` |
 //! | `reserve` | what a disk keeps for root |
 //! | `reclaim` | files that shrink by themselves and by `defrag`, under writes |
 
@@ -11,6 +12,7 @@
 #[path = "../fault/disk.rs"]
 mod disk;
 
+mod file_systems;
 mod quota;
 mod reclaim;
 mod reserve;

@@ -1,7 +1,6 @@
-//! Damages sled's file. sled itself may repair what it can't read, so the file isn't compared
-//! afterwards, but the member must refuse it at every start.
+//! Damages sled's file. The member must refuse it at every start, and leave it as it is.
 
-use crate::store_faults::store::{Store, alter, refusal};
+use crate::store_faults::store::{Store, alter, differences, refusal, tree};
 
 const ADVICE: &str = "Replace this member (rusd replace NAME) and start it with an empty data dir, or restore from a backup";
 
@@ -11,6 +10,7 @@ async fn refused_or_whole(store: &mut Store, case: &str, damage: impl FnOnce(&mu
     store.restore();
     let (path, directory) = (store.file("db-1/db"), store.file("db-1").display().to_string());
     alter(&path, damage);
+    let before = tree(store.data_dir());
     store.cluster.start(0);
     let begun = store.cluster.begins_or_ends(0).await;
     if begun {
@@ -22,6 +22,7 @@ async fn refused_or_whole(store: &mut Store, case: &str, damage: impl FnOnce(&mu
     for again in ["", ", again"] {
         refusal(&format!("{case}{again}"), &store.ends(), &[&directory, "is damaged", ADVICE]);
     }
+    assert_eq!(differences(&before, &tree(store.data_dir())), Vec::<String>::new(), "{case}");
     true
 }
 

@@ -1,12 +1,14 @@
 //! `--wal-dir`: what an answer waits for is on that disk. The flag may come, go, and name another
 //! directory; nothing is lost by that.
 
-use crate::harness::PATIENCE;
+use crate::fault::disk::Disk;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::store_faults::store::refusal;
+use crate::harness::{PATIENCE, eventually, skipped};
+use crate::store_faults::store::{copy, refusal};
 use std::fs::{File, TryLockError};
+use std::io::Read;
 use std::path::Path;
 
 /// How many journals are in use here. One that a killed member has left where the next start wasn't
@@ -55,6 +57,42 @@ async fn a_log_that_is_away_is_waited_for() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     assert_eq!(Client::patient(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
+}
+
+/// The disk of the log comes back from a power cut as it was some writes before.
+#[tokio::test]
+async fn an_older_log_is_refused_after_a_power_cut() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let mut disk = match Disk::new(cluster.root(), "data", 200) {
+        Ok(disk) => disk,
+        Err(error) => return skipped("an older log after a power cut", &error),
+    };
+    let [log, older, image] = ["log", "older", "data.image"].map(|name| cluster.root().join(name));
+    cluster.members[0].data_dir = disk.path().join("data");
+    cluster.members[0].flags = vec![format!("--wal-dir={}", log.display())];
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    let client = Client::patient(&cluster.members[0].client_url());
+    copy(&log, &older);
+    for number in 0..5 {
+        client.put("k", format!("{number}")).await.expect("a put");
+    }
+    let synced = disk.path().join("data/member/db-1/SYNCED");
+    eventually("a checkpoint on the device", || async {
+        let (synced, mut image, mut block) = (std::fs::read(&synced).ok()?, File::open(&image).ok()?, [0; 1024]);
+        std::iter::from_fn(|| image.read_exact(&mut block).ok().map(|()| block.starts_with(&synced))).find(|found| *found)
+    })
+    .await;
+    disk.cut();
+    cluster.kill(0);
+    disk.repower();
+    let flags = std::mem::replace(&mut cluster.members[0].flags, vec![format!("--wal-dir={}", older.display())]);
+    refusal("with an older log", &run(cluster.command(0), PATIENCE), &["newest writes", "there were more"]);
+    cluster.members[0].flags = flags;
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    assert_eq!(Client::patient(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"4".to_vec()));
+    cluster.kill(0);
 }
 
 /// The database itself is whole, and there may be no other copy of it.
