@@ -9,7 +9,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # What counts as released last. Set this to the new commit after each release, and run
 # `make keep-store`.
-commit="${RELEASE:-ddd975923d363476a213120f2421b9c962f18fb4}"
+commit="${RELEASE:-2e5de2a075b1ae01edbf2a733753fcf30c61cba9}"
 kept="${XDG_CACHE_HOME:-$HOME/.cache}/rusd-releases/$commit"
 if [ ! -x "$kept/rusd" ]; then
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then

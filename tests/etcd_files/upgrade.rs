@@ -8,7 +8,7 @@ use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
 use crate::harness::{PATIENCE, eventually, rusd, skipped};
 use rusd::pb::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
-use rusd::pb::etcdserverpb::{DowngradeRequest, MoveLeaderRequest};
+use rusd::pb::etcdserverpb::{DefragmentRequest, DowngradeRequest, MoveLeaderRequest};
 use rusd::pb::inspect::OverviewRequest;
 use rusd::pb::inspect::inspect_client::InspectClient;
 use std::path::PathBuf;
@@ -76,6 +76,40 @@ async fn members_are_updated_one_by_one_under_load() {
     cluster.start(2);
     cluster.wait_ready(2).await;
     assert_eq!(cluster.client(2).get("w/last").await.expect("an answer"), Some(Vec::new()));
+}
+
+/// Nobody sends the only member a snapshot, so the old release has to read what this one has
+/// written. Each kind of last write before a clean stop is tried.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the released build: make upgrade"]
+async fn the_only_member_goes_back_after_each_clean_stop() {
+    let Some(old) = release(None) else { return };
+    let mut cluster = Cluster::prepare(1, &["--snapshot-count=50"]);
+    let url = cluster.members[0].client_url();
+    for last in ["writes", "nothing", "a defragmentation", "a start after a kill"] {
+        cluster.members[0].program = rusd();
+        cluster.start(0);
+        cluster.wait_ready(0).await;
+        match last {
+            "writes" => fill(&Client::patient(&url), 300, &mut rng()).await,
+            "a defragmentation" => drop(Client::patient(&url).maintenance.defragment(DefragmentRequest {}).await.expect("defragmented")),
+            "a start after a kill" => {
+                Client::patient(&url).put("killed", "v").await.expect("a put");
+                cluster.kill(0);
+                cluster.start(0);
+                cluster.wait_ready(0).await;
+            }
+            _ => {}
+        }
+        let expected = stock(&Client::patient(&url)).await;
+        assert!(cluster.terminate(0).await.success(), "after {last}");
+        cluster.members[0].program.clone_from(&old);
+        cluster.start(0);
+        assert!(cluster.begins_or_ends(0).await, "after {last}: {}", cluster.log(0));
+        assert_eq!(stock(&Client::patient(&url)).await, expected, "after {last}");
+        Client::patient(&url).put(last, "by the old release").await.expect("a put");
+        assert!(cluster.terminate(0).await.success(), "after {last}");
+    }
 }
 
 /// What the old members can't read isn't written before all are new. From then on there
