@@ -187,7 +187,7 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
         10 => return alarm(etcd::AlarmRequest::decode(data)?),
         11 => {
             let checkpoints = etcd::LeaseCheckpointRequest::decode(data)?.checkpoints;
-            let items = checkpoints.into_iter().map(|one| Item { id: one.id, remaining_ttl_secs: one.remaining_ttl });
+            let items = checkpoints.into_iter().map(|one| Item { id: one.id, remaining_ttl_secs: one.remaining_ttl, granted: 0 });
             Command::LeaseCheckpoint(command::LeaseCheckpoint { items: items.collect() })
         }
         // Most of these only read. Tokens end with the members that know them, and the last one is

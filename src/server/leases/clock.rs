@@ -23,6 +23,9 @@ const REFUSED_RETRY: Duration = Duration::from_millis(500);
 const CHECKPOINT_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// It doesn't go into the log more often than this.
 const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// A leader that resumes from a checkpoint adds its election timeout, but at least this much. So
+/// this is all that a checkpoint may leave out: the next leader may have other flags.
+const EXTENSION_MIN: Duration = Duration::from_secs(1);
 /// How many leases one entry about remaining times holds.
 const CHECKPOINT_BATCH: usize = 1000;
 /// How many such entries a leader writes when it goes. Its successor must not have
@@ -134,12 +137,12 @@ impl Deadline {
         self.settled.take().into_iter().for_each(|settled| settled.cancel());
     }
 
-    /// The remaining time for the log, if it tells anything there. It is less by the `extension`
-    /// that a new leader adds: else a lease would gain more by each change of leaders than rounding
-    /// needs. 0 would mean that there is nothing in the log.
+    /// The remaining time for the log, if it tells anything there. It leaves out what every new
+    /// leader adds, so that a lease gains little by each change of leaders. An older release adds
+    /// only its own `extension`. 0 would mean that there is nothing in the log.
     fn remaining_ttl_secs(&self, now: Instant, extension: Duration) -> Option<i64> {
         let left = self.at.saturating_duration_since(now);
-        let told = left.saturating_sub(extension);
+        let told = left.saturating_sub(extension.min(EXTENSION_MIN));
         let secs = (told.as_secs() + u64::from(told.subsec_nanos() > 0)).max(1) as i64;
         let tells_something = self.end == End::Open && self.checkpoint != Checkpoint::Proposing && !left.is_zero() && secs < self.ttl_secs;
         tells_something.then_some(secs)
@@ -264,8 +267,11 @@ impl Clock {
     /// times go into the log soon, because leaders may crash often.
     pub fn promote(&mut self, leases: &[state::Lease]) {
         let extension = self.extension;
-        let left = |lease: &state::Lease| if lease.remaining_ttl_secs > 0 { lease.remaining_ttl_secs } else { lease.ttl_secs };
-        let mut ends: Vec<(Duration, &state::Lease)> = leases.iter().map(|lease| (secs(left(lease)) + extension, lease)).collect();
+        let left = |lease: &state::Lease| match lease.remaining_ttl_secs {
+            ..=0 => secs(lease.ttl_secs) + extension,
+            remaining => secs(remaining) + extension.max(EXTENSION_MIN),
+        };
+        let mut ends: Vec<(Duration, &state::Lease)> = leases.iter().map(|lease| (left(lease), lease)).collect();
         ends.sort_unstable_by_key(|(left, lease)| (*left, lease.id));
         let spread = ends.len() >= SPREAD_FROM;
         // The earliest moment the next end may have, so that ends keep a distance of 1/750 s.
@@ -331,7 +337,7 @@ impl Clock {
                 pause = interval(secs(deadline.ttl_secs));
                 if let Some(remaining_ttl_secs) = deadline.remaining_ttl_secs(self.now, self.extension) {
                     deadline.checkpoint = Checkpoint::Proposing;
-                    items.push(lease_checkpoint::Item { id, remaining_ttl_secs });
+                    items.push(lease_checkpoint::Item { id, remaining_ttl_secs, granted: deadline.granted });
                 }
             }
             self.schedule_checkpoint(id, pause);
@@ -350,8 +356,11 @@ impl Clock {
         for (_, _, id) in &told {
             self.leases.entry(*id).and_modify(|deadline| deadline.checkpoint = Checkpoint::Proposing);
         }
-        let item =
-            |(remaining_ttl_secs, _, id): &(i64, i64, i64)| lease_checkpoint::Item { id: *id, remaining_ttl_secs: *remaining_ttl_secs };
+        let item = |&(remaining_ttl_secs, _, id): &(i64, i64, i64)| lease_checkpoint::Item {
+            id,
+            remaining_ttl_secs,
+            granted: self.leases[&id].granted,
+        };
         told.chunks(CHECKPOINT_BATCH).map(|part| part.iter().map(item).collect()).collect()
     }
 
@@ -392,7 +401,7 @@ impl Clock {
             deadline.settle();
         } else {
             // The id was granted anew meanwhile. What was written is about the earlier lease, but
-            // stands with this one.
+            // members of older releases have stored it with this one.
             deadline.checkpoint = Checkpoint::Proposing;
             self.clears.push(id);
         }

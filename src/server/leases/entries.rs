@@ -67,7 +67,10 @@ impl Leases {
     /// Writes remaining times to the log. If the entry fails, they may be there all the same.
     pub(super) async fn checkpoint(self: Arc<Self>, items: Vec<lease_checkpoint::Item>, term: u64) {
         let ids: Vec<i64> = items.iter().map(|item| item.id).collect();
-        if let Err(error) = self.write(items, term).await {
+        let items = self.of_current_grants(items);
+        if !items.is_empty()
+            && let Err(error) = self.write(items, term).await
+        {
             warn!(%error, "the remaining times of leases may not be in the log");
         }
         let mut clock = self.clock.lock();
@@ -77,10 +80,21 @@ impl Leases {
         self.hurry_clears(&clock);
     }
 
+    /// Drops the items of leases that were revoked, which the clock notices only later. The others
+    /// name their grant, because a revoke and a new grant may still precede them in the log.
+    fn of_current_grants(&self, mut items: Vec<lease_checkpoint::Item>) -> Vec<lease_checkpoint::Item> {
+        // An imported lease has no grant index. Any later grant of its id follows this index, which
+        // must be read before the lease is looked up.
+        let applied = self.state.applied_index();
+        items.retain(|item| self.state.lease(item.id, false).is_some_and(|(lease, _)| lease.granted == item.granted));
+        items.iter_mut().filter(|item| item.granted == 0).for_each(|item| item.granted = applied);
+        items
+    }
+
     /// Takes remaining times out of the log. Whoever wants to renew one of these
     /// leases waits for it.
     pub(super) async fn clear(self: Arc<Self>, ids: Vec<i64>, term: u64) {
-        let items = ids.iter().map(|id| lease_checkpoint::Item { id: *id, remaining_ttl_secs: 0 }).collect();
+        let items = ids.iter().map(|id| lease_checkpoint::Item { id: *id, remaining_ttl_secs: 0, granted: 0 }).collect();
         let left = match self.write(items, term).await {
             Ok(()) => Checkpoint::None,
             Err(error) => {

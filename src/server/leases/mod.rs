@@ -18,9 +18,10 @@
 //! whole time again, and where they come often, the lock of a dead owner would never end. Leases
 //! that are renewed in time cost no entry, but for a few after a change of leaders.
 //!
-//! Why no promise breaks: "TTL seconds from `t`" is said only by a leader that a quorum has
-//! followed until less than an election timeout before `t`. So a successor starts its clock later
-//! than that moment, and counts the whole TTL plus an election timeout.
+//! Why no promise breaks: a keep-alive that arrives at `t` is answered only after a quorum has
+//! confirmed the leader later than `t`. So a successor starts its clock after `t`, and counts the
+//! whole TTL, or at least what was left at a later checkpoint. Neither depends on the election
+//! timeout, which may differ between members and between starts.
 //!
 //! A clock belongs to a term, not to a moment in which a quorum is heard: a leader that hears none
 //! for a while may go on in the same term, and so may all that it has put into the log. What can
@@ -43,7 +44,7 @@
 //!   it led before (`enable_leader_restore`).
 //! - **A client revokes the lease and grants its id anew.** The new one has a deadline of its own,
 //!   because the decision was about another lease. A revoke that waits for its turn is dropped, and
-//!   one that is under way names the grant that it is about.
+//!   a revoke or a checkpoint that is under way names the grant that it is about.
 
 mod clock;
 mod entries;
@@ -84,6 +85,8 @@ pub trait LeaseState: Send + Sync + 'static {
     fn leases(&self) -> Vec<state::Lease>;
     /// One lease, with its keys if asked.
     fn lease(&self, id: i64, keys: bool) -> Option<(state::Lease, Vec<bytes::Bytes>)>;
+    /// The index of the last applied log entry.
+    fn applied_index(&self) -> u64;
 }
 
 impl LeaseState for rusd_storage::apply::State {
@@ -92,6 +95,9 @@ impl LeaseState for rusd_storage::apply::State {
     }
     fn lease(&self, id: i64, keys: bool) -> Option<(state::Lease, Vec<bytes::Bytes>)> {
         self.lease(id, keys)
+    }
+    fn applied_index(&self) -> u64 {
+        self.applied().map_or(0, |applied| applied.index)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests what the clock promises, with tokio's paused time and a simulated log.
 
+mod checkpoints;
 mod leaders;
 
 use super::*;
@@ -69,9 +70,9 @@ impl Cluster {
             }
             proposal::Command::LeaseCheckpoint(checkpoint) => {
                 for item in &checkpoint.items {
-                    if let Some(lease) = leases.get_mut(&item.id) {
-                        lease.remaining_ttl_secs = item.remaining_ttl_secs;
-                    }
+                    let mut lessor = rusd_storage::lessor::Lessor::default();
+                    leases.get(&item.id).into_iter().for_each(|lease| lessor.upsert(*lease));
+                    leases.extend(lessor.checkpoint(item.id, item.granted, item.remaining_ttl_secs).map(|lease| (lease.id, lease)));
                 }
             }
             other => panic!("unexpected {other:?}"),
@@ -86,6 +87,9 @@ impl LeaseState for Cluster {
     }
     fn lease(&self, id: i64, _: bool) -> Option<(state::Lease, Vec<bytes::Bytes>)> {
         self.leases.lock().get(&id).map(|lease| (*lease, Vec::new()))
+    }
+    fn applied_index(&self) -> u64 {
+        self.grants.load(Ordering::SeqCst)
     }
 }
 
@@ -148,7 +152,10 @@ impl Drop for Scene {
 
 impl Scene {
     fn new(cluster: Arc<Cluster>) -> Self {
-        let leases = Leases::new(cluster.clone(), cluster.clone(), ELECTION, Duration::from_secs(7));
+        Self::with_election_timeout(cluster, ELECTION)
+    }
+    fn with_election_timeout(cluster: Arc<Cluster>, timeout: Duration) -> Self {
+        let leases = Leases::new(cluster.clone(), cluster.clone(), timeout, Duration::from_secs(7));
         let cancel = CancellationToken::new();
         tokio::spawn(leases.clone().run(cancel.clone()));
         Self { cluster, leases, cancel }
@@ -419,40 +426,6 @@ async fn what_is_answered_late_is_renewed_late() {
     assert_eq!(answers.expect("leads"), [0, 2]);
     let asked = scene.leases.time_to_live(8, false).await.expect("leads").expect("exists");
     assert!(asked.ttl_secs >= 1, "two seconds since the answer aren't over: {asked:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn each_lease_is_cleared_of_its_own_checkpoint() {
-    let scene = Scene::leading();
-    after(0.1).await;
-    scene.grant(7, 1000);
-    after(10.0).await;
-    scene.grant(8, 1000);
-    let remaining = |id| scene.cluster.leases.lock()[&id].remaining_ttl_secs;
-    while scene.cluster.log.lock().len() < 2 {
-        after(0.001).await;
-    }
-    assert!(remaining(7) > 0 && remaining(8) == 0, "the second one's is under way");
-    assert_eq!(scene.renew_all(vec![7, 8]).await.expect("leads"), [1000, 1000]);
-    assert_eq!((remaining(7), remaining(8)), (0, 0), "the next leader must know nothing of them");
-    scene.cluster.lead(2);
-    let asked = scene.leases.time_to_live(8, false).await.expect("leads").expect("exists");
-    assert!(asked.ttl_secs >= 1000, "{asked:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_checkpoint_of_unknown_fate_is_cleared() {
-    let scene = Scene::leading();
-    after(0.1).await;
-    scene.grant(7, 1000);
-    scene.cluster.stuck.store(true, Ordering::SeqCst);
-    after(301.0).await;
-    assert!(scene.renew(7).await.is_err(), "what may be in the log isn't cleared");
-    scene.cluster.stuck.store(false, Ordering::SeqCst);
-    let lost = std::mem::take(&mut *scene.cluster.lost.lock());
-    lost.iter().for_each(|late| drop(scene.cluster.apply(late)));
-    assert_eq!(scene.renew(7).await.expect("leads"), 1000);
-    assert_eq!(scene.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
 }
 
 /// Nobody waits for the leases of others: neither those in one question, nor a healthy one

@@ -42,7 +42,7 @@ pub fn checkpoint(parts: &Parts, checkpoint: &LeaseCheckpoint) -> ApplyResult {
     for item in &checkpoint.items {
         // Clocks count on from it.
         let remaining = item.remaining_ttl_secs.clamp(0, TTL_SECS_MAX);
-        let changed = parts.lessor.write().checkpoint(item.id, remaining);
+        let changed = parts.lessor.write().checkpoint(item.id, item.granted, remaining);
         if let Some(lease) = changed {
             parts.delta(delta::Delta::Lease(lease));
         }

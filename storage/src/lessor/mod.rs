@@ -52,9 +52,14 @@ impl Lessor {
     }
 
     /// Stores the remaining time of a lease; 0 clears it. An unknown lease is ignored, as in etcd.
-    pub fn checkpoint(&mut self, id: i64, remaining_ttl_secs: i64) -> Option<Lease> {
+    ///
+    /// If the lease was granted after the log index `granted`, the time belongs to an earlier lease
+    /// with its id. The full TTL is stored then. That shortens nothing, and makes every leader
+    /// clear the checkpoint before a renewal: members of older releases have stored the wrong time.
+    pub fn checkpoint(&mut self, id: i64, granted: u64, remaining_ttl_secs: i64) -> Option<Lease> {
         let held = self.leases.get_mut(&id)?;
-        held.lease.remaining_ttl_secs = remaining_ttl_secs;
+        let is_stale = granted != 0 && held.lease.granted > granted;
+        held.lease.remaining_ttl_secs = if is_stale { held.lease.ttl_secs } else { remaining_ttl_secs };
         Some(held.lease)
     }
 

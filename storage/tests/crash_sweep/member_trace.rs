@@ -184,7 +184,7 @@ impl Tracer {
             // This makes so many changes that an image follows, which makes all deltas
             // before it void.
             1 => {
-                let item = |n: i64| lease_checkpoint::Item { id: 1 + n % 3, remaining_ttl_secs: 1 + n % 59 };
+                let item = |n: i64| lease_checkpoint::Item { id: 1 + n % 3, remaining_ttl_secs: 1 + n % 59, granted: 0 };
                 self.apply(Kind::LeaseCheckpoint(LeaseCheckpoint { items: (0..30_100).map(item).collect() })).await;
             }
             _ => self.apply(Kind::LeaseGrant(LeaseGrant { id, ttl_secs: 60 })).await,

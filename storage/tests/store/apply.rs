@@ -159,7 +159,7 @@ async fn no_lease_has_more_time_than_there_can_be() {
     let (_directory, mut member) = member().await;
     member.apply(Kind::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 })).await.expect("a lease");
     for (said, kept) in [(i64::MAX, 9_000_000_000), (i64::MIN, 0), (30, 30)] {
-        let items = vec![lease_checkpoint::Item { id: 7, remaining_ttl_secs: said }];
+        let items = vec![lease_checkpoint::Item { id: 7, remaining_ttl_secs: said, granted: 0 }];
         member.apply(Kind::LeaseCheckpoint(LeaseCheckpoint { items })).await.expect("it is noted");
         assert_eq!(member.opened.state.lease(7, false).expect("it lives").0.remaining_ttl_secs, kept);
     }

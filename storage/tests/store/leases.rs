@@ -22,7 +22,7 @@ async fn member(leases: i64) -> (TempDir, Member) {
 /// Stores the remaining time of every lease, as a leader does from time to time.
 async fn checkpoint(member: &mut Member, leases: i64, remaining_ttl_secs: i64) {
     for first in (1..=leases).step_by(1000) {
-        let items = (first..first + 1000).map(|number| lease_checkpoint::Item { id: id(number), remaining_ttl_secs }).collect();
+        let items = (first..first + 1000).map(|number| lease_checkpoint::Item { id: id(number), remaining_ttl_secs, granted: 0 }).collect();
         member.apply(Kind::LeaseCheckpoint(LeaseCheckpoint { items })).await.expect("a checkpoint");
     }
 }

@@ -181,7 +181,7 @@ pub fn of(told: &Told, words: &mut Words<'_>, name: &str) -> Option<Kind> {
         "grant" => Kind::LeaseGrant(LeaseGrant { id: words.number(), ttl_secs: words.number() }),
         "revoke" => Kind::LeaseRevoke(LeaseRevoke { id: words.number() }),
         "checkpoint" => {
-            let item = lease_checkpoint::Item { id: words.number(), remaining_ttl_secs: words.number() };
+            let item = lease_checkpoint::Item { id: words.number(), remaining_ttl_secs: words.number(), granted: words.option("granted") };
             Kind::LeaseCheckpoint(LeaseCheckpoint { items: vec![item] })
         }
         "alarm" => alarm(words),

@@ -276,6 +276,8 @@ pub mod lease_checkpoint {
         pub id: i64,
         #[prost(int64, tag = "2")]
         pub remaining_ttl_secs: i64,
+        #[prost(uint64, tag = "3")]
+        pub granted: u64,
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

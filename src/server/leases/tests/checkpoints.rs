@@ -1,0 +1,97 @@
+//! A checkpoint never makes a lease end before its TTL.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn each_lease_is_cleared_of_its_own_checkpoint() {
+    let scene = Scene::leading();
+    after(0.1).await;
+    scene.grant(7, 1000);
+    after(10.0).await;
+    scene.grant(8, 1000);
+    let remaining = |id| scene.cluster.leases.lock()[&id].remaining_ttl_secs;
+    while scene.cluster.log.lock().len() < 2 {
+        after(0.001).await;
+    }
+    assert!(remaining(7) > 0 && remaining(8) == 0, "the second one's is under way");
+    assert_eq!(scene.renew_all(vec![7, 8]).await.expect("leads"), [1000, 1000]);
+    assert_eq!((remaining(7), remaining(8)), (0, 0), "the next leader must know nothing of them");
+    scene.cluster.lead(2);
+    let asked = scene.leases.time_to_live(8, false).await.expect("leads").expect("exists");
+    assert!(asked.ttl_secs >= 1000, "{asked:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_checkpoint_of_unknown_fate_is_cleared() {
+    let scene = Scene::leading();
+    after(0.1).await;
+    scene.grant(7, 1000);
+    scene.cluster.stuck.store(true, Ordering::SeqCst);
+    after(301.0).await;
+    assert!(scene.renew(7).await.is_err(), "what may be in the log isn't cleared");
+    scene.cluster.stuck.store(false, Ordering::SeqCst);
+    let lost = std::mem::take(&mut *scene.cluster.lost.lock());
+    lost.iter().for_each(|late| drop(scene.cluster.apply(late)));
+    assert_eq!(scene.renew(7).await.expect("leads"), 1000);
+    assert_eq!(scene.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
+}
+
+/// The old leader loses its term right after the checkpoint, so it can't clear it any more.
+#[tokio::test(start_paused = true)]
+async fn a_parting_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
+    for imported in [false, true] {
+        let cluster = Arc::new(Cluster::default());
+        let _ = cluster.grant(7, 5);
+        if imported {
+            cluster.leases.lock().get_mut(&7).expect("granted").granted = 0;
+        }
+        cluster.lead(1);
+        let scene = Scene::new(cluster);
+        after(0.1).await;
+        assert_eq!(scene.renew(7).await.expect("leads"), 5);
+        after(0.3).await;
+        futures::join!(scene.leases.part(), async {
+            after(0.005).await;
+            assert_eq!(scene.cluster.in_flight.load(Ordering::SeqCst), 1, "the checkpoint is under way");
+            scene.grant(7, 600);
+            scene.cluster.lead(2);
+        });
+        after(599.0).await;
+        assert!(scene.cluster.alive(7), "imported: {imported}");
+        after(4.0).await;
+        assert!(!scene.cluster.alive(7));
+    }
+}
+
+/// Members of older releases would store it with the next lease of that id.
+#[tokio::test(start_paused = true)]
+async fn a_revoked_lease_gets_no_checkpoint() {
+    let scene = Scene::leading();
+    after(0.1).await;
+    scene.grant(7, 5);
+    after(1.0).await;
+    scene.cluster.leases.lock().remove(&7);
+    scene.leases.part().await;
+    assert_eq!(*scene.cluster.log.lock(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_lives_its_ttl_whatever_the_election_timeouts_of_its_leaders() {
+    let timeouts = [100, 1000, 8000, 50_000].map(Duration::from_millis);
+    for (before, then) in timeouts.into_iter().flat_map(|before| timeouts.map(|then| (before, then))) {
+        let cluster = Arc::new(Cluster::default());
+        cluster.lead(1);
+        let first = Scene::with_election_timeout(cluster.clone(), before);
+        first.grant(7, 20);
+        after(3.0).await;
+        first.leases.part().await;
+        drop(first);
+        assert!(cluster.leases.lock()[&7].remaining_ttl_secs > 0);
+        cluster.lead(2);
+        let _second = Scene::with_election_timeout(cluster.clone(), then);
+        after(16.95).await;
+        assert!(cluster.alive(7), "from {before:?} to {then:?}");
+        after(then.as_secs_f64() + 2.0).await;
+        assert!(!cluster.alive(7), "from {before:?} to {then:?}");
+    }
+}
