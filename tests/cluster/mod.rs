@@ -9,6 +9,7 @@ mod changes;
 mod conditions;
 mod corruption;
 mod crashes;
+mod ctl_failover;
 mod dead_leaders;
 mod histories;
 mod incarnations;

@@ -14,6 +14,13 @@ pub struct Method {
     pub repeatable: bool,
 }
 
+impl Method {
+    /// The same call, for a request that does no harm when it is applied twice.
+    pub const fn idempotent(self) -> Self {
+        Self { repeatable: true, ..self }
+    }
+}
+
 /// All calls that commands need.
 pub mod method {
     use super::Method;
@@ -50,7 +57,7 @@ pub mod method {
     pub const MOVE_LEADER: Method = again("/etcdserverpb.Maintenance/MoveLeader");
     pub const DEFRAGMENT: Method = once("/etcdserverpb.Maintenance/Defragment");
     pub const DOWNGRADE: Method = once("/etcdserverpb.Maintenance/Downgrade");
-    pub const AUTHENTICATE: Method = once("/etcdserverpb.Auth/Authenticate");
+    pub const AUTHENTICATE: Method = again("/etcdserverpb.Auth/Authenticate");
     pub const AUTH_ENABLE: Method = once("/etcdserverpb.Auth/AuthEnable");
     pub const AUTH_DISABLE: Method = once("/etcdserverpb.Auth/AuthDisable");
     pub const AUTH_STATUS: Method = once("/etcdserverpb.Auth/AuthStatus");

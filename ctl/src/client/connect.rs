@@ -10,6 +10,7 @@ use rusd_transport::{Dialer, Stream};
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -20,6 +21,33 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 /// How much of an answer may be under way.
 const WINDOW_BYTES: u32 = 4 << 20;
+/// In a failover each endpoint is dialled this much earlier than the next one in the list. The one
+/// that failed comes last, since a member without a leader may be the first to accept connections.
+const HEAD_START: Duration = Duration::from_millis(100);
+
+/// One connection to one endpoint. It never reconnects: the client chooses the next endpoint.
+pub(super) struct Connection {
+    pub channel: Channel,
+    /// The position of the endpoint in the client's list.
+    endpoint: usize,
+    is_abandoned: AtomicBool,
+}
+
+impl Connection {
+    /// Makes later calls fail over. Calls and streams that are under way go on.
+    pub fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether a call found its connection closed, so that no server can have seen it.
+pub(super) fn was_never_sent(status: &tonic::Status) -> bool {
+    std::iter::successors(status.source(), |&error| error.source()).any(|error| error.is::<tonic::ConnectError>())
+}
 
 /// How connections are made.
 #[derive(Clone, Debug)]
@@ -94,10 +122,13 @@ impl Way {
         if !keep_alive.0.is_zero() {
             builder = builder.http2_keep_alive_interval(keep_alive.0.max(SILENCE_MIN)).keep_alive_timeout(keep_alive.1);
         }
-        let dialer = self.dialer.clone();
+        let mut once = Some((self.dialer.clone(), url));
         let connector = service_fn(move |_: http::Uri| {
-            let (dialer, url) = (dialer.clone(), url.clone());
-            async move { dialer.dial(&[url]).await.map(TokioIo::new) }
+            let first = once.take();
+            async move {
+                let (dialer, url) = first.ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, "the connection is closed"))?;
+                dialer.dial(&[url]).await.map(TokioIo::new)
+            }
         });
         builder.connect_with_connector(connector).await.map_err(|error| cause(&error, authority))
     }
@@ -106,13 +137,20 @@ impl Way {
 impl Connected {
     /// Connects to whichever endpoint answers first, and tries for ever. The client remembers what
     /// went wrong last, for whoever gives up.
-    pub(super) async fn connect(&self) -> Channel {
-        let with_tls = self.way.speaks_tls(&self.endpoints[0]);
+    pub(super) async fn connect(&self, failed: Option<&Connection>) -> Connection {
+        let (with_tls, count) = (self.way.speaks_tls(&self.endpoints[0]), self.endpoints.len());
+        let dial = |endpoint: usize| async move {
+            if let Some(failed) = failed {
+                let ahead = (endpoint + count - failed.endpoint - 1) % count;
+                tokio::time::sleep(HEAD_START * ahead as u32).await;
+            }
+            let channel = self.way.connect(&self.endpoints[endpoint], with_tls, self.keep_alive).await?;
+            Ok::<_, String>(Connection { channel, endpoint, is_abandoned: AtomicBool::new(false) })
+        };
         let mut pause = PAUSES.0;
         loop {
-            let tries = self.endpoints.iter().map(|endpoint| Box::pin(self.way.connect(endpoint, with_tls, self.keep_alive)));
-            match select_ok(tries).await {
-                Ok((channel, _)) => return channel,
+            match select_ok((0..count).map(|endpoint| Box::pin(dial(endpoint)))).await {
+                Ok((connection, _)) => return connection,
                 Err(error) => *self.last_error.lock() = Some(error),
             }
             tokio::time::sleep(pause).await;

@@ -103,7 +103,8 @@ impl Failure {
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         // A broken connection has a cause of its own, and no code that a server has sent.
-        let is_broken = std::error::Error::source(&status).is_some() && status.code() == Code::Unknown;
+        let was_dropped = status.code() == Code::Cancelled && status.message().starts_with("operation was canceled");
+        let is_broken = std::error::Error::source(&status).is_some() && (status.code() == Code::Unknown || was_dropped);
         let code = if is_broken { Code::Unavailable } else { status.code() };
         Self { code, text: status.message().to_owned(), is_late: false }
     }

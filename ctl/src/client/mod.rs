@@ -2,7 +2,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `connect.rs` | endpoints, TLS, the first server that answers |
+//! | `connect.rs` | endpoints, TLS, the first server that answers, failover |
 //! | `calls.rs` | the calls that several commands need |
 //! | `watch.rs` | watches, which go on after a connection has broken |
 //! | `lease.rs` | leases that are kept alive |
@@ -28,6 +28,7 @@ use crate::log::{self, Logger};
 use crate::pb::{AuthenticateRequest, AuthenticateResponse};
 use crate::settings::{Settings, User};
 use calls::Method;
+use connect::Connection;
 use futures::{Stream, future};
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
@@ -35,8 +36,7 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::transport::Channel;
-use tonic::{Code, IntoRequest, Request, Streaming};
+use tonic::{Code, Request, Streaming};
 use tonic_prost::ProstCodec;
 
 /// The version of the API, which servers count.
@@ -56,7 +56,7 @@ pub struct Connected {
     dial_timeout: Duration,
     sizes_max: (usize, usize),
     user: User,
-    channel: tokio::sync::Mutex<Option<Channel>>,
+    connection: tokio::sync::Mutex<Option<Arc<Connection>>>,
     token: Mutex<Option<String>>,
     last_error: Mutex<Option<String>>,
     logger: Logger,
@@ -83,7 +83,7 @@ pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger
         dial_timeout: settings.dial_timeout,
         sizes_max: settings.sizes_max,
         user: settings.user.clone(),
-        channel: tokio::sync::Mutex::default(),
+        connection: tokio::sync::Mutex::default(),
         token: Mutex::default(),
         last_error: Mutex::default(),
         logger,
@@ -96,13 +96,25 @@ pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger
 }
 
 impl Connected {
-    /// Gets a token for the user. A server without authentication needs none.
+    /// Gets a token for the user, from whichever endpoint can give one.
     async fn authenticate(&self, until: Until) -> Result<(), Failure> {
+        let mut attempt = 0;
+        loop {
+            match self.try_authenticate(until, attempt, false).await {
+                Err(failure) if self.is_unavailable(&failure) && attempt + 1 < TRIES_MAX => sleep(PAUSE).await,
+                outcome => return outcome,
+            }
+            attempt += 1;
+        }
+    }
+
+    /// Asks one endpoint for a token. A server without authentication needs none.
+    async fn try_authenticate(&self, until: Until, attempt: u32, needs_leader: bool) -> Result<(), Failure> {
         let token = match &self.user {
             User::Token(token) => Some(token.clone()),
             User::Password(name, password) if !name.is_empty() && !password.is_empty() => {
                 let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
-                match self.try_call::<_, AuthenticateResponse>(method::AUTHENTICATE, request, until, 0).await {
+                match self.try_call::<_, AuthenticateResponse>(method::AUTHENTICATE, &request, until, attempt, needs_leader).await {
                     Ok(answer) => Some(answer.token),
                     Err(failure) if failure.is("etcdserver: authentication is not enabled") => None,
                     Err(failure) => return Err(failure),
@@ -114,8 +126,8 @@ impl Connected {
         Ok(())
     }
 
-    /// Calls a server. If it isn't there, calls that change nothing when they are repeated go
-    /// to another one.
+    /// Calls a server. If it isn't there, the call goes to another one, provided that it wasn't
+    /// sent yet or changes nothing when it is repeated.
     pub async fn call<Q, A>(&self, method: Method, request: Q, until: Until) -> Result<A, Failure>
     where
         Q: Message + Clone + 'static,
@@ -126,7 +138,7 @@ impl Connected {
             if attempt > 0 {
                 sleep(PAUSE).await;
             }
-            let failure = match self.try_call(method, request.clone(), until, attempt).await {
+            let failure = match self.try_call(method, &request, until, attempt, false).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
@@ -135,16 +147,22 @@ impl Connected {
             }
             if self.is_token_old(&failure) {
                 self.authenticate(until).await?;
-            } else if failure.is("etcdserver: rpc not supported for learner") && self.endpoints.len() > 1
-                || method.repeatable && failure.code == Code::Unavailable
-            {
-                self.channel.lock().await.take();
-            } else {
+            } else if !(self.is_from_learner(&failure) || method.repeatable && failure.code == Code::Unavailable) {
                 return Err(failure);
             }
             last = Some(failure);
         }
         Err(last.expect("it was tried"))
+    }
+
+    /// Whether a learner has refused the call, and there are other endpoints.
+    fn is_from_learner(&self, failure: &Failure) -> bool {
+        failure.is("etcdserver: rpc not supported for learner") && self.endpoints.len() > 1
+    }
+
+    /// Whether the endpoint can't serve the call, though another one might.
+    fn is_unavailable(&self, failure: &Failure) -> bool {
+        failure.code == Code::Unavailable || self.is_from_learner(failure)
     }
 
     fn is_token_old(&self, failure: &Failure) -> bool {
@@ -156,10 +174,10 @@ impl Connected {
         }
     }
 
-    /// Calls a server once.
-    async fn try_call<Q, A>(&self, method: Method, request: Q, until: Until, attempt: u32) -> Result<A, Failure>
+    /// Sends a call once. If the endpoint is unavailable or too slow, the next call fails over.
+    async fn try_call<Q, A>(&self, method: Method, request: &Q, until: Until, attempt: u32, needs_leader: bool) -> Result<A, Failure>
     where
-        Q: Message + 'static,
+        Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
         let (size, limit) = (request.encoded_len(), self.sizes_max.0);
@@ -167,16 +185,23 @@ impl Connected {
             let text = format!("trying to send message larger than max ({size} vs. {limit})");
             return Err(self.report(method, attempt, Failure { code: Code::ResourceExhausted, text, is_late: false }));
         }
+        let mut used = None;
         let calling = async {
-            let channel = self.channel().await;
-            let mut request = self.prepare(request.into_request());
-            if let Some(until) = until {
-                request.set_timeout(until.saturating_duration_since(Instant::now()));
+            loop {
+                let connection = used.insert(self.connection().await);
+                let mut request = self.prepare(Request::new(request.clone()), needs_leader);
+                if let Some(until) = until {
+                    request.set_timeout(until.saturating_duration_since(Instant::now()));
+                }
+                let grpc = tonic::client::Grpc::new(connection.channel.clone());
+                let mut grpc = grpc.max_decoding_message_size(self.sizes_max.1).max_encoding_message_size(usize::MAX);
+                grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+                match grpc.unary(request, PathAndQuery::from_static(method.path), ProstCodec::<Q, A>::default()).await {
+                    Err(status) if connect::was_never_sent(&status) => connection.abandon(),
+                    outcome => return outcome,
+                }
+                sleep(PAUSE).await;
             }
-            let mut grpc =
-                tonic::client::Grpc::new(channel).max_decoding_message_size(self.sizes_max.1).max_encoding_message_size(usize::MAX);
-            grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-            grpc.unary(request, PathAndQuery::from_static(method.path), ProstCodec::<Q, A>::default()).await
         };
         let outcome = within(until, calling).await;
         let failure = match outcome {
@@ -189,6 +214,9 @@ impl Connected {
             Ok(Err(status)) => status.into(),
             Err(_) => Failure::late(self.waited_for()),
         };
+        if let Some(connection) = used.filter(|_| failure.is_late || self.is_unavailable(&failure)) {
+            connection.abandon();
+        }
         Err(self.report(method, attempt, failure))
     }
 
@@ -210,29 +238,33 @@ impl Connected {
         failure
     }
 
-    async fn channel(&self) -> Channel {
-        let mut channel = self.channel.lock().await;
-        match &*channel {
-            Some(channel) => channel.clone(),
-            None => {
-                let connected = self.connect().await;
+    async fn connection(&self) -> Arc<Connection> {
+        let mut current = self.connection.lock().await;
+        match &*current {
+            Some(connection) if !connection.is_abandoned() => connection.clone(),
+            abandoned => {
+                let connection = self.connect(abandoned.as_deref()).await;
                 self.last_error.lock().take();
-                channel.insert(connected).clone()
+                current.insert(Arc::new(connection)).clone()
             }
         }
     }
 
-    fn prepare<Q>(&self, mut request: Request<Q>) -> Request<Q> {
+    fn prepare<Q>(&self, mut request: Request<Q>, needs_leader: bool) -> Request<Q> {
         let metadata = request.metadata_mut();
         metadata.insert("client-api-version", API_VERSION.parse().expect("it is ASCII"));
         if let Some(token) = self.token.lock().as_ref().and_then(|token| token.parse().ok()) {
             metadata.insert("token", token);
         }
+        if needs_leader {
+            metadata.insert("hasleader", "true".parse().expect("it is ASCII"));
+        }
         request
     }
 
     /// Opens a stream. `requests` may go on for as long as the answers. With `needs_leader` the
-    /// server ends it when there is no leader.
+    /// server ends it when there is no leader. After a failure with the code `Unavailable` the
+    /// caller may try again, and reaches another endpoint then.
     pub async fn stream<Q, A>(
         &self,
         method: Method,
@@ -243,28 +275,25 @@ impl Connected {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
+        let retryable = |failure: Failure| match failure.is_late || self.is_unavailable(&failure) {
+            true => Failure { code: Code::Unavailable, ..failure },
+            false => failure,
+        };
         // A token may have expired while a stream was open.
-        self.authenticate(Some(Instant::now() + self.dial_timeout.max(Duration::from_secs(1)))).await?;
-        let channel = self.channel().await;
-        let mut request = self.prepare(Request::new(requests));
-        if needs_leader {
-            request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
-        }
-        let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(self.sizes_max.1);
+        let until = Instant::now() + self.dial_timeout.max(Duration::from_secs(1));
+        self.try_authenticate(Some(until), 0, needs_leader).await.map_err(retryable)?;
+        let connection = self.connection().await;
+        let request = self.prepare(Request::new(requests), needs_leader);
+        let mut grpc = tonic::client::Grpc::new(connection.channel.clone()).max_decoding_message_size(self.sizes_max.1);
         let opened = match grpc.ready().await {
             Ok(()) => grpc.streaming(request, PathAndQuery::from_static(method.path), ProstCodec::<Q, A>::default()).await,
             Err(error) => Err(tonic::Status::unavailable(error.to_string())),
         };
-        match opened {
-            Ok(answers) => Ok(answers.into_inner()),
-            Err(status) => {
-                let failure = Failure::from(status);
-                if failure.code == Code::Unavailable {
-                    self.channel.lock().await.take();
-                }
-                Err(failure)
-            }
+        let opened = opened.map(tonic::Response::into_inner).map_err(|status| retryable(status.into()));
+        if opened.as_ref().is_err_and(|failure| failure.code == Code::Unavailable) {
+            connection.abandon();
         }
+        opened
     }
 }
 

@@ -3,11 +3,11 @@
 use super::lock::{Own, is_created_at, oldest, step};
 use super::stop::Stop;
 use crate::Call;
-use crate::client::{Client, Session, Watcher, prefix_end};
+use crate::client::{Client, Session, Watcher, method, prefix_end};
 use crate::exit::{BAD_WORDS, FAILED, Outcome, refuse};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
-use crate::pb::{DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest, WatchCreateRequest};
+use crate::pb::{DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest};
 use crate::print::{Keys, Printer};
 
 /// How long a leader's key outlives a leader that has died.
@@ -55,7 +55,8 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
 async fn resign(client: &Client, own: &Own) -> Outcome {
     let delete = DeleteRangeRequest { key: own.key.clone(), ..DeleteRangeRequest::default() };
     let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
-    client.txn(TxnRequest { compare: vec![is_created_at(&own.key, own.revision)], success, failure: Vec::new() }, None).await?;
+    let request = TxnRequest { compare: vec![is_created_at(&own.key, own.revision)], success, failure: Vec::new() };
+    client.call::<_, TxnResponse>(method::TXN.idempotent(), request, None).await?;
     Ok(())
 }
 

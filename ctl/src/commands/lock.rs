@@ -3,7 +3,7 @@
 use super::stop::Stop;
 use super::watch::failure;
 use crate::Call;
-use crate::client::{Client, Failure, Session, Watcher};
+use crate::client::{Client, Failure, Session, Watcher, method};
 use crate::exit::{BAD_WORDS, Exit, FAILED, Outcome, refuse};
 use crate::line::Word;
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -12,8 +12,8 @@ use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::request_op::Request;
 use crate::pb::response_op::Response;
 use crate::pb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
-    WatchCreateRequest,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    TxnResponse, WatchCreateRequest,
 };
 use crate::print::Keys;
 use std::ffi::OsString;
@@ -76,8 +76,10 @@ impl Own {
         client.range(RangeRequest { key: self.key.clone(), ..RangeRequest::default() }, None).await
     }
 
+    /// Deletes the key. No other client creates it, so the request can be repeated.
     pub async fn delete(&self, client: &Client) -> Result<(), Failure> {
-        client.delete(DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() }, None).await.map(|_| ())
+        let request = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
+        client.call::<_, DeleteRangeResponse>(method::DELETE_RANGE.idempotent(), request, None).await.map(drop)
     }
 }
 
