@@ -14,6 +14,7 @@ mod contents;
 pub mod export;
 mod fingerprint;
 pub mod hash;
+pub mod high_water;
 mod import;
 pub mod in_place;
 pub mod inspect;

@@ -5,9 +5,14 @@
 //! same state at the same position, and elect a leader as after any restart.
 //!
 //! `rusd restore` does the same in the data dir of a member that has data (`in_place.rs`).
+//!
+//! The hosts don't talk to each other, so the revision follows from the file and the flags alone.
+//! A host that knows that it was used before can only refuse. Terms may differ between members, so
+//! each host raises its own.
 
 use super::contents::{self, ContentsError};
 use super::fingerprint;
+use super::high_water::{HighWater, RestoreRecord};
 use super::import::{self, AddError, Nobody};
 use super::recognize::{Unfit, recognize};
 use super::takeover::TakeOverError;
@@ -21,6 +26,14 @@ use rusd_storage::raft::{End, Import};
 use rusd_storage::{LogPosition, REVISION_MAX, StorageError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// A refusal advises a multiple of this, which is also the default of `rusd restore`.
+const BUMP_STEP: i64 = 1_000_000_000;
+/// How far the term jumps at least: more elections than follow a backup that is worth restoring.
+const TERM_JUMP_MIN: u64 = 1_000_000;
+/// The term jumps by one more for so many revisions. So a restore that skips the revisions of an
+/// earlier one skips its terms, too, even on a host without data.
+const REVISIONS_PER_TERM: u64 = 1000;
 
 /// What the flags say.
 #[derive(Clone, Debug)]
@@ -41,6 +54,8 @@ pub struct Restore {
     pub skip_hash_check: bool,
     /// How far revisions jump, so that no client sees one twice.
     pub bump: Option<i64>,
+    /// What clients may have seen of the data that the backup replaces.
+    pub replaced: HighWater,
 }
 
 /// Why nothing was restored.
@@ -65,6 +80,12 @@ pub enum RestoreError {
         "--bump-revision {0} is too large: revisions end at {REVISION_MAX} and never go back, and half of them must be left to the new cluster"
     )]
     Bump(i64),
+    #[error(
+        "the restored cluster would start at revision {start}, but this member has already reached revision {seen}, so watches and caches \
+         would miss changes. Restore all members, including those that are done, with --bump-revision={advised} before the file \
+         (the largest value, if hosts advise different ones)"
+    )]
+    ReusedRevisions { start: i64, seen: i64, advised: i64 },
     #[error(transparent)]
     Contents(#[from] ContentsError),
     #[error(transparent)]
@@ -163,7 +184,7 @@ impl Restore {
         let at = import::position(applied);
         let mut image = with_members(contents.image, &stored.founders, at);
         // Each member has voted for itself, so nobody can be told of a vote that it doesn't know.
-        let vote = (1, stored.member_id);
+        let vote = (self.term(contents.term), stored.member_id);
         let mut import = Import::begin(member, import::options())?;
         import::add_records(&mut import, database)?;
         image.origin = fingerprint::origin(database, import.revision().max(image.compact_revision), &image)?.number();
@@ -171,6 +192,10 @@ impl Restore {
             // The jump begins at the newest record, as with etcdutl, whatever was compacted after
             // it.
             let bumped = import.revision() + by;
+            if bumped <= self.replaced.revision {
+                let (seen, advised) = (self.replaced.revision, advised_bump(import.revision(), self.replaced.revision));
+                return Err(RestoreError::ReusedRevisions { start: bumped, seen, advised });
+            }
             import.record(&import::nameless(bumped))?;
             if bumped >= image.compact_revision {
                 image.compact_revision = bumped;
@@ -181,10 +206,25 @@ impl Restore {
         let end = End { image, applied: at, floor: at, vote, committed: at };
         let opened = import.finish(end, std::iter::empty::<Result<_, StorageError>>(), Arc::new(Nobody))?;
         opened.engine.close()?;
+        let record = RestoreRecord { replaced: self.replaced, start: HighWater { revision: restored.revision, term: vote.0 } };
+        record.save(member).map_err(|error| RestoreError::Io { action: "write to", path: member.into(), error })?;
         // The identity comes last, because without it no rusd starts on what may be half a state.
         identity::save(member, stored)?;
         Ok(restored)
     }
+
+    /// The term in which the member starts, after a backup of the term `saved`. The cluster id
+    /// usually stays the same, so it must be above all terms that clients have seen.
+    fn term(&self, saved: u64) -> u64 {
+        let jump = TERM_JUMP_MIN + self.bump.map_or(0, i64::unsigned_abs) / REVISIONS_PER_TERM;
+        (saved + jump).max(self.replaced.term)
+    }
+}
+
+/// A jump from the backup's revision `saved` to well beyond `seen`, since other members may have
+/// got further. It is round, so that all hosts usually advise the same.
+fn advised_bump(saved: i64, seen: i64) -> i64 {
+    ((seen - saved).saturating_add(BUMP_STEP / 2) / BUMP_STEP + 1).saturating_mul(BUMP_STEP)
 }
 
 /// Puts the members of the new cluster in the place of those of the old one.

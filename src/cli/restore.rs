@@ -6,12 +6,13 @@
 //! restart, as often as it likes.
 
 use super::{FAILED, MISUSED, help, log_without_flags, print, tell};
+use crate::backup::high_water::HighWater;
 use crate::backup::restore::Restore;
 use crate::backup::takeover::TakeOver;
 use crate::config::{Config, Discovery, Flags, ParseError};
 use crate::identity::Stored;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// More than anybody has written since a backup that is worth restoring.
@@ -25,8 +26,15 @@ pub fn command() -> Command {
             "Stop all members first. Then do this on each host with the same file, and start them as always:\n  \
              rusd --name a --data-dir /var/lib/rusd ...                      starts a member\n  \
              rusd restore backup.db --name a --data-dir /var/lib/rusd ...    restores it\n\n\
-             Flags, variables (ETCD_*) and the configuration file are read as the member reads them. If they stand in a file of\n\
-             systemd's: (set -a; . /etc/default/rusd; rusd restore backup.db)\n\n\
+             Flags, variables (ETCD_*) and the configuration file are read as the member reads them. The Debian package sets \
+             some in its systemd unit and reads others from two files, so there the command is:\n  \
+             (set -a; ETCD_NAME=$(hostname)\n   \
+             ETCD_DATA_DIR=/var/lib/etcd/default\n   \
+             [ ! -e /etc/default/etcd ] || . /etc/default/etcd\n   \
+             . /etc/default/rusd\n   \
+             rusd restore backup.db $DAEMON_ARGS)\n\n\
+             If the cluster was restored since the backup was saved, --bump-revision must be larger than it was then. A host \
+             that still has its data checks that.\n\n\
              If only one member is lost, don't restore it: rusd replace gives it everything from the others.\n\n\
              A backup has the form of etcd's, which knows no limits. Set them again with rusd limit.",
         )
@@ -66,7 +74,9 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     let environment: Vec<(String, String)> =
         std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
     let config = match Flags::read(&given, &environment) {
-        Ok(flags) => Config::new(&flags).map_err(|error| with(error.to_string(), error.advice())),
+        Ok(flags) => Config::new(&flags)
+            .map_err(|error| with(error.to_string(), error.advice()))
+            .and_then(|config| refuse_missing_data_dir(&flags, &config).map(|()| config)),
         Err(ParseError::Help) => return print(&command().bin_name("rusd restore").render_help().to_string()),
         Err(ParseError::Version) => return print(&super::version::text()),
         Err(error) => {
@@ -89,6 +99,28 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 fn with(sentence: String, advice: Option<String>) -> String {
     advice.map_or_else(|| sentence.clone(), |advice| format!("{sentence}; {advice}"))
+}
+
+/// The default data dir is below the current directory, which is rarely that of the member. So it
+/// counts only if a member is there.
+fn refuse_missing_data_dir(flags: &Flags, config: &Config) -> Result<(), String> {
+    if !flags.text("data-dir").is_empty() {
+        return Ok(());
+    }
+    let default = absolute(&config.data_dir);
+    if config.data_dir.join("member").exists() {
+        tell(&format!("Warning: neither --data-dir nor ETCD_DATA_DIR is set; restoring the member in {}\n", default.display()));
+        return Ok(());
+    }
+    Err(format!(
+        "neither --data-dir nor ETCD_DATA_DIR is set, and there is no member in the default, {}. Name the data directory of the member; \
+         under systemd, `systemctl cat rusd` shows it",
+        default.display()
+    ))
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.into())
 }
 
 /// All members must be known: whoever comes later would found a cluster of its own.
@@ -125,6 +157,7 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         token: config.initial_cluster_token.clone(),
         skip_hash_check: matches.get_flag("skip-hash-check"),
         bump: matches.get_one::<i64>("bump-revision").copied().filter(|by| *by > 0),
+        replaced: HighWater::of(&config.data_dir),
     };
     let place = TakeOver { data_dir: config.data_dir.clone(), wal_dir: config.wal_dir.clone(), ttl_min_secs: config.lease_ttl_min_secs() };
     let (restored, aside) = match restore.in_place(&place, matches.get_flag("other-members")) {
@@ -135,7 +168,15 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         }
     };
     let names: Vec<&str> = restore.cluster.iter().map(|(name, _)| &name[..]).collect();
-    let (directory, name) = (restore.data_dir.display(), &restore.name);
+    let data_dir = absolute(&restore.data_dir);
+    let (directory, name) = (data_dir.display(), &restore.name);
+    let unchecked = match restore.bump.filter(|_| restore.replaced == HighWater::default()) {
+        Some(_) => {
+            "This host can't tell which revisions the cluster has used. If clients have seen this one, for example after an \
+                    earlier restore, restore all members again with a larger --bump-revision.\n"
+        }
+        None => "",
+    };
     let aside = aside.map(|aside| format!("The data that were there are in {} now.\n", aside.display())).unwrap_or_default();
     let next = match Stored::of_new_cluster(name, &restore.cluster, &restore.token) {
         // Equal histories come of equal files, and equal ids of clusters of equal lists of members.
@@ -147,7 +188,7 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         _ => format!("Start {name} as always."),
     };
     print(&format!(
-        "{directory} is that of {name} at revision {}, in a cluster of {}.\n{aside}{next}\n\
+        "{directory} is that of {name} at revision {}, in a cluster of {}.\n{aside}{unchecked}{next}\n\
          Limits aren't in a backup. If there were any, set them again with `rusd limit`.\n",
         restored.revision,
         names.join(", ")

@@ -161,6 +161,7 @@ fn run_restore(file: &Path, matches: &ArgMatches) -> ExitCode {
         token: text("initial-cluster-token"),
         skip_hash_check: matches.get_flag("skip-hash-check"),
         bump,
+        replaced: crate::backup::high_water::HighWater::default(),
     };
     tracing::info!(path = %restore.snapshot.display(), data_dir = %restore.data_dir.display(), "restoring snapshot");
     match restore.run() {

@@ -54,6 +54,7 @@ impl Files for OurFiles {
             token: order.token.clone(),
             skip_hash_check: order.skip_hash_check,
             bump: Some(i64::try_from(order.bump).unwrap_or(i64::MAX)).filter(|by| *by > 0),
+            replaced: crate::backup::high_water::HighWater::default(),
         };
         if let Some(path) = order.wal_dir.as_ref().filter(|path| path.exists()) {
             return Err(format!("wal-dir {path:?} exists"));

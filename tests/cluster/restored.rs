@@ -5,7 +5,7 @@ use crate::cluster::operator::{insist, wait_equal};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{Ended, run};
 use crate::harness::{PATIENCE, rusd};
-use rusd::pb::etcdserverpb::LeaseGrantRequest;
+use rusd::pb::etcdserverpb::{LeaseGrantRequest, ResponseHeader};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -132,4 +132,78 @@ async fn nothing_is_changed_that_should_stay() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     must_have(&cluster, &[0], &["kept"]).await;
+}
+
+/// Starts the only member, writes, and kills it. Returns the last header that a client has seen.
+async fn serve(cluster: &mut Cluster) -> ResponseHeader {
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    put(cluster, 0, "since").await;
+    let status = insist("a status", || async { cluster.client(0).status().await }).await;
+    cluster.kill(0);
+    status.header.expect("a header")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_restore_reuses_neither_revisions_nor_terms() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    let backup = save(&cluster, "backup.db");
+    cluster.kill(0);
+    let member = cluster.members[0].data_dir.join("member");
+    let restore = |cluster: &Cluster, own: &[&str]| restore_with(cluster, 0, own, &backup, &[]);
+    let advice = |ended: Ended| {
+        assert!(ended.code == Some(1) && ended.stderr.contains("Nothing was changed"), "{ended:?}");
+        ended.stderr.split(' ').find(|word| word.starts_with("--bump-revision=")).expect("advice").to_owned()
+    };
+    let mut seen = serve(&mut cluster).await;
+    let mut must_advance = |now: ResponseHeader| {
+        assert!(
+            now.cluster_id == seen.cluster_id && now.revision > seen.revision + 1 && now.raft_term > seen.raft_term,
+            "{seen:?} {now:?}"
+        );
+        seen = now;
+    };
+    assert_eq!(restore(&cluster, &[]).code, Some(0));
+    must_advance(serve(&mut cluster).await);
+
+    let advised = advice(restore(&cluster, &[]));
+    assert_eq!(advised, "--bump-revision=2000000000");
+    // A restore that was never started doesn't make the host forget what came before it.
+    assert_eq!(restore(&cluster, &[&advised]).code, Some(0));
+    assert_eq!(advice(restore(&cluster, &[])), advised);
+    must_advance(serve(&mut cluster).await);
+
+    // Nor does a damaged store.
+    fs::write(member.join("CURRENT"), "damaged").expect("it writes");
+    let advised = advice(restore(&cluster, &[]));
+    assert_eq!(advised, "--bump-revision=3000000000");
+    // A host without data can't check anything, and still skips the terms.
+    fs::remove_dir_all(&cluster.members[0].data_dir).expect("it was there");
+    assert!(restore(&cluster, &[&advised]).stdout.contains("can't tell which revisions"));
+    must_advance(serve(&mut cluster).await);
+
+    // Without a jump the operator accepts old revisions. The term still rises.
+    assert_eq!(restore(&cluster, &["--bump-revision=0"]).code, Some(0));
+    let last = serve(&mut cluster).await;
+    assert!(last.revision == 2 && last.raft_term > seen.raft_term, "{seen:?} {last:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_data_dir_only_an_existing_member_is_restored() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    let backup = save(&cluster, "backup.db");
+    cluster.kill(0);
+    let restore = || {
+        let start = cluster.command(0);
+        let mut command = Command::new(rusd());
+        command.current_dir(cluster.root()).arg("restore").arg(&backup);
+        command.args(start.get_args().filter(|flag| !flag.to_string_lossy().starts_with("--data-dir")));
+        run(command, PATIENCE)
+    };
+    let (refused, default) = (restore(), cluster.root().join("m0.etcd"));
+    assert!(refused.code == Some(2) && refused.stderr.contains("neither --data-dir nor ETCD_DATA_DIR"), "{refused:?}");
+    assert!(!default.exists());
+    fs::rename(&cluster.members[0].data_dir, &default).expect("it was there");
+    let done = restore();
+    assert!(done.code == Some(0) && done.stdout.contains("/m0.etcd is that of m0"), "{done:?}");
 }

@@ -15,6 +15,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ("found data inconsistency with peers", "cluster/advice/mod.rs a_member_that_differs_is_replaced"),
     ("Replace this member (rusd replace NAME)", "cluster/wiped.rs a_damaged_member_is_told_the_same"),
     ("or restore from a backup", "cluster/advice/mod.rs the_only_member_that_is_damaged_is_restored"),
+    ("Restore all members, including those that are done", "cluster/restored.rs a_second_restore_reuses_neither_revisions_nor_terms"),
     ("belongs to an etcd whose database isn't there", "cluster/advice/mod.rs an_etcd_without_its_database_is_restored"),
     ("start this etcd once more", "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more"),
     ("start the etcd once more", "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more"),

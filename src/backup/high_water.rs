@@ -1,0 +1,69 @@
+//! The highest revision and Raft term that clients may have seen of a data dir. A restore must
+//! continue above both: a watch that resumes at a reused revision misses events without an error,
+//! and clients such as Patroni take a lower term under the same cluster id for a stale member.
+//!
+//! The store knows them best, but is often damaged when it is to be replaced. So each restore also
+//! leaves the file `RESTORED`, which gives a lower bound.
+
+use super::inspect::{self, Place};
+use rusd_storage::StorageError;
+use rusd_storage::engine::write_synced;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::Path;
+
+const FILE: &str = "RESTORED";
+
+/// A revision and a term. Both are 0 if nothing is known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HighWater {
+    /// The revision.
+    pub revision: i64,
+    /// The Raft term.
+    pub term: u64,
+}
+
+/// The content of `RESTORED`.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct RestoreRecord {
+    /// The mark of the data that the restore replaced.
+    pub replaced: HighWater,
+    /// Where the restored store began.
+    pub start: HighWater,
+}
+
+impl RestoreRecord {
+    pub fn save(&self, member: &Path) -> io::Result<()> {
+        write_synced(&member.join(FILE), &serde_json::to_vec(self).expect("numbers always encode"))
+    }
+
+    fn load(member: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(member.join(FILE)).ok()?).ok()
+    }
+}
+
+impl HighWater {
+    /// Reads the mark of the stopped member in `data_dir`, as far as its files tell.
+    pub fn of(data_dir: &Path) -> Self {
+        let Ok(Place::Rusd(member)) = inspect::locate(data_dir) else { return Self::default() };
+        let record = RestoreRecord::load(&member).unwrap_or_default();
+        record.replaced.max(Self::of_store(&member).unwrap_or(record.start))
+    }
+
+    fn of_store(member: &Path) -> Result<Self, StorageError> {
+        let opened = inspect::open_rusd(member)?;
+        let unapplied = inspect::to_apply(&opened);
+        // A member publishes its client URLs before it serves. Until the first one has, a restore
+        // can be repeated freely.
+        let has_served = unapplied > 0 || opened.state.members().iter().any(|member| !member.client_urls.is_empty());
+        // An entry makes one revision at most.
+        let revision = opened.state.revision().borrow().saturating_add_unsigned(unapplied);
+        let term = opened.log_store.vote_cell().get().map_or(0, |vote| vote.leader_id.term);
+        opened.engine.close()?;
+        Ok(if has_served { Self { revision, term } } else { Self::default() })
+    }
+
+    fn max(self, other: Self) -> Self {
+        Self { revision: self.revision.max(other.revision), term: self.term.max(other.term) }
+    }
+}
