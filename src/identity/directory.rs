@@ -1,6 +1,7 @@
 //! Whether a member may use its data dir, and the marks that keep it from starting there.
 
 use super::Stored;
+use super::etcd_markers::{self, WAL_MARKER};
 use super::refusal::{BootstrapError, set_back};
 use crate::config::Config;
 use rusd_storage::engine::{sync_directory, write_synced};
@@ -92,6 +93,7 @@ pub(super) fn refuse_foreign(config: &Config) -> Result<(), BootstrapError> {
 }
 
 /// Refuses a directory that can't be used, or that one of etcd's former proxies has used.
+/// A usable one gets the markers that it lacks.
 pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
     if config.data_dir.join("proxy").is_dir() {
         return Err(BootstrapError::Proxy(config.data_dir.clone()));
@@ -101,7 +103,7 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
             Err(BootstrapError::Unreadable { path: config.data_dir.clone(), error })
         }
         Err(_) => Ok(()),
-        Ok(_) => refuse_unwritable(&config.data_dir),
+        Ok(_) => refuse_unwritable(&config.data_dir).inspect(|()| etcd_markers::add_to_existing(&member_dir(config))),
     }
 }
 
@@ -117,7 +119,9 @@ fn refuse_unwritable(directory: &Path) -> Result<(), BootstrapError> {
 
 fn holds_wal(directory: &Path) -> bool {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.into_iter().any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"))
+    entries
+        .filter(|entry| entry.file_name() != WAL_MARKER)
+        .any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"))
 }
 
 /// Refuses the data dir of another member. Flags are ignored at a restart, but when they name

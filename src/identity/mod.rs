@@ -11,6 +11,7 @@ pub mod bootstrap;
 mod claim;
 mod directory;
 pub mod discovery;
+mod etcd_markers;
 pub mod fenced;
 mod refusal;
 pub mod remote;
@@ -246,6 +247,7 @@ pub fn save(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
     make_directory(member_dir)?;
     let (path, partial) = (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
     keep_etcd_out(&member_dir.join("snap"))?;
+    etcd_markers::create(member_dir)?;
     let sealed = Sealed { identity: stored.clone(), sha1: checksum(stored) };
     let text = serde_json::to_vec_pretty(&sealed).expect("numbers and strings always encode");
     let written = match is_there(member_dir) {
@@ -347,7 +349,7 @@ mod tests {
         assert_eq!(load(&member).expect("it loads"), Some(other));
         let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
         assert_eq!((mode(&member), mode(&member.join(FILE))), (0o700, 0o600));
-        assert_eq!(fs::read_dir(&member).expect("it lists").count(), 2, "no partial file stays");
+        assert_eq!(fs::read_dir(&member).expect("it lists").count(), 3, "no partial file stays");
     }
 
     #[test]

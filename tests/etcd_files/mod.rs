@@ -7,6 +7,7 @@
 //! | `round` | etcd -> rusd -> etcd -> rusd by snapshot files |
 //! | `bumped` | revisions that jumped ahead in a restore |
 //! | `takeover` | a rusd starts on the data dir of an etcd that was stopped, killed or restored |
+//! | `markers` | what start scripts and a real etcd find in the data dir of a rusd |
 //! | `load` | clients that write, watch and keep leases alive while servers change under them |
 //! | `live` | members change from etcd to rusd one by one, under that load |
 //! | `upgrade` | members of the released build become members of this one, or of an older etcd |
@@ -22,6 +23,7 @@ mod kept;
 mod keys;
 mod live;
 mod load;
+mod markers;
 mod round;
 mod shop;
 mod takeover;

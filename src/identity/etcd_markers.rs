@@ -1,0 +1,44 @@
+//! Two entries of the member directory that are there for etcd, and for tools that expect etcd.
+//!
+//! | entry | purpose |
+//! |---|---|
+//! | `snap`, a file | etcd needs a directory there, so it exits instead of serving an empty store |
+//! | `wal/rusd.wal` | start scripts and k3s delete a member without a WAL, or restore over it |
+//!
+//! There is no `snap/db`: every release takes a directory with that file for etcd's, and tools
+//! would copy it as a backup. Neither etcd nor rusd takes `rusd.wal` for a segment of etcd's WAL,
+//! whose names are numbers.
+
+use super::{IdentityError, keep_etcd_out, make_directory, synced};
+use rusd_storage::engine::write_synced;
+use std::path::Path;
+
+/// The name of the file in `wal`.
+pub(super) const WAL_MARKER: &str = "rusd.wal";
+const WAL_TEXT: &str = "This is no write-ahead log. It shows scripts that look for etcd's that this member has data.\n";
+
+/// Creates the markers that are missing, durably.
+pub(super) fn create(member_dir: &Path) -> Result<(), IdentityError> {
+    let (snap, wal) = (member_dir.join("snap"), member_dir.join("wal"));
+    if !snap.exists() {
+        keep_etcd_out(&snap)?;
+        synced(member_dir)?;
+    }
+    let path = wal.join(WAL_MARKER);
+    if !path.exists() {
+        make_directory(&wal)?;
+        write_synced(&path, WAL_TEXT.as_bytes()).map_err(|error| IdentityError::Io { action: "write", path, error })?;
+        synced(&wal)?;
+    }
+    Ok(())
+}
+
+/// Adds the markers to a member that an older release has created. The member can run without
+/// them, so a full disk doesn't prevent its start.
+pub(super) fn add_to_existing(member_dir: &Path) {
+    if super::is_there(member_dir)
+        && let Err(error) = create(member_dir)
+    {
+        tracing::warn!(%error, "cannot create member/wal; start scripts that look for it may take this data directory for an empty one");
+    }
+}
