@@ -6,7 +6,7 @@
 #   archive   an empty directory: every name of the program, a member, names from /etc/hosts
 #             and from a name server; other processors' programs with qemu
 #   deb       a fresh Debian (debootstrap) with its own etcd and a systemd of its own: install,
-#             upgrade, also to a version that doesn't start, and remove; lintian
+#             upgrade, also to a version that doesn't start, purge that etcd, restore, and remove; lintian
 #   image     unpacked with umoci and run with crun or runc, else in a chroot; its
 #             programs pass multi-node-test.sh
 #   kubeadm   the static pod's command takes over from a real etcd, and what `kubeadm upgrade`
@@ -190,7 +190,6 @@ test_deb() {
     has "apt puts rusd in its place, and it serves at once" '^hello$' "$("${inside[@]}" etcdctl get greeting --print-value-only 2>&1)"
     echo "    after $((SECONDS - before)) s"
     has "with the settings of the etcd before" 'named-before' "$("${inside[@]}" etcdctl member list)"
-    has "apt warns of a purge" "don't purge etcd-server" "$(cat "$WORK/apt.log")"
     has "/var/lib/etcd belongs to the user etcd alone" '^etcd 700$' "$("${inside[@]}" stat -c '%U %a' /var/lib/etcd)"
 
     echo '# mine' >>"$root/etc/default/rusd"
@@ -207,7 +206,20 @@ test_deb() {
     serves "the way back" "${inside[@]}" etcdctl
     has "the unit answers to its old name" '^active$' "$("${inside[@]}" systemctl is-active etcd)"
 
+    install_deb purge '~c'
+    has "the rest of Debian's etcd can be purged" '^$' "$("${inside[@]}" dpkg -l | grep '^rc' || true)"
+    "${inside[@]}" systemctl restart etcd
+    has "and the member keeps its data" '^hello$' "$("${inside[@]}" etcdctl get greeting --print-value-only 2>&1)"
+    has "its settings" 'named-before' "$("${inside[@]}" etcdctl member list)"
+    has "and its user" '^etcd 700$' "$("${inside[@]}" stat -c '%U %a' /var/lib/etcd)"
+
+    "${inside[@]}" sh -c 'cd /root && etcdctl snapshot save backup.db && etcdctl put greeting later && systemctl stop rusd' >"$WORK/backup.log" 2>&1
+    "${inside[@]}" sh -c "cd /root; $("${inside[@]}" rusd restore --help | sed -n '/(set -a/,/DAEMON_ARGS)/p')" >"$WORK/restore.log" 2>&1
+    "${inside[@]}" systemctl start rusd
+    has "the command in the help of rusd restore restores this member" '^hello$' "$("${inside[@]}" etcdctl get greeting --print-value-only 2>&1)"
+
     install_deb purge rusd
+    has "no diversion is left" '^$' "$("${inside[@]}" dpkg-divert --list /etc/default/etcd)"
     has "data outlive a purge" 'member' "$(ls "$root/var/lib/etcd/default")"
     has "the rest is gone" '^$' "$(ls "$root/usr/bin/rusd" "$root/usr/bin/etcd" "$root/etc/default/rusd" 2>/dev/null || true)"
     kill -9 "$(pgrep -P "$booted")"
