@@ -79,6 +79,20 @@ upgrade: ## members of the build that counts as released become members of this 
 	scripts/last-release.sh || [ $$? -eq 3 ]
 	$(CARGO) test --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
 
+.PHONY: envelope envelope-corners
+envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/envelope.md; ONLY='rtt-*' prints some cells; needs root
+	tools/build.sh etcd envelope
+	tools/bin/envelope $(if $(ONLY),-only '$(ONLY)',-out docs/envelope.md) $(if $(SEED),-seed $(SEED))
+
+envelope-corners: ## four cells of that on a debug build, in about two minutes; skipped without root
+	$(CARGO) build --bin rusd
+	tools/build.sh etcd envelope
+	tools/bin/envelope -corners -rusd target/debug/rusd $(if $(SEED),-seed $(SEED))
+
+.PHONY: model
+model: ## the model of cluster identity and membership, with EVENTS more faults than in `make test`
+	MODEL_EVENTS=$(or $(EVENTS),1) $(CARGO) test --workspace --test model -- --nocapture
+
 .PHONY: etcd-tests
 etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=TestCtlV3 chooses by name
 	scripts/etcd-tests.sh $(ONLY)

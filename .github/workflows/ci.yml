@@ -21,6 +21,9 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+        with:
+          # `make upgrade` builds the previous release from the history.
+          fetch-depth: 0
 
       - name: Rust
         run: |
@@ -44,6 +47,7 @@ jobs:
             ~/.cargo/registry/cache
             ~/.cargo/git/db
             ~/.cache/rusd-build
+            ~/.cache/rusd-releases
           key: cargo-${{ runner.os }}-1.95-${{ hashFiles('Cargo.lock') }}
           restore-keys: cargo-${{ runner.os }}-1.95-
 
@@ -115,6 +119,22 @@ jobs:
           set -o pipefail
           mkdir -p logs
           bash .ci/run ui 2>&1 | tee logs/ui.log
+        if: success() || failure()
+
+      - name: Upgrade and rollback
+        run: |
+          set -o pipefail
+          mkdir -p logs
+          bash .ci/run upgrade 2>&1 | tee logs/upgrade.log
+        if: success() || failure()
+
+      # Network namespaces need root. The stage builds both programs, and skips the cells without it.
+      - name: Slow disks and networks
+        run: |
+          set -o pipefail
+          mkdir -p logs
+          bash .ci/run envelope-corners 2>&1 | tee logs/envelope.log
+          sudo tools/bin/envelope -corners -rusd target/debug/rusd 2>&1 | tee -a logs/envelope.log
         if: success() || failure()
 
       - name: Logs

@@ -4,14 +4,16 @@ use crate::PRODUCT;
 use crate::source::{read, root, sources};
 use std::path::Path;
 
-const DOCUMENTS: [&str; 12] = [
+const DOCUMENTS: [&str; 14] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "docs/benchmarks.md",
     "docs/data-directory.md",
+    "docs/envelope.md",
     "docs/etcd-tests.md",
+    "docs/internals/membership.md",
     "docs/operations.md",
     "docs/performance.md",
     "docs/releasing.md",

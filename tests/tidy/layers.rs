@@ -163,3 +163,11 @@ fn the_modules_of_the_root_crate_look_only_down() {
     }
     assert_eq!(upwards, Vec::<String>::new());
 }
+
+/// So the model checker can run them.
+#[test]
+fn the_rules_of_membership_are_pure() {
+    for word in ["tokio", "tonic", "Instant", "SystemTime", "std::fs", "Mutex", "Atomic"] {
+        assert_eq!(users(&["network/src/membership"], word, &[]), Vec::<String>::new(), "{word}");
+    }
+}

@@ -5,6 +5,7 @@ use crate::server::{Error, Server};
 use futures::future::BoxFuture;
 use rusd_storage::command::{LEASE_GRANTS_SINCE, MemberRecord, Response, proposal};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 /// Leadership as Raft and the applied state tell it. Without a member nobody leads.
 ///
@@ -70,13 +71,13 @@ impl Leadership for RaftLeadership {
         })
     }
 
-    fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
+    fn catch_up(&self, apply_timeout: Option<Duration>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let server = self.server().ok_or(Error::Stopped)?;
             if self.leads().is_none() {
                 return Err(Error::NotLeader);
             }
-            server.read.linearizable().await?;
+            server.read.linearizable_within(apply_timeout).await?;
             self.leads().map(|_| ()).ok_or(Error::NotLeader)
         })
     }

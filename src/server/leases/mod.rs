@@ -132,8 +132,9 @@ pub trait Leadership: Send + Sync + 'static {
     /// Returns after a round that proves leadership.
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>>;
     /// Like [`Self::confirm`]; it also waits until all that was committed before the call
-    /// is applied here.
-    fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
+    /// is applied here. `apply_timeout` limits only that second wait, since the round takes a round
+    /// trip; then the error is [`Error::TimeoutApplied`].
+    fn catch_up(&self, _apply_timeout: Option<Duration>) -> BoxFuture<'_, Result<(), Error>> {
         self.confirm()
     }
     /// Proposes only if this member still leads `term`; never forwarded.
@@ -384,9 +385,9 @@ impl Leases {
             // A disk that hangs holds up what is applied here, while the other members go on, and
             // so does the time of leases. Leases that are known here are renewed all the same, or
             // their owners would lose them because of this disk.
-            let caught_up = match tokio::time::timeout(APPLIED, self.leadership.catch_up()).await {
-                Ok(caught_up) => caught_up.map(|()| true)?,
-                Err(_) => self.leadership.confirm().await.map(|()| false)?,
+            let caught_up = match self.leadership.catch_up(Some(APPLIED)).await {
+                Err(Error::TimeoutApplied) => self.leadership.confirm().await.map(|()| false)?,
+                caught_up => caught_up.map(|()| true)?,
             };
             if oldest.is_some_and(|oldest: Instant| oldest.elapsed() > FRESH) {
                 // A client that is told "5 seconds" counts from when it hears so.
@@ -407,7 +408,7 @@ impl Leases {
     }
 
     async fn ask_here(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
-        self.leadership.catch_up().await?;
+        self.leadership.catch_up(None).await?;
         drop(self.leading_clock()?);
         let Some((lease, keys)) = self.state.lease(id, keys) else { return Ok(None) };
         let mut clock = self.leading_clock()?;

@@ -107,8 +107,14 @@ impl Leadership for Cluster {
         self.confirmed.fetch_add(1, Ordering::SeqCst);
         Box::pin(async { self.leads().map(|_| ()).ok_or(Error::NotLeader) })
     }
-    fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
-        if self.behind.load(Ordering::SeqCst) { Box::pin(std::future::pending()) } else { self.confirm() }
+    fn catch_up(&self, apply_timeout: Option<Duration>) -> BoxFuture<'_, Result<(), Error>> {
+        if !self.behind.load(Ordering::SeqCst) {
+            return self.confirm();
+        }
+        Box::pin(async move {
+            tokio::time::sleep(apply_timeout.unwrap_or(Duration::MAX)).await;
+            Err(Error::TimeoutApplied)
+        })
     }
     fn all_know_grants(&self) -> bool {
         !self.old_member.load(Ordering::SeqCst)

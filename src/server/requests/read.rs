@@ -158,7 +158,13 @@ impl Read {
 
     /// Returns once this member's state includes everything that was committed anywhere when
     /// the call was made.
-    pub async fn linearizable(&self) -> Result<(), Error> {
+    pub fn linearizable(&self) -> impl Future<Output = Result<(), Error>> {
+        self.linearizable_within(None)
+    }
+
+    /// Like [`Self::linearizable`]. Once a quorum has confirmed the index, it waits for at most
+    /// `apply_timeout` until this member has applied it.
+    pub async fn linearizable_within(&self, apply_timeout: Option<Duration>) -> Result<(), Error> {
         let parts = &*self.0;
         if parts.consensus.sole_term().is_some() {
             return Ok(());
@@ -168,6 +174,7 @@ impl Read {
         if parts.waiters.applied_index() >= index {
             return Ok(());
         }
+        let deadline = apply_timeout.map_or(deadline, |timeout| Instant::now() + timeout);
         tokio::time::timeout_at(deadline, parts.waiters.wait_applied(index)).await.map_err(|_| Error::TimeoutApplied)
     }
 

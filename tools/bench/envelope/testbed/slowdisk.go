@@ -9,7 +9,8 @@ import (
 )
 
 // syncCalls are the system calls that wait for the disk to make writes durable. A file opened with O_SYNC or O_DSYNC would bypass them.
-var syncCalls = []uint32{unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_SYNC_FILE_RANGE, unix.SYS_SYNCFS, unix.SYS_SYNC, unix.SYS_MSYNC}
+// sync_file_range is not among them: it flushes neither metadata nor the disk's cache, so an fdatasync must follow it.
+var syncCalls = []uint32{unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_SYNCFS, unix.SYS_SYNC, unix.SYS_MSYNC}
 
 // notification is the kernel's struct seccomp_notif.
 type notification struct {
