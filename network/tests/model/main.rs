@@ -116,6 +116,11 @@ fn three_founders_are_wiped_and_restored() {
 }
 
 #[test]
+fn a_second_founding_removes_members_of_the_first() {
+    check(&empty(3, 3, &[Kind::Wipe, Kind::Change], 2, 1), &[]);
+}
+
+#[test]
 fn pods_lose_their_volumes() {
     let pods = Scenario { is_orchestrated: true, ..empty(3, 3, &[Kind::Wipe, Kind::Partition], 3, 2) };
     check(&pods, &[(Without::UnanimousFounding, NO_FOUNDING)]);

@@ -154,7 +154,7 @@ impl Scenario {
             Action::Fence(at) => self.fence(&network, &mut next, at)?,
             Action::Wipe(at) => next.hosts[at] = Host { is_cut_off: state.hosts[at].is_cut_off, ..Host::default() },
             Action::Restore(at) => {
-                next.new_disk(at, founder_id(at), false, vec![Entry::Begin { founders: self.founders, is_restored: true, number: 0 }])
+                next.new_disk(at, founder_id(at), false, vec![Entry::Begin { founders: self.founders, is_restored: true }])
             }
             Action::Rollback(at) => self.roll_back(&network, &mut next, at)?,
             Action::Add(at, host) => {
@@ -199,7 +199,7 @@ impl Scenario {
         if self.is_orchestrated && next.hosts.iter().flat_map(|host| &host.disk).any(|disk| !disk.log.is_empty()) {
             next.violation = Some(Violation::FoundedBesideData);
         }
-        next.log(at).push(Entry::Begin { founders: self.founders, is_restored: false, number: member.me.data_dir_id });
+        next.log(at).push(Entry::Begin { founders: self.founders, is_restored: false });
         // Nothing is applied before it is committed, and the first leader publishes itself at once.
         *next = self.step(next, Action::Lead(at))?;
         Some(())
@@ -261,7 +261,7 @@ impl Scenario {
         if is_told_to_delete && !disk.log.is_empty() && !others().any(|other| other.log.starts_with(&disk.log)) {
             next.violation = Some(Violation::LastCopyDiscarded);
         }
-        let is_kin = |other: &&Disk| disk.incarnation().is_none() || other.incarnation() == disk.incarnation();
+        let is_kin = |other: &&Disk| are_one(&other.log, &disk.log);
         let is_out = |other: &Disk| {
             other.log.iter().any(|entry| match entry {
                 Entry::Remove(id) => *id == disk.id,

@@ -28,11 +28,10 @@ pub enum Without {
 /// A log entry. A member id is a multiple of ten plus its host, which is also its peer URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Entry {
-    /// The first so many hosts begin an incarnation. Only the model knows its `number`.
+    /// The first so many hosts begin an incarnation. This entry is the same every time.
     Begin {
         founders: usize,
         is_restored: bool,
-        number: u64,
     },
     Publish {
         id: u64,
@@ -63,13 +62,6 @@ pub struct Disk {
     pub log: Vec<Entry>,
     /// The last entry adds a member, and isn't applied yet. All others always are.
     pub lags: bool,
-}
-
-impl Disk {
-    /// The number of its incarnation; `None` while it is empty.
-    pub fn incarnation(&self) -> Option<u64> {
-        self.log.first().map(|first| if let Entry::Begin { number, .. } = first { *number } else { unreachable!("{first:?}") })
-    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -105,7 +97,7 @@ impl Member {
                 before_last = Some((cluster.clone(), applied, membership));
             }
             let change = match *entry {
-                Entry::Begin { founders, is_restored, .. } => {
+                Entry::Begin { founders, is_restored } => {
                     origin = if is_restored { Origin::of_snapshot(77) } else { Origin::FOUNDED };
                     (0..founders).map(founder_id).for_each(|id| drop(cluster.found(id, &urls(id), false)));
                     None
