@@ -159,8 +159,8 @@ pub fn write_durably(path: &Path, text: &str) -> Result<(), StorageError> {
     write().map_err(failed("write", path))
 }
 
-/// Gives a file to the owner of its directory. Root may defragment the store of a member that another
-/// user runs, and that must be able to start afterwards.
+/// Gives a file to the owner of its directory. Root may defragment the store of a member that
+/// another user runs, and that must be able to start afterwards.
 pub fn keep_owner(path: &Path) {
     if let Some(Ok(directory)) = path.parent().map(fs::metadata)
         && fs::symlink_metadata(path).is_ok_and(|file| file.uid() != directory.uid())

@@ -101,14 +101,14 @@ pub(super) enum Kind {
 /// A message whose checksum matches.
 pub(super) struct Message {
     pub kind: Kind,
-    pub segment: u64,
     pub page: u64,
     /// Where the body is, from the first byte of the message. It may end beyond the given bytes.
     pub body: Range<usize>,
 }
 
-/// Decodes the message at the front of `bytes`, which end with the segment or the file.
-pub(super) fn message(bytes: &[u8]) -> Option<Message> {
+/// Decodes the message at the front of `bytes`, which end with the segment or the file. One that
+/// isn't of these `segments` is left over from an earlier use of this part of the file.
+pub(super) fn message(bytes: &[u8], segments: Range<u64>) -> Option<Message> {
     let mut padded = [0; FIRST_READ];
     let bytes = if bytes.len() < FIRST_READ {
         padded[..bytes.len()].copy_from_slice(bytes);
@@ -128,11 +128,19 @@ pub(super) fn message(bytes: &[u8]) -> Option<Message> {
         _ => return None,
     };
     let (length, segment, page) = (usize::try_from(cursor.number()?).ok()?, cursor.number()?, cursor.number()?);
+    if !segments.contains(&segment) {
+        return None;
+    }
     let header = cursor.at;
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(cursor.take(length)?);
     hasher.update(&bytes[4..header]);
-    (checksum == u64::from(!hasher.finalize())).then_some(Message { kind, segment, page, body: header..cursor.at })
+    (checksum == u64::from(!hasher.finalize())).then_some(Message { kind, page, body: header..cursor.at })
+}
+
+/// The number of the segment that holds an LSN, as [`message`] takes it.
+pub(super) fn segment_of(lsn: u64) -> Range<u64> {
+    lsn / SEGMENT..lsn / SEGMENT + 1
 }
 
 /// Where a message is.

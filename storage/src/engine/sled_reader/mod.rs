@@ -137,8 +137,8 @@ impl DataFile {
     fn message(&self, page: u64, pointer: Pointer) -> Result<Option<Value>, StorageError> {
         let mut bytes = Vec::new();
         self.read(pointer.offset, pointer.bytes.min(SEGMENT) as usize, &mut bytes)?;
-        let expected = (page, pointer.lsn / SEGMENT, pointer.bytes);
-        let message = format::message(&bytes).filter(|found| (found.page, found.segment, found.body.end as u64) == expected);
+        let found = format::message(&bytes, format::segment_of(pointer.lsn));
+        let message = found.filter(|found| (found.page, found.body.end as u64) == (page, pointer.bytes));
         Ok(message.map(|message| {
             bytes.resize(message.body.end, 0);
             Value { offset: pointer.offset + message.body.start as u64, bytes: Bytes::from(bytes).slice(message.body) }

@@ -9,7 +9,7 @@
 use super::DataFile;
 use super::format::{self, Kind, MESSAGE_HEADER_MAX, Page, Pointer, SEGMENT, SEGMENT_BYTES, SEGMENT_HEADER, Snapshot};
 use crate::error::StorageError;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The segments of the file from some LSN on.
 struct Segments {
@@ -40,7 +40,7 @@ fn segments(file: &DataFile, first: u64) -> Result<Segments, StorageError> {
     let tail = stable - stable % SEGMENT;
     for offset in headless {
         file.read(offset + SEGMENT_HEADER as u64, SEGMENT_BYTES - SEGMENT_HEADER, &mut front)?;
-        if format::message(&front).is_some_and(|message| (first / SEGMENT..tail / SEGMENT).contains(&message.segment)) {
+        if format::message(&front, first / SEGMENT..tail / SEGMENT).is_some() {
             return Err(file.damaged(offset, "the header of this segment is unreadable"));
         }
     }
@@ -61,8 +61,8 @@ impl Replay<'_> {
     fn segment(&mut self, lsn: u64, offset: u64, bytes: &[u8]) -> Result<(u64, bool), StorageError> {
         let mut at = SEGMENT_HEADER;
         while at <= SEGMENT_BYTES - MESSAGE_HEADER_MAX {
-            let found = bytes.get(at..).and_then(format::message);
-            let Some(message) = found.filter(|message| message.segment == lsn / SEGMENT && at + message.body.end <= SEGMENT_BYTES) else {
+            let found = bytes.get(at..).and_then(|rest| format::message(rest, format::segment_of(lsn)));
+            let Some(message) = found.filter(|message| at + message.body.end <= SEGMENT_BYTES) else {
                 return Ok((lsn + at as u64, false));
             };
             let pointer = Pointer { lsn: lsn + at as u64, offset: offset + at as u64, bytes: message.body.end as u64 };
@@ -82,6 +82,14 @@ impl Replay<'_> {
         }
         Ok((lsn + at as u64, true))
     }
+
+    /// Whether a broken segment has a message that no later one has replaced, before the break or
+    /// after it.
+    fn uses(&self, lsn: u64, bytes: &[u8]) -> bool {
+        let is_replaced = |page| self.pages.get(&page).is_some_and(|page| page.first().is_none_or(|base| base.lsn >= lsn + SEGMENT));
+        let mut messages = (SEGMENT_HEADER..bytes.len()).filter_map(|at| format::message(&bytes[at..], format::segment_of(lsn)));
+        messages.any(|message| matches!(message.kind, Kind::Base | Kind::Delta) && !is_replaced(message.page))
+    }
 }
 
 /// Returns the page table at the end of the log, or `None` if the log ends before the snapshot.
@@ -97,7 +105,7 @@ pub(super) fn rebuild(file: &DataFile, snapshot: Snapshot) -> Result<Option<Vec<
         return Ok(is_there.then_some(snapshot.pages));
     }
     let mut replay = Replay { file, from: snapshot.lsn, pages: (0..).zip(snapshot.pages).collect() };
-    let (mut end, mut next, mut broken) = (0, tail, BTreeMap::new());
+    let (mut end, mut next, mut broken) = (0, tail, Vec::new());
     let mut bytes = Vec::new();
     for (lsn, offset) in offsets {
         if lsn > next {
@@ -108,7 +116,7 @@ pub(super) fn rebuild(file: &DataFile, snapshot: Snapshot) -> Result<Option<Vec<
         (end, continues) = replay.segment(lsn, offset, &bytes)?;
         match (lsn < tail, continues) {
             (true, true) => {}
-            (true, false) => drop(broken.insert(lsn, offset + (end - lsn))),
+            (true, false) => broken.push((lsn, offset, end - lsn)),
             (false, true) => next += SEGMENT,
             (false, false) => break,
         }
@@ -116,9 +124,11 @@ pub(super) fn rebuild(file: &DataFile, snapshot: Snapshot) -> Result<Option<Vec<
     if end < snapshot.lsn {
         return Ok(None);
     }
-    let used: BTreeSet<u64> = replay.pages.values().flatten().map(|pointer| pointer.lsn - pointer.lsn % SEGMENT).collect();
-    if let Some((_, offset)) = broken.iter().find(|(lsn, _)| used.contains(lsn)) {
-        return Err(file.damaged(*offset, "the log breaks off in a segment that is in use"));
+    for (lsn, offset, at) in broken {
+        file.read(offset, SEGMENT_BYTES, &mut bytes)?;
+        if replay.uses(lsn, &bytes) {
+            return Err(file.damaged(offset + at, "the log breaks off in a segment that is in use"));
+        }
     }
     if let Some((missing, _)) = (0..).zip(replay.pages.keys()).find(|(expected, id)| expected != *id) {
         return Err(file.damaged_page(missing, "it is missing"));
