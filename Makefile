@@ -73,11 +73,14 @@ alerts: ## docs/alerts.yml on what real members tell, judged by promtool, whose 
 k8s: ## a real Kubernetes apiserver on 1 and 3 members, which are killed under writes; the first build takes minutes
 	scripts/k8s-test.sh
 
-.PHONY: upgrade
-upgrade: ## members of the build that counts as released become members of this one under load, and a cluster goes to the etcd before ours; the first time takes minutes
+.PHONY: releases upgrade
+releases: ## the older builds of rusd and etcd that `make upgrade` runs; the first time takes minutes
 	tools/build.sh etcdctl former-etcd former-etcdutl
 	scripts/last-release.sh || [ $$? -eq 3 ]
-	$(CARGO) test --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
+	RELEASE=$$(sed -n 's/^const BEFORE_DOWNGRADES.*"\(.*\)";/\1/p' tests/etcd_files/upgrade.rs) scripts/last-release.sh || [ $$? -eq 3 ]
+
+upgrade: releases ## members of the last release become members of this build under load, and go back; a cluster goes to the etcd before ours
+	$(CARGO) test --workspace --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
 
 .PHONY: envelope envelope-corners
 envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/envelope.md; ONLY='rtt-*' prints some cells; needs root

@@ -21,8 +21,8 @@ pub enum CommonLog {
 }
 
 impl CommonLog {
-    /// The guess of a candidate in `term` whose log ends at `own`, and a voter's at `voters` if that
-    /// is known. An earlier entry of the same term is in this log too.
+    /// The guess of a candidate in `term` whose log ends at `own`, and a voter's at `voters` if
+    /// that is known. An earlier entry of the same term is in this log too.
     pub fn guess(term: u64, own: Option<LogId>, voters: Option<LogId>) -> Self {
         let Some(own) = own else { return Self::Unknown };
         Self::Guessed(term, voters.filter(|voters| voters.leader_id == own.leader_id && *voters < own).unwrap_or(own))

@@ -8,9 +8,9 @@
 //! | timeout | value | what it limits |
 //! |---|---|---|
 //! | `heartbeat` | H | the pause between two heartbeats |
-//! | `election` | E | how long a silent leader is trusted; one confirmation of a read |
+//! | `election` | E | how long a silent leader is trusted |
 //! | [`Timeouts::campaign_after`] | E to 1.5 E | the silence before a member campaigns |
-//! | `round_trip` | 2 E, at least 1 s | a request that is answered from memory, such as a ping |
+//! | `round_trip` | 2 E, at least 1 s | a request that waits for no disk: a ping, a read |
 //! | | | how long a leader without a quorum sends heartbeats and refuses votes |
 //! | `stall` | 5 E, at least 5 s and `--raft-read-timeout` | a request that waits for a disk |
 //! | | | connecting, with TLS; TCP without an acknowledgement; an HTTP/2 ping |

@@ -34,6 +34,9 @@ const TERM_JUMP_MIN: u64 = 1_000_000;
 /// The term jumps by one more for so many revisions. So a restore that skips the revisions of an
 /// earlier one skips its terms, too, even on a host without data.
 const REVISIONS_PER_TERM: u64 = 1000;
+/// The most that a jump of the revision adds to the term. A new member refuses a term above 2^32,
+/// and the jumps of successive restores add up.
+const TERM_JUMP_MAX: u64 = 1 << 24;
 
 /// What the flags say.
 #[derive(Clone, Debug)]
@@ -216,7 +219,7 @@ impl Restore {
     /// The term in which the member starts, after a backup of the term `saved`. The cluster id
     /// usually stays the same, so it must be above all terms that clients have seen.
     fn term(&self, saved: u64) -> u64 {
-        let jump = TERM_JUMP_MIN + self.bump.map_or(0, i64::unsigned_abs) / REVISIONS_PER_TERM;
+        let jump = TERM_JUMP_MIN + (self.bump.map_or(0, i64::unsigned_abs) / REVISIONS_PER_TERM).min(TERM_JUMP_MAX);
         (saved + jump).max(self.replaced.term)
     }
 }

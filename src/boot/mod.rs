@@ -323,32 +323,55 @@ async fn serve_clients(
     let server = &listening.api.server;
     let mut ports = Some((client, client_http));
     let mut open_ports = || ports.take().map_or(Ok(()), |(client, client_http)| listening.serve_clients(client, client_http));
+    // A pod has a readiness probe that keeps clients away. It may have the last copy of the data,
+    // which serializable reads and `snapshot save` get without a quorum.
+    let without_quorum = async {
+        if server.config.is_orchestrated && committed.is_some() && !server.config.initial_corrupt_check {
+            tokio::time::sleep(server.consensus.timeouts().stall).await;
+            wait_for(|| server.state.applied() >= committed && server.consensus.status().leader == 0).await;
+            open_ports()?;
+        }
+        std::future::pending().await
+    };
+    let is_ready = tokio::select! {
+        is_ready = get_ready(server, committed, stop, patience) => is_ready,
+        failed = without_quorum => failed,
+    };
+    if is_ready? {
+        open_ports()?;
+        tracing::info!("ready to serve client requests");
+        greet(&server.config);
+        notify::ready();
+        stop.cancelled().await;
+    }
+    Ok(())
+}
+
+/// Catches up, and publishes this member. Returns false if it is stopped first.
+async fn get_ready(
+    server: &Arc<Server>,
+    committed: Option<LogPosition>,
+    stop: &CancellationToken,
+    patience: &Patience,
+) -> Result<bool, BootError> {
     let caught_up = async {
         // No client may get an answer from before a write that this member once acknowledged.
         wait_for(|| server.state.applied() >= committed).await;
-        let has_leader = || wait_for(|| server.consensus.status().leader != 0);
-        // A pod has a readiness probe that keeps clients away. It may have the last copy of the
-        // data, which serializable reads and `snapshot save` get without a quorum.
-        let is_pod_with_data = server.config.is_orchestrated && committed.is_some();
-        if is_pod_with_data && tokio::time::timeout(server.consensus.timeouts().stall, has_leader()).await.is_err() {
-            open_ports()?;
-        }
-        has_leader().await;
-        Ok::<_, BootError>(())
+        wait_for(|| server.consensus.status().leader != 0).await;
     };
-    if stop.run_until_cancelled(patience.during(Part::CatchingUp, caught_up)).await.transpose()?.is_none() {
-        return Ok(());
+    if stop.run_until_cancelled(patience.during(Part::CatchingUp, caught_up)).await.is_none() {
+        return Ok(false);
     }
     // Only a restart has anything to compare.
     if server.config.initial_corrupt_check && committed.is_some() {
         match stop.run_until_cancelled(corruption::initial_is_fine(server)).await {
-            None => return Ok(()),
+            None => return Ok(false),
             Some(false) => return Err(BootError::Inconsistent(server.identity.member_id)),
             Some(true) => {}
         }
     }
     match patience.during(Part::Publishing, publish::publish(server, stop)).await {
-        Err(PublishError::Stopped) => return Ok(()),
+        Err(PublishError::Stopped) => return Ok(false),
         Err(PublishError::Wiped) => return Err(BootError::Wiped(server.identity.member_id)),
         published => published?,
     }
@@ -356,12 +379,7 @@ async fn serve_clients(
         "published local member to cluster through raft");
     // The leader of a new cluster decides at once on its version, which some clients look for.
     let _ = tokio::time::timeout(VERSION_PATIENCE, wait_for(|| !server.state.cluster_version().is_empty())).await;
-    open_ports()?;
-    tracing::info!("ready to serve client requests");
-    greet(&server.config);
-    notify::ready();
-    stop.cancelled().await;
-    Ok(())
+    Ok(true)
 }
 
 async fn wait_for(condition: impl Fn() -> bool) {

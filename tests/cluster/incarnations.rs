@@ -1,7 +1,7 @@
 //! A cluster is founded a second time under the same ids. The two incarnations never mix, and only
 //! one of them serves.
 
-use crate::cluster::histories::{OTHER_HISTORY, STEADY, must_end, must_have, put, restore, save};
+use crate::cluster::histories::{OTHER_HISTORY, STEADY, disaster, must_end, must_have, put, restore, restored, save};
 use crate::cluster::operator::{QUICK, grow, insist, wait_equal};
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd};
@@ -73,6 +73,25 @@ async fn old_members_with_a_quorum_yield_to_a_restored_one() {
     must_have(&cluster, &[0], &["kept", "restored"]).await;
 }
 
+/// A member that has just started still names its former leader. It comes from a restore, and so
+/// would take precedence if it had a quorum.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_old_follower_stops_no_cluster() {
+    let mut cluster = Cluster::running(3, &STEADY).await;
+    let backup = disaster(&mut cluster).await;
+    restored(&mut cluster, &[0, 1, 2], &backup).await;
+    let old = (cluster.wait_leader().await + 1) % 3;
+    let others = [(old + 1) % 3, (old + 2) % 3];
+    cluster.kill(old);
+    others.into_iter().for_each(|member| wipe(&mut cluster, member));
+    others.into_iter().for_each(|member| cluster.start(member));
+    put(&cluster, others[0], "new").await;
+    must_have(&cluster, &others, &["new"]).await;
+    cluster.start(old);
+    must_end(&mut cluster, old, OTHER_HISTORY).await;
+    must_have(&cluster, &others, &["new"]).await;
+}
+
 /// m0 and m1 found the cluster, and then m1, wiped, does it again with m2. Neither m0 nor m2 knows
 /// the other's data dir.
 #[tokio::test(flavor = "multi_thread")]
@@ -121,19 +140,37 @@ async fn a_log_that_has_forked_does_not_merge() {
     must_have(&cluster, &[1, 2], &["kept", "second"]).await;
 }
 
-/// As the chart starts its pods, before it knows that the cluster has run.
+/// Makes a member start as a pod of the chart does, before that knows that the cluster has run. It
+/// looks for its cluster at the client URL of `asks`; at its own it finds none at once.
+fn as_pod(cluster: &mut Cluster, member: usize, asks: usize) {
+    let endpoint = cluster.members[asks].client_url();
+    cluster.members[member].prefix = ["sh", "-c", r#"exec "$0" join "$@""#].map(String::from).into();
+    cluster.members[member].environment = vec![("RUSD_JOIN_REPLACES".into(), "true".into()), ("ETCDCTL_ENDPOINTS".into(), endpoint)];
+}
+
+/// A cluster of one is scaled up, and the new pod finds no cluster at first.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_took_itself_for_a_founder_joins_at_its_next_start() {
+    let mut cluster = Cluster::running(1, &QUICK).await;
+    put(&cluster, 0, "kept").await;
+    let new = cluster.add(&QUICK);
+    cluster.initial_cluster = cluster.peers();
+    as_pod(&mut cluster, new, new);
+    cluster.start(new);
+    must_end(&mut cluster, new, "belongs to a cluster already").await;
+    as_pod(&mut cluster, new, 0);
+    cluster.start(new);
+    must_have(&cluster, &[0, new], &["kept"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_without_data_found_nothing_while_a_founder_is_absent() {
     let mut cluster = Cluster::prepare(3, &QUICK);
-    for member in &mut cluster.members {
-        member.prefix = ["sh", "-c", r#"exec "$0" join "$@""#].map(String::from).into();
-        // With no other endpoint `join` asks nobody, so the test needn't wait until it gives up.
-        member.environment = vec![("RUSD_JOIN_REPLACES".into(), "true".into()), ("ETCDCTL_ENDPOINTS".into(), member.client_url())];
-    }
+    (0..3).for_each(|member| as_pod(&mut cluster, member, member));
     cluster.start_all();
     cluster.wait_all().await;
     put(&cluster, 0, "kept").await;
-    cluster.kill(0);
+    cluster.terminate(0).await;
     (1..3).for_each(|member| wipe(&mut cluster, member));
     (1..3).for_each(|member| cluster.start(member));
     for member in 1..3 {

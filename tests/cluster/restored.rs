@@ -188,6 +188,18 @@ async fn a_second_restore_reuses_neither_revisions_nor_terms() {
     assert!(last.revision == 2 && last.raft_term > seen.raft_term, "{seen:?} {last:?}");
 }
 
+/// People use a timestamp in microseconds as the jump.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_was_restored_with_a_huge_jump_can_grow() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    let backup = save(&cluster, "backup.db");
+    cluster.kill(0);
+    assert_eq!(restore_with(&cluster, 0, &["--bump-revision=1800000000000000"], &backup, &[]).code, Some(0));
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    crate::cluster::operator::grow(&mut cluster, 0, &[], &[0]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_data_dir_only_an_existing_member_is_restored() {
     let mut cluster = Cluster::running(1, &[]).await;

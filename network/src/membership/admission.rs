@@ -54,12 +54,12 @@ pub fn admit(me: &Caller, caller: &Caller, record: Record) -> Verdict {
         _ if differ(caller.target_id, me.member_id) => Verdict::WrongTarget,
         _ if caller.member_id == me.member_id => Verdict::Myself,
         _ if differ(caller.incarnation, me.incarnation) => Verdict::OtherHistory,
+        // The log has forked: a wiped member passed for new with one that missed its first start.
+        _ if me.bindings.contradict(&caller.bindings) => Verdict::OtherHistory,
         // Older releases may disagree on the origin of one state. They agree on its data dirs.
         _ if differ(caller.origin.number(), me.origin.number()) && record != Record::Member(caller.data_dir_id) => Verdict::OtherHistory,
         Record::Removed => Verdict::Removed,
         Record::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
-        // The log has forked: a wiped member passed for new with one that missed its first start.
-        _ if me.bindings.contradict(&caller.bindings) => Verdict::OtherHistory,
         _ if expects_another && me.origin != Origin::NONE => Verdict::OtherHistory,
         // A member that knows less than the caller is itself behind, and would stay so for ever if
         // it refused.

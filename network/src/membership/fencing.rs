@@ -12,7 +12,7 @@ use rusd_storage::cluster::Origin;
 use rusd_storage::types::LogPosition;
 use std::collections::BTreeMap;
 
-/// Rejections of more peers are ignored. A cluster has a few members, but a caller may claim any id.
+/// Rejections of more peers are ignored. A cluster is small, but a caller may claim any id.
 const PEERS_MAX: usize = 1024;
 
 /// A peer's refusal of this member, with what is needed to weigh it. An older release sends zeros

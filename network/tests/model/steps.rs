@@ -116,7 +116,9 @@ impl Scenario {
                 actions.extend(
                     network.followers(at).into_iter().filter(|to| network.disk(*to).log.is_empty()).map(|to| Action::SendFirst(at, to)),
                 );
-                if may(Kind::Change) {
+                // A voter publishes itself sooner than an operator can change the members.
+                let is_unpublished = |id: &u64| network.is_linked(at, *id) && network.member(at).data_dir_of(*id) == 0;
+                if may(Kind::Change) && !network.member(at).voters().iter().any(is_unpublished) {
                     let ids = network.member(at).listed();
                     actions.extend((0..self.hosts).filter(|new| ids.iter().all(|id| host_of(*id) != *new)).map(|new| Action::Add(at, new)));
                     actions.extend(ids.into_iter().filter(|id| host_of(*id) != at).map(|id| Action::Remove(at, id)));

@@ -94,7 +94,10 @@ impl Consensus {
             loop {
                 let RaftStatus { leader, term, .. } = self.status();
                 leadership.log_changes(self.member_id, leader, term);
-                let serving_voters = if leader == 0 { 0 } else { self.raft.voter_ids().count() as u64 };
+                // After a start a member names its former leader for a while without having heard
+                // it. Peers fence themselves by this figure, so that must not count.
+                let serves = leader == self.member_id || (leader != 0 && self.links.contact.leader.is_within(self.timeouts().election));
+                let serving_voters = if serves { self.raft.voter_ids().count() as u64 } else { 0 };
                 self.links.serving_voters.store(serving_voters, Ordering::Relaxed);
                 self.glance.present.store(leader, Ordering::Release);
                 if self.believed_leader() != leader {

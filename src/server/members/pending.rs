@@ -70,7 +70,7 @@ impl Members {
             let members = self.state.members();
             let mut there: Vec<u64> = members.iter().map(|record| record.id).filter(|id| is_linked(*id)).collect();
             if !self.judge(&is_linked, |view| view.vote_is_free()) {
-                // The quorum grows, so it must not count a member that has died since its last ping.
+                // The quorum grows, so it must not count a member that has just died.
                 let pings = there.iter().map(|id| async move { (*id == self.me || self.is_there(*id).await).then_some(*id) });
                 there = join_all(pings).await.into_iter().flatten().collect();
             }

@@ -199,8 +199,8 @@ impl Read {
         if parts.consensus.believed_leader() != parts.consensus.member_id() {
             return Err(pb::Refusal::NotLeader);
         }
-        // One confirmation may take so long, and the round that is under way as long again.
-        let deadline = Instant::now() + parts.consensus.timeouts().round_trip;
+        // The round that is under way must end first.
+        let deadline = Instant::now() + parts.consensus.timeouts().round_trip * 2;
         if let Ok(Some(index)) = tokio::time::timeout_at(deadline, parts.index_granted(from, granted_term)).await {
             return Ok(index);
         }
@@ -379,8 +379,7 @@ impl Parts {
             let metrics = links.metrics(id);
             let Some(_slot) = metrics.confirmation_slot() else { return (id, false) };
             let ask = |mut client: Client, request| async move { client.confirm_leader(request).await };
-            // Leases rely on this limit: a new leader adds an election timeout to each of them.
-            let (timeout, request) = (links.timeouts.election, pb::ConfirmRequest { term, leader: me, heartbeat: false });
+            let (timeout, request) = (links.timeouts.round_trip, pb::ConfirmRequest { term, leader: me, heartbeat: false });
             let answer = links.call(id, Purpose::Read, Some(timeout), request, ask).await;
             (id, answer.is_ok_and(|answer| answer.granted))
         }

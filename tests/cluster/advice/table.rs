@@ -31,6 +31,11 @@ const FOLLOWED: &[(&str, &str)] = &[
     ("take the data dir of a member that voted", "cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on"),
     ("belong to another history of this cluster", "cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on"),
     ("If the data here are the right ones", "cluster/advice/mod.rs of_two_histories_the_old_one_goes_on"),
+    ("so this member founds none; start it again", "cluster/incarnations.rs a_pod_that_took_itself_for_a_founder_joins_at_its_next_start"),
+    (
+        "split brain: the data of member",
+        "cluster/incarnations.rs a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others_return",
+    ),
     ("Stop all that shouldn't count", "cluster/histories.rs who_was_restored_from_another_backup_ends"),
     ("and the leader has others in their place", "cluster/advice/mod.rs what_only_one_remembers_is_given_up"),
     ("If its data are the right ones", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
