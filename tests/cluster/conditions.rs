@@ -34,6 +34,24 @@ async fn slow_disks_elect_a_leader_in_one_term() {
     assert_eq!(leadership(&cluster).await.1, term + 1);
 }
 
+/// The target needs longer for its vote than the others' election timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_moves_to_a_member_with_a_slow_disk() {
+    let mut cluster = Cluster::prepare(3, &["--heartbeat-interval=100", "--election-timeout=2000"]);
+    let Some(disks) = (0..3).map(|member| faulty(&mut cluster, member)).collect::<Option<Vec<_>>>() else { return };
+    cluster.start_all();
+    cluster.wait_all().await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    let (leader, term) = leadership(&cluster).await;
+    let target = (leader + 1) % 3;
+    let target_id = id_of(&cluster, leader, target).await;
+    disks[target].slow(Duration::from_millis(3100));
+    // The request may time out, but the transfer goes on.
+    let _ = client(&cluster, leader).maintenance.clone().move_leader(pb::MoveLeaderRequest { target_id }).await;
+    let won = format!("elected leader {target_id:x} at term {}", term + 1);
+    eventually("the target's election", || async { cluster.log(leader).contains(&won).then_some(()) }).await;
+}
+
 /// A round trip takes several heartbeat intervals, and longer than etcd's retry of a read.
 #[tokio::test(flavor = "multi_thread")]
 async fn distant_members_keep_their_leader_and_serve() {

@@ -64,7 +64,9 @@ impl HandOver {
             tokio::time::sleep(POLL).await;
         }
         self.leases.part().await;
-        self.consensus.transfer_leader(target, deadline.saturating_duration_since(Instant::now()) + election).await
+        self.consensus
+            .transfer_leader(target, deadline.saturating_duration_since(Instant::now()) + election, || self.presence.seen(target).is_some())
+            .await
     }
 
     /// Hands leadership to the best successor, and tries others if that one doesn't take it.
@@ -145,23 +147,36 @@ impl HandOver {
     }
 }
 
+/// Lets the others campaign in this term when a transfer ends, also if its request is cancelled.
+struct Release<'a>(&'a Consensus, u64);
+
+impl Drop for Release<'_> {
+    fn drop(&mut self) {
+        self.0.released_term.fetch_max(self.1, Relaxed);
+    }
+}
+
 impl Consensus {
     /// Makes openraft hand leadership to `target` and waits until it leads. There is no way back,
-    /// so the checks above must have been made.
+    /// so the checks above must have been made. While the target `is_alive`, probes keep the others
+    /// from campaigning (`heartbeats.rs`): with a slow disk they would win before it.
     ///
     /// # Errors
     /// It took longer than `patience`. This member takes no writes until somebody leads.
-    async fn transfer_leader(&self, target: u64, patience: Duration) -> Result<(), Error> {
+    async fn transfer_leader(&self, target: u64, patience: Duration, is_alive: impl Fn() -> bool) -> Result<(), Error> {
         let mut leader = self.watch_leader();
         let deadline = Instant::now() + patience;
-        let (_, term) = self.believed_leadership();
+        let (first, term) = self.believed_leadership();
+        let _release = (first == self.member_id).then(|| Release(self, term));
         loop {
             match self.believed_leadership() {
                 // openraft tells the target only once. If that request fails, nobody would lead
                 // until an election timeout.
                 // So it is told again; a target that has heard it and voted ignores the repetition.
                 (leader, now) if leader == self.member_id && now == term => {
-                    self.released_term.store(term, Relaxed);
+                    if !is_alive() {
+                        self.released_term.store(term, Relaxed);
+                    }
                     self.raft().trigger().transfer_leader(target).await.map_err(|_| Error::Stopped)?;
                 }
                 // This member was elected again meanwhile. Another attempt would give away what it
