@@ -103,7 +103,7 @@ impl Voters<'_> {
 
     /// Whether one more vote leaves the quorum as it is. A voter that is added then isn't pending.
     pub fn vote_is_free(&self) -> bool {
-        self.real().count() % 2 == 0
+        self.real().count().is_multiple_of(2)
     }
 
     /// Returns the pending voter that is to get its vote now. `removal` is a member that is about

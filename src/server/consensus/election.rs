@@ -35,7 +35,8 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
             return;
         }
         // A member with a longer log must get its turn first.
-        let lag = if contact.is_behind.load(Relaxed) { timeouts.round_trip } else { Duration::ZERO };
+        let was_behind = contact.is_behind.load(Relaxed);
+        let lag = if was_behind { timeouts.round_trip } else { Duration::ZERO };
         let mut has_voted = tokio::time::timeout_at((since + wait + lag - head_start).into(), view.changed()).await.is_ok();
         // openraft answers only when the vote that it is saving is on the disk.
         has_voted = has_voted || consensus.look(|state| state.vote_ref().leader_id.term).await.is_some_and(|term| term != seen.term);
@@ -47,7 +48,7 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
             (since, may_defer) = (heard, true);
         } else if let Some(granted) = contact.candidate.at().filter(|granted| may_defer && *granted > since) {
             (since, may_defer) = (granted, false);
-        } else if contact.is_behind.load(Relaxed) == !lag.is_zero() {
+        } else if contact.is_behind.load(Relaxed) == was_behind {
             consensus.campaign(consensus.pre_vote).await;
             (since, may_defer) = (Instant::now(), true);
             wait = rand::rng().random_range(timeouts.campaign_after());

@@ -81,7 +81,7 @@ impl SledReader {
     }
 
     /// Reads every node of a tree, and passes keys and values to `see` in the order of keys.
-    pub fn scan(&self, tree: &str, see: &mut dyn FnMut(&[u8], Value) -> Result<(), StorageError>) -> Result<(), StorageError> {
+    pub fn scan(&self, tree: &str, mut see: impl FnMut(&[u8], Value) -> Result<(), StorageError>) -> Result<(), StorageError> {
         let (mut next, mut below, mut low) = (Some(self.root(tree)?), None, Vec::new());
         let mut left = self.pages.len();
         while let Some(id) = next {
