@@ -41,7 +41,7 @@ impl Disk {
         let mut disk = Self::new(path, file, options);
         disk.check_no_blobs()?;
         let (reader, mut meta) = (SledReader::open(path)?, HashMap::new());
-        reader.scan(DEFAULT_TREE, &mut |key, value| {
+        reader.scan(DEFAULT_TREE, |key, value| {
             meta.insert(key.to_vec(), value.bytes.to_vec());
             Ok(())
         })?;
@@ -84,7 +84,7 @@ impl Disk {
         let stored = self.stored.read();
         let Some(stored) = stored.as_ref() else { return Ok(()) };
         let mut frames = Vec::new();
-        stored.reader.scan(ring.tree(), &mut |key, value| {
+        stored.reader.scan(ring.tree(), |key, value| {
             let slot = <[u8; 4]>::try_from(key).map(u32::from_be_bytes).map_err(|_| StorageError::Damaged {
                 path: self.file_path(),
                 what: format!("key of the {ring:?} ring"),

@@ -12,7 +12,7 @@ fn open_sled(directory: &Path) -> sled::Db {
 
 fn read(directory: &Path) -> Result<(SledReader, Content), StorageError> {
     let (reader, mut content) = (SledReader::open(directory)?, Content::new());
-    reader.scan(DEFAULT_TREE, &mut |key, value| {
+    reader.scan(DEFAULT_TREE, |key, value| {
         assert_eq!(reader.value(value.offset, value.bytes.len())?, value.bytes);
         content.insert(key.to_vec(), value.bytes.to_vec());
         Ok(())
