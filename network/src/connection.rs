@@ -236,6 +236,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let ask = |mut client: Client, request| async move { client.pre_vote(request).await };
         let answer = self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)?;
+        if answer.vote_granted && !answer.vote.committed && answer.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for {
+            // It has voted for this member, and both responses may have waited for the same sync.
+            // The vote must count first, or an election that is won would be begun again.
+            tokio::time::sleep(self.links.timeouts.heartbeat).await;
+        }
         if answer.vote_granted && self.links.contact.has_yielded.load(Relaxed) {
             return Err(unreachable("this member has yielded to another candidate"));
         }

@@ -12,7 +12,7 @@ const FILE: &str = "FENCED";
 pub fn mark(member_dir: &Path, reason: &str) {
     let marked = write_synced(&member_dir.join(FILE), format!("{reason}\n").as_bytes()).and_then(|()| sync_directory(member_dir));
     if let Err(error) = marked {
-        tracing::warn!(%error, "the data dir wasn't marked as fenced; after a restart this member serves until a peer calls it");
+        tracing::warn!(%error, "the data dir wasn't marked as fenced, so its next run serves until a peer calls");
     }
 }
 
