@@ -11,7 +11,7 @@
 //! be durable (`disk/synced.rs`). A Db whose newest insertion is older than that is damaged.
 
 mod stored;
-mod synced;
+pub(super) mod synced;
 mod writable;
 
 #[cfg(test)]
