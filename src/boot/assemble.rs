@@ -133,7 +133,12 @@ pub fn store_options(config: &Config) -> raft::Options {
         memory_bytes: config.memory_budget_bytes,
         slow_apply: Some(config.warning_apply_duration),
         defragment_from_bytes: Some(config.defrag_threshold_megabytes.saturating_mul(1 << 20)).filter(|bytes| *bytes > 0),
-        engine: engine::Options { without_sync: config.unsafe_no_fsync, journal_dir: config.wal_dir.clone(), ..engine::Options::default() },
+        engine: engine::Options {
+            without_sync: config.unsafe_no_fsync,
+            journal_dir: config.wal_dir.clone(),
+            newest_commit: config.is_orchestrated,
+            ..engine::Options::default()
+        },
     }
 }
 

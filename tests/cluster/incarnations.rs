@@ -170,7 +170,12 @@ async fn pods_without_data_found_nothing_while_a_founder_is_absent() {
     cluster.start_all();
     cluster.wait_all().await;
     put(&cluster, 0, "kept").await;
-    cluster.terminate(0).await;
+    // A quiet member records the commit position in the background.
+    let (synced, index) =
+        (cluster.members[0].data_dir.join("member/db-1/SYNCED"), cluster.client(0).status().await.expect("a status").raft_index);
+    let recorded = || Some(u64::from_le_bytes(fs::read(&synced).ok()?.get(72..80)?.try_into().ok()?));
+    eventually("a recorded commit", || async { recorded().filter(|recorded| recorded + 1 >= index) }).await;
+    cluster.kill(0);
     (1..3).for_each(|member| wipe(&mut cluster, member));
     (1..3).for_each(|member| cluster.start(member));
     for member in 1..3 {

@@ -39,6 +39,9 @@ pub struct Options {
     /// Only reads the directory, which may belong to another user or be on a read-only mount.
     /// Whatever is queued stays in memory, and whatever waits for the disk fails.
     pub read_only: bool,
+    /// Recover the commit position that `SYNCED` records, too, as `read_only` does. It is for a
+    /// member that may serve before a leader has told it that position.
+    pub newest_commit: bool,
     /// How far the opening is.
     pub headway: Arc<Headway>,
     /// Lets tests make syncs fail.
@@ -71,6 +74,7 @@ impl Default for Options {
             journal_dir: None,
             without_journal: false,
             read_only: false,
+            newest_commit: false,
             headway: Arc::default(),
             faults: None,
         }
