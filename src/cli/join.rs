@@ -25,7 +25,7 @@ use crate::identity::bootstrap::member_dir;
 use clap::{Arg, ArgMatches, Command};
 use rusd_storage::LogPosition;
 use rusd_storage::command::ApplyResult;
-use rusd_storage::raft;
+use rusd_storage::{engine, raft};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::fs;
@@ -254,7 +254,9 @@ fn has_promised_nothing(member: &Path) -> bool {
         Ok(None) => return true,
         _ => return false,
     }
-    let options = raft::Options { memory_bytes: MEMORY_BYTES, ..raft::Options::default() };
+    // Opening rewrites the commit position, which the member needs afterwards.
+    let engine = engine::Options { newest_commit: true, ..engine::Options::default() };
+    let options = raft::Options { memory_bytes: MEMORY_BYTES, engine, ..raft::Options::default() };
     // The member itself tells what is wrong with a store that doesn't open.
     let Ok(opened) = raft::open(member, options, Arc::new(Nobody)) else { return false };
     let is_untouched = !opened.has_vote && opened.state.applied().is_none();

@@ -149,6 +149,8 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, S
     let journal = journal.map(|mark| journal::replay(&engine, &mark, synced.promised, &mut recovered)).transpose()?;
     if engine.shared().options.read_only || engine.shared().options.newest_commit {
         recovered.committed = recovered.committed.max(committed_part(&engine, synced.committed, recovered.last)?);
+        // Otherwise the next checkpoint would record the journal's older position.
+        *engine.shared().committed.lock() = recovered.committed;
     }
     Ok(Verified { engine, recovered, writer, wiped, journal })
 }
