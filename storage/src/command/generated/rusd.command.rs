@@ -276,6 +276,8 @@ pub mod lease_checkpoint {
         pub id: i64,
         #[prost(int64, tag = "2")]
         pub remaining_ttl_secs: i64,
+        /// The item is not about a lease that was granted after this log index. 0: it is about any lease with this id. Older releases ignore
+        /// the field, which needs no newer peer protocol: remaining times affect no result of any command.
         #[prost(uint64, tag = "3")]
         pub granted: u64,
     }
