@@ -1,26 +1,26 @@
-//! One question to one member, and what may come of it.
+//! Unary peer RPCs with an optional timeout, and the classification of their errors.
 
 use crate::channel::{Client, Links, Purpose, Unknown};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// Why a question wasn't answered.
+/// Why a peer RPC failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// No address of the member is known.
     #[error(transparent)]
     Unknown(#[from] Unknown),
-    /// The member answered with an error, or the connection failed.
+    /// The member returned an error, or the connection failed.
     #[error("{0}")]
     Failed(Box<Status>),
-    /// The member didn't answer in time.
-    #[error("no answer in {0:?}")]
+    /// The RPC timed out.
+    #[error("no response within {0:?}")]
     Late(Duration),
 }
 
 impl CallError {
-    /// Whether the question certainly had no effect: it never left this member, or was refused
-    /// before anybody looked at it.
+    /// Whether the request certainly had no effect: it was never sent, or peer admission rejected
+    /// it.
     pub fn had_no_effect(&self) -> bool {
         match self {
             Self::Unknown(_) => true,
@@ -31,11 +31,11 @@ impl CallError {
 }
 
 impl Links {
-    /// Asks a member over the channel of that purpose, for `limit` at most. A refusal of this
-    /// member by the other one is noted.
+    /// Calls a member over the channel for `purpose`, waiting at most `timeout`. Records it if the
+    /// peer rejects this member.
     ///
     /// # Errors
-    /// There is no answer.
+    /// The RPC failed or timed out.
     pub async fn call<Q, A, F>(
         &self,
         id: u64,
@@ -59,7 +59,7 @@ impl Links {
     }
 }
 
-/// Whether a call failed before a byte of it was sent: there was no connection.
+/// Whether an RPC failed to connect, so that no byte of it was sent.
 pub fn never_sent(status: &Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -79,7 +79,7 @@ mod tests {
     #[tokio::test]
     async fn a_refused_connection_has_sent_nothing() {
         let mut client = channel::to_nobody();
-        let status = client.ping(pb::PingRequest {}).await.expect_err("nobody listens there");
+        let status = client.ping(pb::PingRequest {}).await.expect_err("the port is closed");
         assert!(never_sent(&status), "{status:?}");
         assert!(!never_sent(&Status::unavailable("the stream broke")));
     }

@@ -1,12 +1,12 @@
-//! Every call between members says who calls and which member is meant, in one ASCII
-//! metadata entry.
+//! Peer identity header: one ASCII metadata entry on every peer RPC that identifies the caller and
+//! the intended target.
 //!
-//! A member that was wiped has forgotten its votes and the entries it acknowledged. So a call
-//! names the caller's data dir, and the one that the caller expects at the other end. That way
-//! either side notices.
+//! A wiped member has lost its votes and the entries it acknowledged. So the header has the
+//! caller's data dir id and the one that it expects of the target, and either side can detect a
+//! wipe.
 //!
-//! Ids and positions mean something only within one incarnation (`membership`), so a call names
-//! that too. Older releases leave out the last fields.
+//! Ids and log positions are only valid within one cluster incarnation (see `membership`), so the
+//! header has that too. Older releases omit the last fields.
 
 use rusd_storage::cluster::Origin;
 use rusd_storage::command::MemberRecord;
@@ -17,7 +17,7 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 /// The metadata key.
 pub const KEY: &str = "rusd-peer";
 
-/// The caller's ids, and how far it knows the membership.
+/// The caller's identity and its view of the membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// Cluster id.
@@ -26,52 +26,53 @@ pub struct Caller {
     pub member_id: u64,
     /// Random id of its data dir.
     pub data_dir_id: u64,
-    /// Id of the member that is called; 0 means whoever answers.
+    /// Id of the target member; 0 means any member.
     pub target_id: u64,
-    /// The data dir id that the called member has published; 0 if it isn't known.
+    /// The data dir id that the target has published; 0 if unknown.
     pub target_data_dir_id: u64,
-    /// The newest peer protocol that the caller speaks.
+    /// The newest peer protocol version that the caller supports.
     pub version: u32,
-    /// The oldest peer protocol that the caller still speaks.
+    /// The oldest peer protocol version that the caller supports.
     pub oldest_version: u32,
     /// Log position of the membership that the caller has applied.
     pub membership: Option<LogPosition>,
-    /// What the history of its state began with. Older releases don't say it.
+    /// The origin of its state. Older releases omit it.
     pub origin: Origin,
-    /// The id of its incarnation; 0 if it isn't known.
+    /// Its incarnation id; 0 if unknown.
     pub incarnation: u64,
-    /// How many voters its cluster has, if that has a leader; else 0.
+    /// Number of voters in its cluster if that has a leader, else 0.
     pub serving_voters: u64,
-    /// The data dirs that it knows the members by.
+    /// The data dir ids that it has on record for the members.
     pub bindings: Bindings,
 }
 
-/// The data dirs that the first members have published. Each number holds the low half of a member
-/// id and of its data dir id; 0 is unused.
+/// The published data dir ids of the first members. Each number packs the low halves of a member id
+/// and of its data dir id; 0 is unused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bindings([u64; 7]);
 
 impl Bindings {
-    /// Those of these members. Seven are the most that etcd advises.
+    /// The bindings of `members`. Seven is the largest cluster size that etcd recommends.
     pub fn of(members: &[MemberRecord]) -> Self {
         let mut bound =
             members.iter().filter(|member| member.data_dir_id != 0).map(|member| member.id << 32 | member.data_dir_id & 0xffff_ffff);
         Self(std::array::from_fn(|_| bound.next().unwrap_or(0)))
     }
 
-    /// Whether the two bind one member to different data dirs, as no two states of one log do.
+    /// Whether the two bind the same member to different data dirs, which two states of one log
+    /// never do.
     pub fn contradict(&self, other: &Self) -> bool {
         self.0.iter().any(|own| *own != 0 && other.0.iter().any(|its| *its != 0 && own >> 32 == its >> 32 && own != its))
     }
 }
 
-/// Reads only the caller's member id, from the headers of a call.
+/// Parses only the caller's member id from the request headers.
 pub fn member_id(headers: &HeaderMap) -> Option<u64> {
     u64::from_str_radix(headers.get(KEY)?.to_str().ok()?.split('-').nth(1)?, 16).ok()
 }
 
 impl Caller {
-    /// Writes the entry: hexadecimal fields joined by `-`.
+    /// Encodes the header: hexadecimal fields joined by `-`.
     pub fn to_value(&self) -> MetadataValue<Ascii> {
         let (known, position) = (u8::from(self.membership.is_some()), self.membership.unwrap_or_default());
         let mut text = format!(
@@ -93,7 +94,7 @@ impl Caller {
         MetadataValue::try_from(text).expect("hexadecimal digits are ASCII")
     }
 
-    /// Reads the entry; `None` if it is missing or not ours.
+    /// Decodes the header; `None` if it is missing or malformed.
     pub fn from_metadata(metadata: &MetadataMap) -> Option<Self> {
         let text = metadata.get(KEY)?.to_str().ok()?;
         let mut fields = text.split('-').map(|field| u64::from_str_radix(field, 16).ok());
@@ -123,12 +124,12 @@ impl Caller {
         })
     }
 
-    /// Whether there is a protocol version that both speak.
+    /// Whether the two have a protocol version in common.
     pub fn understands(&self, other: &Self) -> bool {
         self.oldest_version.max(other.oldest_version) <= self.version.min(other.version)
     }
 
-    /// Makes a caller that speaks the protocols of this release and names no target.
+    /// Creates a caller with this release's protocol versions and no target.
     pub fn new(cluster_id: u64, member_id: u64, data_dir_id: u64) -> Self {
         let (oldest_version, version) = crate::protocol();
         let (target_id, target_data_dir_id, membership, origin) = (0, 0, None, Origin::NONE);
@@ -168,7 +169,7 @@ mod tests {
             metadata.insert(KEY, caller.to_value());
             assert_eq!(Caller::from_metadata(&metadata), Some(caller));
             assert_eq!(member_id(&metadata.into_headers()), Some(2));
-            // An older release ends the entry before the origin.
+            // An older release's header ends before the origin.
             let text = caller.to_value().to_str().expect("ASCII").rsplitn(6, '-').last().expect("fields").to_owned();
             let mut metadata = MetadataMap::new();
             metadata.insert(KEY, MetadataValue::try_from(text).expect("ASCII"));

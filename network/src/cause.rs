@@ -1,12 +1,11 @@
-//! Why a call to another member failed, in a few words for the log.
+//! Root cause of a failed peer RPC, as a short message for the log.
 
 use crate::call::CallError;
 use crate::roster;
 use std::error::Error;
 use tonic::Status;
 
-/// Returns what the system, TLS or the other member has said. The layers in between only say that
-/// something went wrong.
+/// Returns the error of the OS, TLS or the peer. The layers in between add only generic messages.
 pub fn cause(error: &CallError) -> String {
     match error {
         CallError::Unknown(_) | CallError::Late(_) => error.to_string(),
@@ -16,13 +15,13 @@ pub fn cause(error: &CallError) -> String {
 
 fn of_status(status: &Status) -> String {
     if roster::refused(status).is_some() {
-        return format!("it refuses this member: {}", status.message());
+        return format!("it rejects this member: {}", status.message());
     }
     status.source().map_or_else(|| status.message().to_owned(), innermost)
 }
 
-/// Returns the text of the first cause, as Go writes it: `Connection refused (os error 111)`
-/// becomes `connection refused`.
+/// Returns the root cause's message in Go's style: `Connection refused (os error 111)` becomes
+/// `connection refused`.
 pub fn innermost(error: &(dyn Error + 'static)) -> String {
     let mut first = error;
     while let Some(source) = first.source() {
@@ -44,9 +43,9 @@ mod tests {
     #[tokio::test]
     async fn the_first_cause_is_told() {
         let mut client = channel::to_nobody();
-        let status = client.ping(pb::PingRequest {}).await.expect_err("nobody listens there");
+        let status = client.ping(pb::PingRequest {}).await.expect_err("the port is closed");
         assert_eq!(cause(&CallError::Failed(Box::new(status))), "connection refused");
-        assert_eq!(cause(&CallError::Late(Duration::from_secs(1))), "no answer in 1s");
+        assert_eq!(cause(&CallError::Late(Duration::from_secs(1))), "no response within 1s");
         assert_eq!(cause(&CallError::Failed(Box::new(Status::internal("it broke")))), "it broke");
     }
 }

@@ -1,5 +1,5 @@
-//! Channels to peers. They dial only the advertised peer URLs, which are looked up anew at
-//! each (re)connect.
+//! Connection pool: gRPC channels to peers, one per peer and traffic class. They dial only the
+//! advertised peer URLs, which are resolved again at each (re)connect.
 
 use crate::codec::{self, Malformed};
 use crate::common_log::CommonLog;
@@ -32,15 +32,15 @@ use tonic::transport::{Endpoint, Uri};
 /// A client of one peer.
 pub type Client = RaftInternalClient<Outward>;
 
-/// Traffic that must not wait for other traffic has a TCP connection of its own.
+/// Each class of traffic has its own TCP connection, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
     /// Appends.
     Append,
     /// Heartbeats, pings and votes.
     Heartbeat,
-    /// Read indexes, confirmations of leadership and keep-alives. Clients wait for them, so they
-    /// are made where clients are served.
+    /// ReadIndex, leadership confirmations and lease keep-alives. Clients wait for these, so they
+    /// run on the client runtime.
     Read,
     /// Snapshots.
     Snapshot,
@@ -51,14 +51,14 @@ pub enum Purpose {
 #[derive(Clone, Debug, Default)]
 struct Peers {
     urls: HashMap<u64, Vec<String>>,
-    /// The URLs that members had before they were given other ones. An operator changes the URLs
-    /// first and moves the member then, so it may still be at the old ones. A call names the member
-    /// it is for, so anybody else who answers there refuses it.
+    /// Each member's URLs before their last update. An operator updates the URLs first and then
+    /// moves the member, so it may still be at the old ones. Every RPC names its target, so any
+    /// other member at that address rejects it.
     before: HashMap<u64, Vec<String>>,
 }
 
-/// The URLs of all members. All connections share it, and a change ends the
-/// connections it concerns.
+/// The peer URLs of all members, shared by all connections. An update closes the connections that
+/// it affects.
 #[derive(Debug)]
 pub struct PeerTable {
     peers: RwLock<Peers>,
@@ -72,8 +72,8 @@ impl Default for PeerTable {
 }
 
 impl PeerTable {
-    /// Takes over the URLs of `members` and forgets the removed members. All others stay, because a
-    /// member may be spoken to before its entry is applied here.
+    /// Stores the URLs of `members` and drops removed members. All others stay, because a member
+    /// may be contacted before its entry is applied here.
     pub fn update(&self, members: impl IntoIterator<Item = (u64, Vec<String>)>, is_removed: impl Fn(u64) -> bool) {
         let mut peers = self.peers.write();
         let mut urls = peers.urls.clone();
@@ -91,7 +91,7 @@ impl PeerTable {
             self.changed.send_modify(|generation| *generation += 1);
         }
     }
-    /// Adds the URLs that the membership names, unless this member is known already.
+    /// Adds a member's URLs from Raft's membership, unless the member is already known.
     pub fn add_if_missing(&self, id: u64, urls: &[String]) {
         let known = self.peers.read().urls.contains_key(&id);
         if !known && !urls.is_empty() {
@@ -103,12 +103,12 @@ impl PeerTable {
     pub fn urls(&self, id: u64) -> Vec<String> {
         self.peers.read().urls.get(&id).cloned().unwrap_or_default()
     }
-    /// Returns the URLs that a connection tries: the current ones first, then those from before
-    /// the last change.
+    /// Returns the URLs to dial: the current ones first, then those from before the last update.
     pub fn to_dial(&self, id: u64) -> Vec<String> {
         let peers = self.peers.read();
         let mut urls = peers.urls.get(&id).cloned().unwrap_or_default();
-        // An attacker who can break a TLS connection must not be able to turn it into a plain one.
+        // Prevent a downgrade: an attacker who can break a TLS connection must not get a plaintext
+        // one.
         let is_safe = urls.iter().all(|url| !url.starts_with("https:"));
         if !urls.is_empty() {
             let before = peers.before.get(&id).into_iter().flatten();
@@ -120,51 +120,51 @@ impl PeerTable {
     pub fn ids(&self) -> Vec<u64> {
         self.peers.read().urls.keys().copied().collect()
     }
-    /// Returns a counter that grows with each change.
+    /// Subscribes to a counter that is incremented on each change.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 }
 
-/// A client, and the URLs it was made for.
+/// A client, and the URLs it was created for.
 type OpenClient = (Vec<String>, Client);
-/// Closes the connections to a member that were made since it was last replaced.
+/// Closes the connections to a member that were opened since the token was last replaced.
 pub(crate) type Closer = Arc<Mutex<CancellationToken>>;
-/// The encoded [`Caller`], and what it was made of: the roster's generation, and this member.
+/// The encoded [`Caller`] and its cache key: the roster's generation and this member's identity.
 type Header = ((u64, Caller), MetadataValue<Ascii>);
 
-/// What all connections of this member share.
+/// State shared by all peer connections of this member.
 pub struct Links {
     /// The URLs of the members.
     pub table: Arc<PeerTable>,
-    /// Makes connections.
+    /// Opens connections.
     pub dialer: Dialer,
-    /// Knows who this member is, and judges callers.
+    /// This member's identity, and the membership for peer admission.
     pub roster: Arc<dyn Roster>,
     /// The peers that reject this member.
     pub rejections: watch::Sender<Rejections>,
-    /// How many voters the cluster has, while this member knows a leader; else 0.
+    /// Number of voters in the cluster while this member has a leader, else 0.
     pub serving_voters: AtomicU64,
-    /// Set when this member no longer belongs to the cluster.
+    /// Set when this member is fenced.
     pub expelled: Expelled,
-    /// The timeouts between members.
+    /// The timeouts for peer traffic.
     pub timeouts: Timeouts,
-    /// What this member has heard of leaders and candidates.
+    /// Recent contact with leaders and candidates.
     pub contact: Contact,
-    /// The newest vote that this member has begun to save.
+    /// The newest vote that this member has started to persist.
     vote: Arc<VoteCell>,
-    /// Heartbeats that came so late that this member must have been too busy for them.
+    /// Heartbeats that were so late that this member must have been overloaded.
     pub late_heartbeats: Counter,
-    /// How many snapshots are being sent, or may soon be continued. No new one should be made
+    /// Number of snapshots that are being sent or may soon be resumed. No new one should be built
     /// meanwhile, because that purges the log that the receiver needs next.
     pub snapshots_in_flight: Arc<AtomicUsize>,
     pub(crate) interrupted: Interrupted,
-    /// How far the snapshot is that this member takes in.
+    /// Progress of the snapshot that this member is receiving.
     pub receiving: Headway,
-    /// Counts append streams of peers that have ended. A leader's stream ends with its leadership,
-    /// or with its process.
+    /// Counts closed inbound append streams. A leader's stream closes when it steps down or its
+    /// process exits.
     pub appends_ended: watch::Sender<u64>,
-    /// The runtime that serves clients. Connections for their reads run there.
+    /// The runtime that serves clients. Connections for reads run there.
     front: Handle,
     open: Mutex<HashMap<(u64, Purpose), OpenClient>>,
     closers: Mutex<HashMap<u64, Closer>>,
@@ -177,7 +177,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates the links. A connection is made only when it is needed.
+    /// Creates the pool. Connections are opened lazily.
     pub fn new(
         table: Arc<PeerTable>,
         dialer: Dialer,
@@ -212,11 +212,11 @@ impl Links {
         })
     }
 
-    /// Returns a client of the member over the channel for that purpose. Channels reconnect by
-    /// themselves; a channel to outdated URLs is replaced. It is an error if no URL is known.
+    /// Returns a client for the member and traffic class. Channels reconnect automatically; a
+    /// channel to outdated URLs is replaced. Fails if no URL is known.
     pub fn client(&self, id: u64, purpose: Purpose) -> Result<Client, Unknown> {
-        // The URLs are looked up under this lock, so that `drop_outdated` also finds a channel that
-        // was just made with the old ones.
+        // Look up the URLs under this lock, so that `drop_outdated` also finds a channel that was
+        // just created with the old ones.
         let mut open = self.open.lock();
         let urls = self.table.to_dial(id);
         if urls.is_empty() {
@@ -228,7 +228,7 @@ impl Links {
         {
             return Ok(client.clone());
         }
-        // What a connection starts runs where it was made.
+        // A connection's tasks run on the runtime that created it.
         let _entered = (purpose == Purpose::Read).then(|| self.front.enter());
         let closer = self.closers.lock().entry(id).or_default().clone();
         let client = connect(self.dialer.clone(), urls.clone(), purpose, self.timeouts, closer, self.metrics(id))
@@ -238,30 +238,30 @@ impl Links {
         Ok(client)
     }
 
-    /// Closes all connections to a member. The next request makes a new one.
+    /// Closes all connections to a member. The next request reconnects.
     pub(crate) fn disconnect(&self, id: u64) {
         if let Some(closer) = self.closers.lock().get(&id) {
             std::mem::take(&mut *closer.lock()).cancel();
         }
     }
 
-    /// Drops the channels to outdated URLs. Otherwise a connection that isn't in use would stay at
-    /// a member's old address.
+    /// Drops the channels to outdated URLs. Otherwise an idle connection would stay at a member's
+    /// old address.
     pub fn drop_outdated(&self) {
         self.open.lock().retain(|(id, _), (urls, _)| *urls == self.table.to_dial(*id));
     }
 
-    /// What this member says of itself to its peers.
+    /// This member's identity, as sent to its peers.
     pub fn me(&self) -> Caller {
         Caller { serving_voters: self.serving_voters.load(Relaxed), ..self.roster.caller() }
     }
 
-    /// Stores that a peer rejects this member, or with `None` that it doesn't any more.
+    /// Records a peer's rejection of this member, or clears it with `None`.
     pub fn set_rejection(&self, peer: u64, rejection: Option<Rejection>) {
         self.rejections.send_if_modified(|rejections| rejections.set(peer, rejection));
     }
 
-    /// Makes a request that says who calls.
+    /// Builds a request with the identity header.
     pub fn request<T>(&self, target: u64, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert(caller::KEY, self.header(target));
@@ -297,7 +297,7 @@ impl Links {
         self.acknowledged.lock().entry(id).or_default().clone()
     }
 
-    /// Counters of a peer, if there is such a member. Anybody may claim any id.
+    /// Counters of a peer, if it is a known member. A caller can claim any id.
     pub(crate) fn metrics_of_member(&self, id: u64) -> Option<Arc<PeerMetrics>> {
         let known = self.metrics.read().get(&id).cloned();
         known.or_else(|| (!self.table.urls(id).is_empty()).then(|| self.metrics(id)))
@@ -308,43 +308,43 @@ impl Links {
         self.metrics.read().iter().map(|(id, metrics)| (*id, metrics.clone())).collect()
     }
 
-    /// Looks at the vote in an answer, which openraft would take up as it is. A member saves a vote
-    /// before it asks for others, so nobody can know of a later term in which this one was a
-    /// candidate, or led. If somebody does, this member has forgotten it, and would lead that term
-    /// again without an election.
+    /// Validates the vote in a response, which openraft would adopt unchecked. A member persists
+    /// its vote before it campaigns, so no peer can know of a later term in which this member was
+    /// candidate or leader. If one does, this member has lost that vote, and would become leader of
+    /// that term again without an election.
     ///
     /// # Errors
-    /// The vote can't be true, or this member was set back.
+    /// The vote is implausible, or this member was rolled back.
     pub(crate) fn look_at(&self, vote: &Vote) -> Result<(), Malformed> {
         let own = self.vote.get();
         codec::near(vote, own)?;
         let (term, me) = (vote.leader_id.term, self.roster.caller().member_id);
-        // Who holds no vote at all has just begun.
+        // A member without any vote is new.
         let Some(own) = own.filter(|own| vote.leader_id.voted_for == me && *own < *vote) else { return Ok(()) };
         let known = if own.leader_id.term < term { "was a candidate" } else { "was elected" };
-        self.expelled.set(Expulsion::SetBack(format!("others know that it {known} in term {term}, and it doesn't")));
-        Err(Malformed("a vote that this member has forgotten"))
+        self.expelled.set(Expulsion::SetBack(format!("its peers report that it {known} in term {term}, but it has no record of that")));
+        Err(Malformed("vote that this member has lost"))
     }
 
-    /// Looks at a failed call. A refusal is logged and kept.
+    /// Handles a failed RPC. A rejection is logged and recorded.
     pub fn note_failure(&self, peer: u64, status: &tonic::Status) {
         let Some(word) = roster::refused(status) else {
-            // Who can't be asked any more can't stand by a word either.
+            // A rejection expires when its peer becomes unreachable.
             self.set_rejection(peer, None);
             if let Some(error) = tls_failure(status).filter(|_| self.complaints.allow(peer, "tls")) {
-                tracing::warn!(peer = format!("{peer:x}"), error, "a connection to a peer failed");
+                tracing::warn!(peer = format!("{peer:x}"), error, "peer connection failed");
             }
             return;
         };
         self.set_rejection(peer, Some(word));
         if self.complaints.allow(peer, roster::texts(word.verdict).0) {
-            tracing::warn!(peer = format!("{peer:x}"), verdict = ?word.verdict, "peer refuses this member: {}", status.message());
+            tracing::warn!(peer = format!("{peer:x}"), verdict = ?word.verdict, "peer rejects this member: {}", status.message());
         }
     }
 }
 
-/// Returns what TLS says among the causes of a failure, if it does. The layers in between keep only
-/// its text, not its type.
+/// Returns the TLS error among the causes of a failure, if any. The layers in between keep only its
+/// message, not its type.
 fn tls_failure(status: &tonic::Status) -> Option<String> {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -362,8 +362,7 @@ fn tls_failure(status: &tonic::Status) -> Option<String> {
 #[error("no peer URL known for member {0:x}")]
 pub struct Unknown(pub u64);
 
-/// Returns a client that connects when it is first used. At every (re)connect it tries the member's
-/// URLs one after the other.
+/// Returns a client that connects lazily. At every (re)connect it tries the member's URLs in order.
 pub(crate) fn connect(
     dialer: Dialer,
     urls: Vec<String>,
@@ -385,7 +384,7 @@ pub(crate) fn connect(
         .http2_keep_alive_interval(timeouts.round_trip)
         .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true)
-        // This limit is for all URLs together.
+        // This timeout covers all URLs together.
         .connect_timeout(timeouts.stall.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX)));
     let (dialer, urls): (_, Arc<[String]>) = (dialer.with_patience(timeouts.round_trip), urls.into());
     let connector = tower::service_fn(move |_: Uri| {
@@ -400,7 +399,7 @@ pub(crate) fn connect(
     Client::new(Outward::new(endpoint.connect_with_connector_lazy(connector), metrics))
 }
 
-/// A client of a port where nobody listens.
+/// A client of a closed port.
 #[cfg(test)]
 pub(crate) fn to_nobody() -> Client {
     connect(Dialer::default(), vec!["http://127.0.0.1:1".into()], Purpose::Heartbeat, Timeouts::default(), Arc::default(), Arc::default())
@@ -420,7 +419,7 @@ mod tests {
         assert_eq!(table.to_dial(1), ["http://c:1", "http://a:1"]);
         assert_eq!(table.to_dial(2), ["http://b:1"]);
         table.update([(1, url("https://c:1"))], |_| false);
-        assert_eq!(table.to_dial(1), ["https://c:1"], "never back to a plain connection");
+        assert_eq!(table.to_dial(1), ["https://c:1"], "no downgrade to plaintext");
         table.update([(1, url("https://d:1"))], |_| false);
         assert_eq!(table.to_dial(1), ["https://d:1", "https://c:1"]);
         table.update([(2, url("http://b:1"))], |id| id == 1);

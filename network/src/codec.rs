@@ -1,5 +1,5 @@
-//! openraft's types on the wire and back. What comes from the network is decoded to an error,
-//! never to a panic.
+//! Conversion between openraft's types and protobuf messages. Decoding validates its input: a
+//! malformed message gives an error, never a panic.
 
 use crate::pb;
 use openraft::errors::{NetworkError, RPCError};
@@ -16,7 +16,7 @@ use rusd_storage::raft::types::{
 use rusd_storage::transfer::Progress;
 use rusd_storage::types::LogPosition;
 
-/// A message that makes no sense.
+/// An invalid peer message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed peer message: {0}")]
 pub struct Malformed(pub &'static str);
@@ -33,57 +33,57 @@ impl From<Malformed> for RPCError<TypeConfig> {
     }
 }
 
-/// A log id as sent.
+/// Encodes a log id.
 pub fn log_id_to(id: &LogId) -> state::LogPosition {
     let LogPosition { term, index } = position(id);
     state::LogPosition { term, index }
 }
 
-/// Terms and indexes above this are refused. openraft keeps whatever number it is told and
-/// counts on from there.
+/// Larger terms and indexes are rejected. openraft adopts any number it receives and counts on from
+/// there.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// A log id as received.
+/// Decodes a log id.
 pub fn log_id_from(message: state::LogPosition) -> Result<LogId, Malformed> {
     if message.term > NUMBER_MAX || message.index > NUMBER_MAX {
-        return Err(Malformed("a log position that nobody gets to"));
+        return Err(Malformed("log position out of range"));
     }
     Ok(log_id(LogPosition { term: message.term, index: message.index }))
 }
 
-/// A vote as sent.
+/// Encodes a vote.
 pub fn vote_to(vote: &Vote) -> pb::Vote {
     pb::Vote { term: vote.leader_id.term, voted_for: vote.leader_id.voted_for, committed: vote.committed }
 }
 
-/// A vote as received.
+/// Decodes a vote.
 pub fn vote_from(message: Option<pb::Vote>) -> Result<Vote, Malformed> {
     let message = message.ok_or(Malformed("no vote"))?;
     if message.term > NUMBER_MAX {
-        return Err(Malformed("a term that nobody gets to"));
+        return Err(Malformed("term out of range"));
     }
     let new = if message.committed { Vote::new_committed } else { Vote::new };
     Ok(new(message.term, message.voted_for))
 }
 
-/// Refuses a vote whose term is billions ahead of this member's own. A term that was taken up once
-/// is kept, and each later one must be greater.
+/// Rejects a vote whose term is billions ahead of this member's. An adopted term is permanent, and
+/// every later one must be greater.
 pub fn near(vote: &Vote, own: Option<Vote>) -> Result<(), Malformed> {
     const NEAR: u64 = 1 << 32;
     match vote.leader_id.term > own.map_or(0, |own| own.leader_id.term).saturating_add(NEAR) {
-        true => Err(Malformed("a term that nobody gets to")),
+        true => Err(Malformed("term out of range")),
         false => Ok(()),
     }
 }
 
-/// Decodes the vote of a leader. openraft asserts that only a leader gives orders, so anything else
-/// must be refused here.
+/// Decodes a leader's vote. openraft asserts that such requests come only from a leader, so
+/// anything else must be rejected here.
 fn leader_from(message: Option<pb::Vote>) -> Result<Vote, Malformed> {
-    vote_from(message).and_then(|vote| if vote.committed { Ok(vote) } else { Err(Malformed("orders of somebody who doesn't lead")) })
+    vote_from(message).and_then(|vote| if vote.committed { Ok(vote) } else { Err(Malformed("sender is not a leader")) })
 }
 
-/// An append as sent; commands are shared, not copied. `acknowledged` is what the receiver has told
-/// this leader before.
+/// Encodes an append; commands are shared, not copied. `acknowledged` is the last position that the
+/// receiver has acknowledged to this leader.
 pub fn append_to(request: AppendEntriesRequest<TypeConfig>, acknowledged: Option<LogPosition>) -> pb::AppendRequest {
     pb::AppendRequest {
         vote: Some(vote_to(&request.vote)),
@@ -102,32 +102,32 @@ fn entry_to(entry: Entry) -> pb::Entry {
     }
 }
 
-/// An append as received. openraft asserts that entries follow one another, so anything else must
-/// be refused here.
+/// Decodes an append. openraft asserts that entries are contiguous, so anything else must be
+/// rejected here.
 pub fn append_from(message: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
     let vote = leader_from(message.vote)?;
     let prev_log_id = message.previous.map(log_id_from).transpose()?;
     let leader_commit = message.committed.map(log_id_from).transpose()?;
     let newer = |id: &LogId| id.leader_id.term > vote.leader_id.term;
     if prev_log_id.as_ref().is_some_and(newer) || leader_commit.as_ref().is_some_and(newer) {
-        return Err(Malformed("a log that is newer than its leader"));
+        return Err(Malformed("log term is greater than the leader's"));
     }
     let entries = message.entries.into_iter().map(entry_from).collect::<Result<Vec<_>, _>>()?;
     let mut last = prev_log_id;
     for entry in &entries {
         let expected = last.map_or(0, |last| last.index.saturating_add(1));
         if entry.log_id.index != expected || last.is_some_and(|last| entry.log_id.leader_id < last.leader_id) {
-            return Err(Malformed("entries don't follow one another"));
+            return Err(Malformed("entries are not contiguous"));
         }
         if newer(&entry.log_id) {
-            return Err(Malformed("an entry is newer than its leader"));
+            return Err(Malformed("entry term is greater than the leader's"));
         }
         last = Some(entry.log_id);
     }
     if let (Some(committed), Some(last)) = (&leader_commit, &last)
         && !of_one_log(committed, last)
     {
-        return Err(Malformed("what is committed is of another log"));
+        return Err(Malformed("commit position is inconsistent with the entries"));
     }
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
@@ -141,7 +141,7 @@ fn entry_from(message: pb::Entry) -> Result<Entry, Malformed> {
     Ok(Entry { log_id, payload: Payload { command: message.command.map(Command::logged), membership } })
 }
 
-/// An answer of the append stream as sent.
+/// Encodes a response of the append stream.
 pub fn stream_answer_to(answer: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let (outcome, position, vote) = match answer {
@@ -152,7 +152,7 @@ pub fn stream_answer_to(answer: StreamAppendResult<TypeConfig>) -> pb::AppendRes
     pb::AppendResponse { outcome: outcome as i32, position, vote }
 }
 
-/// An answer of the append stream as received.
+/// Decodes a response of the append stream.
 pub fn stream_answer_from(message: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
@@ -165,7 +165,7 @@ pub fn stream_answer_from(message: pb::AppendResponse) -> Result<StreamAppendRes
     })
 }
 
-/// A unary append's answer as sent.
+/// Encodes the response to a unary append.
 pub fn append_answer_to(answer: AppendEntriesResponse<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let (outcome, position, vote) = match answer {
@@ -177,7 +177,7 @@ pub fn append_answer_to(answer: AppendEntriesResponse<TypeConfig>) -> pb::Append
     pb::AppendResponse { outcome: outcome as i32, position, vote }
 }
 
-/// A unary append's answer as received.
+/// Decodes the response to a unary append.
 pub fn append_answer_from(message: pb::AppendResponse) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
@@ -189,7 +189,7 @@ pub fn append_answer_from(message: pb::AppendResponse) -> Result<AppendEntriesRe
     })
 }
 
-/// A (pre-)vote request as sent.
+/// Encodes a (pre-)vote request.
 pub fn ask_vote_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     pb::VoteRequest {
         vote: Some(vote_to(&request.vote)),
@@ -198,24 +198,24 @@ pub fn ask_vote_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     }
 }
 
-/// A (pre-)vote request as received.
+/// Decodes a (pre-)vote request.
 pub fn ask_vote_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
     let mut request = VoteRequest::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?);
     request.leadership_transfer = message.leadership_transfer;
     Ok(request)
 }
 
-/// A (pre-)vote answer as sent.
+/// Encodes a (pre-)vote response.
 pub fn vote_answer_to(answer: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
     pb::VoteResponse { vote: Some(vote_to(&answer.vote)), granted: answer.vote_granted, last: answer.last_log_id.as_ref().map(log_id_to) }
 }
 
-/// A (pre-)vote answer as received.
+/// Decodes a (pre-)vote response.
 pub fn vote_answer_from(message: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, Malformed> {
     Ok(VoteResponse::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?, message.granted))
 }
 
-/// A leader transfer as sent.
+/// Encodes a leader transfer request.
 pub fn transfer_to(request: &TransferLeaderRequest<TypeConfig>) -> pb::TransferRequest {
     pb::TransferRequest {
         from: Some(vote_to(request.from_leader())),
@@ -224,12 +224,12 @@ pub fn transfer_to(request: &TransferLeaderRequest<TypeConfig>) -> pb::TransferR
     }
 }
 
-/// A leader transfer as received.
+/// Decodes a leader transfer request.
 pub fn transfer_from(message: pb::TransferRequest) -> Result<TransferLeaderRequest<TypeConfig>, Malformed> {
     Ok(TransferLeaderRequest::new(leader_from(message.from)?, message.to, message.last.map(log_id_from).transpose()?))
 }
 
-/// A transfer's answer as sent.
+/// Encodes a leader transfer response.
 pub fn transfer_answer_to(answer: TransferLeaderResponse<TypeConfig>) -> pb::TransferResponse {
     use pb::transfer_response::Outcome;
     let mut message = pb::TransferResponse { outcome: Outcome::Accepted as i32, ..Default::default() };
@@ -247,7 +247,7 @@ pub fn transfer_answer_to(answer: TransferLeaderResponse<TypeConfig>) -> pb::Tra
     message
 }
 
-/// A transfer's answer as received.
+/// Decodes a leader transfer response.
 pub fn transfer_answer_from(message: pb::TransferResponse) -> Result<TransferLeaderResponse<TypeConfig>, Malformed> {
     use pb::transfer_response::Outcome;
     Ok(match message.outcome() {
@@ -263,7 +263,7 @@ pub fn transfer_answer_from(message: pb::TransferResponse) -> Result<TransferLea
     })
 }
 
-/// A snapshot's head as sent.
+/// Encodes a snapshot header.
 pub fn head_to(vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
     let membership = &meta.last_membership;
     pb::SnapshotHead {
@@ -277,27 +277,27 @@ pub fn head_to(vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
     }
 }
 
-/// A receiver's progress as sent.
+/// Encodes a receiver's progress.
 pub fn progress_to(progress: &Progress) -> pb::SnapshotPosition {
     let LogPosition { term, index } = progress.position;
     let Progress { compact_revision, revision, units, frames, records, .. } = *progress;
     pb::SnapshotPosition { snapshot: Some(state::LogPosition { term, index }), compact_revision, revision, units, frames, records }
 }
 
-/// A receiver's progress as received. Its values are not checked.
+/// Decodes a receiver's progress, without validating it.
 pub fn progress_from(message: pb::SnapshotPosition) -> Progress {
     let position = message.snapshot.map(|at| LogPosition { term: at.term, index: at.index }).unwrap_or_default();
     let pb::SnapshotPosition { compact_revision, revision, units, frames, records, .. } = message;
     Progress { position, compact_revision, revision, units, frames, records }
 }
 
-/// A snapshot's head as received. A snapshot that is newer than its leader's vote would make
-/// openraft panic, so it is refused here.
+/// Decodes a snapshot header. A snapshot that is newer than its leader's vote would make openraft
+/// panic, so it is rejected here.
 pub fn head_from(message: pb::SnapshotHead) -> Result<(Vote, SnapshotMeta), Malformed> {
     let vote = leader_from(message.vote)?;
     let last_log_id = message.last.map(log_id_from).transpose()?;
     if last_log_id.is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
-        return Err(Malformed("a snapshot newer than its leader"));
+        return Err(Malformed("snapshot term is greater than the leader's"));
     }
     let stored = message.membership.ok_or(Malformed("a snapshot without membership"))?;
     let membership = membership_from_state(&stored.membership.unwrap_or_default()).ok_or(Malformed("an inconsistent membership"))?;
@@ -381,10 +381,10 @@ mod tests {
         assert!(break_it(|message| message.entries[1].position = None).is_err());
         assert!(break_it(|message| message.entries.swap(0, 1)).is_err());
         assert!(break_it(|message| message.vote = Some(vote_to(&Vote::new_committed(1, 1)))).is_err(), "newer than its leader");
-        assert!(break_it(|message| message.vote = Some(vote_to(&Vote::new(3, 1)))).is_err(), "it doesn't lead");
+        assert!(break_it(|message| message.vote = Some(vote_to(&Vote::new(3, 1)))).is_err(), "the sender is not a leader");
         assert!(break_it(|message| message.vote = Some(vote_to(&Vote::new_committed(u64::MAX, 1)))).is_err(), "no term could follow");
-        assert!(break_it(|message| message.committed = Some(log_id_to(&id(4, 5)))).is_err(), "committed by whoever comes next");
-        assert!(break_it(|message| message.committed = Some(log_id_to(&id(1, 8)))).is_err(), "behind entry 7 of term 2");
+        assert!(break_it(|message| message.committed = Some(log_id_to(&id(4, 5)))).is_err(), "committed in a later term");
+        assert!(break_it(|message| message.committed = Some(log_id_to(&id(1, 8)))).is_err(), "term 1 after entry 7 of term 2");
         assert!(break_it(|message| message.entries[0].membership.as_mut().expect("is there").nodes.clear()).is_err());
         assert!(stream_answer_from(pb::AppendResponse { outcome: 77, ..Default::default() }).is_err());
         assert!(transfer_answer_from(pb::TransferResponse { outcome: 2, ..Default::default() }).is_err());

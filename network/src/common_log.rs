@@ -1,14 +1,14 @@
-//! Spares a new leader from sending entries that a follower already has.
+//! Match index shortcut: saves a new leader from sending entries that a follower already has.
 //!
-//! openraft finds the end of a follower's log by a binary search, whose probes carry up to a
-//! megabyte of entries each. After a failover the logs are nearly always equal, and on a long or
-//! narrow link that search delays the first commit by many seconds. So the leader tests its best
-//! guess once, with an empty append, and then answers all probes up to there by itself.
+//! openraft finds the end of a follower's log by binary search, with probes of up to 1 MiB of
+//! entries each. After a failover the logs are nearly always equal, and on a slow or high-latency
+//! link that search delays the first commit by many seconds. So the leader verifies its best guess
+//! once, with an empty append, and then answers all probes up to there locally.
 
 use openraft::raft::AppendEntriesRequest;
 use rusd_storage::raft::types::{LogId, TypeConfig};
 
-/// Up to where a follower has the log of this member, in a term that this member has campaigned in.
+/// How far a follower's log matches this member's, for a term in which this member campaigned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CommonLog {
     /// Nothing is known.
@@ -21,14 +21,14 @@ pub enum CommonLog {
 }
 
 impl CommonLog {
-    /// The guess of a candidate in `term` whose log ends at `own`, and a voter's at `voters` if
-    /// that is known. An earlier entry of the same term is in this log too.
+    /// The guess of a candidate in `term` whose log ends at `own`, for a voter whose log ends at
+    /// `voter_last`, if known. An earlier entry of the same term is in this log too.
     pub fn guess(term: u64, own: Option<LogId>, voters: Option<LogId>) -> Self {
         let Some(own) = own else { return Self::Unknown };
         Self::Guessed(term, voters.filter(|voters| voters.leader_id == own.leader_id && *voters < own).unwrap_or(own))
     }
 
-    /// Returns the empty append that tests the guess, if `request` has entries that it could spare.
+    /// Returns the empty append that verifies the guess, if that could save entries of `request`.
     pub fn test(self, request: &AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
         let Self::Guessed(term, last) = self else { return None };
         let spares = term == request.vote.leader_id.term && request.entries.first().is_some_and(|first| first.log_id <= last);
@@ -40,7 +40,7 @@ impl CommonLog {
         })
     }
 
-    /// Takes the entries that the follower has out of `request`. Returns true if those were all.
+    /// Removes the entries that the follower has from `request`. Returns true if it had them all.
     pub fn trim(self, request: &mut AppendEntriesRequest<TypeConfig>) -> bool {
         let Self::Tested(term, last) = self else { return false };
         let held = request.entries.iter().take_while(|entry| term == request.vote.leader_id.term && entry.log_id <= last).count();

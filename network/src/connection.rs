@@ -1,6 +1,6 @@
-//! One direction to one peer, as openraft sees it. Appends are pipelined over a bidirectional
-//! stream; heartbeats are unary, on a channel of their own, so that they neither wait behind an
-//! append nor pay for opening a stream.
+//! openraft's `RaftNetworkV2` for one peer. Appends are pipelined over a bidirectional stream.
+//! Heartbeats are unary and use their own channel, so that they neither queue behind an append nor
+//! pay for opening a stream.
 
 use crate::channel::{Client, Links, Purpose};
 use crate::codec::Malformed;
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// A connection to one peer for one purpose.
+/// A connection to one peer for one traffic class.
 pub struct Connection {
     links: Arc<Links>,
     target: u64,
@@ -41,14 +41,14 @@ fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
 }
 
 impl Connection {
-    /// Connects to `target`. Its URLs are looked up at each call.
+    /// Creates a connection to `target`. Its URLs are looked up for each RPC.
     pub fn new(links: Arc<Links>, target: u64, purpose: Purpose) -> Self {
         let (metrics, acknowledged) = (links.metrics(target), links.acknowledged(target));
         Self { links, target, purpose, metrics, acknowledged }
     }
 
-    /// Makes one call and counts its outcome. Only a call with a `limit` is small, and takes the
-    /// connection on which nothing waits behind entries.
+    /// Makes one RPC and counts its outcome. Only an RPC with a `timeout` is small, and uses the
+    /// heartbeat channel, where it doesn't queue behind entries.
     async fn call<Q, A, F>(
         &self,
         limit: Option<Duration>,
@@ -64,7 +64,7 @@ impl Connection {
         answer.map_err(unreachable)
     }
 
-    /// What a voter says. A member on its way out mustn't be elected.
+    /// Decodes and checks a vote response. A fenced member must not be elected.
     fn answered(&self, rpc: &VoteRequest<TypeConfig>, answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let answer = codec::vote_answer_from(answer)?;
         self.links.look_at(&answer.vote)?;
@@ -77,8 +77,8 @@ impl Connection {
         Ok(answer)
     }
 
-    /// Returns how much of the log the peer is known to have. A guess is tested first, if that may
-    /// spare entries of `request`.
+    /// Returns how much of the log the peer is known to have. Verifies a guess first, if that may
+    /// save entries of `request`.
     async fn common_log(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<CommonLog, RPCError<TypeConfig>> {
         let known = self.links.common_logs.lock().get(&self.target).copied().unwrap_or_default();
         let Some(test) = known.test(request) else { return Ok(known) };
@@ -94,7 +94,7 @@ impl Connection {
         Ok(known)
     }
 
-    /// Resolves when the peer's URLs are no longer `urls`.
+    /// Resolves when the peer's URLs differ from `urls`.
     fn moves(&self, urls: Vec<String>) -> impl Future<Output = ()> + Send + use<> {
         let (table, target) = (self.links.table.clone(), self.target);
         async move {
@@ -107,8 +107,8 @@ impl Connection {
         }
     }
 
-    /// The outgoing half of the append stream. It converts requests, and ends when the peer's URLs
-    /// are no longer `urls`.
+    /// The outgoing half of the append stream. Encodes requests, and closes when the peer's URLs
+    /// differ from `urls`.
     fn outgoing<S>(
         &self,
         urls: Vec<String>,
@@ -119,12 +119,12 @@ impl Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // This ends the stream even while there is nothing to send.
+        // This closes the stream even while it is idle.
         input.take_until(Box::pin(self.moves(urls))).map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
             sent.fetch_max(last.map_or(0, |last| last.index), Relaxed);
-            // Only the beginning tells what the peer has acknowledged: that can be gone after a
-            // restart, which ends the stream.
+            // Only the first request carries the acknowledged position: the peer can lose that only
+            // across a restart, which closes the stream.
             codec::append_to(request, acknowledged.take())
         })
     }
@@ -144,8 +144,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let is_first = rpc.prev_log_id.is_none();
         let answer = self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), beat).await?;
         match codec::append_answer_from(answer)? {
-            // openraft relies on it that nothing contradicts an empty log.
-            AppendEntriesResponse::Conflict if is_first => Err(Malformed("a conflict with nothing").into()),
+            // openraft assumes that an append from the start of the log never conflicts.
+            AppendEntriesResponse::Conflict if is_first => Err(Malformed("conflict without a previous entry").into()),
             AppendEntriesResponse::HigherVote(vote) => {
                 self.links.look_at(&vote)?;
                 Ok(AppendEntriesResponse::HigherVote(vote))
@@ -169,36 +169,35 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft pauses after a failure before it makes the next request. So the first
-            // request is awaited here: a connection that failed earlier would be tried again
-            // without a pause.
+            // After a failure openraft backs off before it yields the next request. So await the
+            // first request here; otherwise a failed connection would be retried without backoff.
             let Some(mut first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
             if self.common_log(&first).await?.trim(&mut first) {
                 return Ok(Box::pin(stream::once(future::ready(Ok(Ok(first.prev_log_id))))) as BoxStream<'s, _>);
             }
             let term = first.vote.leader_id.term;
             let input = stream::once(future::ready(first)).chain(input);
-            // The URLs are read before the client is made. If they were newer than the client's,
-            // the stream would stay at the peer's old address.
+            // Read the URLs before creating the client. If they were newer than the client's, the
+            // stream would stay at the peer's old address.
             let urls = self.links.table.urls(self.target);
             let open = |mut client: Client, request| async move { client.append_entries(request).await };
-            // The stream has no timeout, since even its head may wait behind entries that an
-            // earlier stream has sent. It ends with the connection.
+            // The stream has no timeout, since even its headers may queue behind entries of an
+            // earlier stream. It closes with the connection.
             let sent = Arc::new(AtomicU64::new(0));
             let acknowledged = self.acknowledged.lock().in_term(term);
             let outgoing = self.outgoing(urls.clone(), acknowledged, sent.clone(), input);
             let answers = tokio::select! {
                 answers = self.call(None, outgoing, open) => answers?,
-                () = self.moves(urls) => return Err(unreachable("the member has other URLs now")),
+                () = self.moves(urls) => return Err(unreachable("the member's peer URLs changed")),
             };
             let (links, target, metrics, acknowledged) = (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());
             let answers = answers.map(move |answer| match answer {
                 Ok(message) => {
                     let answer = codec::stream_answer_from(message)?;
                     match &answer {
-                        // Whatever is acknowledged counts for the quorum.
+                        // Every acknowledgement counts towards the quorum.
                         Ok(Some(last)) if last.index > sent.load(Relaxed) => {
-                            return Err(Malformed("more is acknowledged than was sent").into());
+                            return Err(Malformed("acknowledgement of entries that were not sent").into());
                         }
                         Ok(Some(last)) => {
                             acknowledged.lock().note(term, position(last));
@@ -237,8 +236,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let ask = |mut client: Client, request| async move { client.pre_vote(request).await };
         let answer = self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)?;
         if answer.vote_granted && !answer.vote.committed && answer.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for {
-            // It has voted for this member, and both responses may have waited for the same sync.
-            // The vote must count first, or an election that is won would be begun again.
+            // The peer has voted for this member, and both responses may have waited for the same
+            // sync. Let the vote count first, or an election that is already won would be
+            // restarted.
             tokio::time::sleep(self.links.timeouts.heartbeat).await;
         }
         if answer.vote_granted && self.links.contact.has_yielded.load(Relaxed) {

@@ -1,11 +1,11 @@
-//! Failure detection: when something was last heard, and what this member's election timer must
-//! know of the other candidates. openraft's metrics tell a follower neither, and its
-//! `current_leader` stays set when that leader is cut off.
+//! Failure detection: time of last contact, and what this member's election timer needs to know
+//! about other candidates. openraft's metrics give a follower neither, and its `current_leader`
+//! stays set when that leader is partitioned away.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// When something last happened. It takes no lock.
+/// Lock-free timestamp of the last occurrence of an event.
 #[derive(Debug)]
 pub struct LastSeen {
     start: Instant,
@@ -34,16 +34,16 @@ impl LastSeen {
     }
 }
 
-/// What this member has heard of leaders and candidates.
+/// Recent contact with leaders and candidates.
 #[derive(Debug, Default)]
 pub struct Contact {
-    /// The last message of a leader that isn't known to be replaced.
+    /// The last message from a leader that isn't known to be deposed.
     pub leader: LastSeen,
     /// The last pre-vote that this member granted.
     pub candidate: LastSeen,
-    /// This member has granted a pre-vote to a better candidate since it asked for its own, so its
-    /// own round is void. Otherwise both would win their pre-votes, and split the vote.
+    /// This member has granted a pre-vote to a better candidate since requesting its own, so its
+    /// own pre-vote is void. Otherwise both would win their pre-votes and split the vote.
     pub has_yielded: AtomicBool,
-    /// A voter has refused this member since its last campaign, and has a longer log.
+    /// A voter with a longer log has rejected this member since its last campaign.
     pub is_behind: AtomicBool,
 }

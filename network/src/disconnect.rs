@@ -1,7 +1,7 @@
-//! A connection that can be closed from outside, with all requests on it.
+//! Forced disconnect: an I/O wrapper that a cancellation token closes, failing all requests on it.
 //!
-//! A connection that carries much data can't be watched with pings of its own, since they wait
-//! behind the data. So it is closed when the pings on another connection fail.
+//! Keep-alive pings can't monitor a bulk connection, since they queue behind the data. So it is
+//! closed when the pings on another connection fail.
 
 use std::io;
 use std::pin::Pin;
@@ -9,7 +9,8 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// Fails its next read that would wait, once its token is cancelled. HTTP/2 always has one pending.
+/// Once its token is cancelled, fails the next read that would block. HTTP/2 always has one
+/// pending.
 pub struct Closable<I> {
     io: I,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -27,7 +28,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Closable<I> {
             return read;
         }
         ready!(self.closed.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the member answers no pings")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the member does not respond to pings")))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Makes the connections that openraft asks for.
+//! openraft's `RaftNetworkFactory`: creates a [`Connection`] for each peer and traffic class.
 
 use crate::channel::{Links, Purpose};
 use crate::connection::Connection;
@@ -6,7 +6,7 @@ use openraft::RaftNetworkFactory;
 use rusd_storage::raft::types::{Node, TypeConfig};
 use std::sync::Arc;
 
-/// Makes connections that know their target by id.
+/// Creates connections that address their target by member id.
 #[derive(Clone)]
 pub struct Factory {
     links: Arc<Links>,
@@ -18,8 +18,8 @@ impl Factory {
         Self { links }
     }
 
-    /// `node` comes from openraft's membership, which may be ahead of the applied one. Its URLs
-    /// count only for a member that isn't known yet.
+    /// `node` comes from openraft's membership, which may be ahead of the applied one. Its URLs are
+    /// used only for a member that isn't known yet.
     fn connection(&self, target: u64, node: &Node, purpose: Purpose) -> Connection {
         self.links.table.add_if_missing(target, &node.peer_urls);
         Connection::new(self.links.clone(), target, purpose)

@@ -1,12 +1,11 @@
-//! Proposals on their way to the leader: one stream per leader, many proposals in one message.
+//! Proposal forwarding: a follower sends its proposals to the leader in batches, over one stream.
 //!
-//! Proposals first wait in a bounded queue. The stream to the current leader takes from it only
-//! once it is open, so a proposal that hasn't been taken may still go to the next leader. A
-//! proposal that was taken is never sent again from here, because only a refusal says that it
-//! wasn't appended.
+//! Proposals wait in a bounded queue (backpressure). The stream to the current leader dequeues only
+//! once it is open, so a queued proposal can still go to the next leader. A dequeued proposal is
+//! never resent from here, because only a rejection proves that it wasn't appended.
 //!
-//! Queue and messages are bounded in number and in bytes. A large proposal has a message of its
-//! own, so that whatever may be proposed gets through, however much else is queued.
+//! The queue and the batches are bounded in count and in bytes. A large proposal gets its own
+//! batch, so that every valid proposal gets through, however much else is queued.
 
 use crate::channel::{Links, Purpose};
 use crate::pb;
@@ -16,54 +15,54 @@ use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-/// How many proposals may wait for a stream.
+/// Maximum number of queued proposals.
 const QUEUE: usize = 8192;
-/// How many bytes they may have together. A larger proposal waits until it is alone.
+/// Maximum total size of the queue. A larger proposal waits until the queue is empty.
 const QUEUE_BYTES: usize = 16 << 20;
-/// How many proposals one message holds.
+/// Maximum number of proposals in one message.
 const BATCH: usize = 256;
-/// How many bytes they may have together, unless a single one is larger.
+/// Maximum total size of a batch, unless a single proposal is larger.
 const BATCH_BYTES: usize = 1 << 20;
-/// Pause between attempts to reach the same leader.
+/// Delay between attempts to reach the same leader.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Told about proposals that were certainly or possibly not appended.
+/// Callbacks for proposals that certainly or possibly were not appended.
 pub trait Refusals: Send + Sync + 'static {
-    /// The leader refused the proposal.
+    /// The leader rejected the proposal.
     fn refused(&self, sequence: u64, refusal: pb::Refusal, leader: u64);
-    /// The stream to the leader broke. The fate of the proposals that it had taken is unknown.
+    /// The stream to the leader broke. The outcome of the proposals sent on it is unknown.
     fn broken(&self);
 }
 
-/// The queue's entrance. Cheap to clone.
+/// The sending side of the queue. Cheap to clone.
 #[derive(Clone)]
 pub struct Forwarder {
     queue: mpsc::Sender<Queued>,
-    /// How much the queue still takes, in KiB.
+    /// Free capacity of the queue, in KiB.
     space: Arc<Semaphore>,
 }
 
-/// A proposal with the space that it takes in the queue.
+/// A proposal with its share of the queue's capacity.
 struct Queued {
     proposal: pb::ForwardedProposal,
     _reserved: OwnedSemaphorePermit,
 }
 
-/// The queue's exit.
+/// The receiving side of the queue.
 struct Queue {
     queued: mpsc::Receiver<Queued>,
-    /// A proposal that came out of the queue and didn't fit into the last message.
+    /// A dequeued proposal that didn't fit into the last batch.
     next: Option<Queued>,
 }
 
 impl Queue {
-    /// Waits for proposals and takes as many as a message holds, at least one. Returns none once
-    /// the queue has ended. Nothing is lost when the future is dropped.
+    /// Waits for proposals and returns one batch, which is empty only once the queue is closed.
+    /// Cancel safe.
     async fn take(&mut self) -> Vec<pb::ForwardedProposal> {
         if self.next.is_none() {
             self.next = self.queued.recv().await;
         }
-        // From here on nothing is awaited, so the future can't be dropped with proposals in it.
+        // No await from here on, so the future can't be dropped while it holds proposals.
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(Queued { proposal, .. }) =
             self.next.take_if(|next| batch.is_empty() || bytes + next.proposal.proposal.len() <= BATCH_BYTES)
@@ -80,8 +79,8 @@ impl Queue {
 }
 
 impl Forwarder {
-    /// Returns the queue's entrance, and the task that empties it: it keeps a stream to `leader`
-    /// (0 = none known), and must be broken off when the member stops.
+    /// Returns the forwarder and the task that drains its queue. The task keeps a stream open to
+    /// `leader` (0 = unknown), and must be cancelled when the member stops.
     pub fn new(
         links: Arc<Links>,
         leader: watch::Receiver<u64>,
@@ -92,10 +91,10 @@ impl Forwarder {
         (Self { queue, space: Arc::new(Semaphore::new(QUEUE_BYTES >> 10)) }, pump.run())
     }
 
-    /// Queues a proposal that counts in `term` alone; waits while the queue is full.
+    /// Queues a proposal that is valid only in `term`; waits while the queue is full.
     ///
     /// # Errors
-    /// The forwarder has ended, because this member is stopping.
+    /// The forwarder is closed, because this member is stopping.
     pub async fn send(&self, sequence: u64, term: u64, proposal: bytes::Bytes) -> Result<(), Closed> {
         let wanted = proposal.len().min(QUEUE_BYTES) >> 10;
         let reserved = Arc::clone(&self.space).acquire_many_owned(wanted as u32).await.expect("never closed");
@@ -106,9 +105,9 @@ impl Forwarder {
     }
 }
 
-/// The forwarder has ended.
+/// The forwarder is closed.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("no longer forwarding")]
+#[error("the forwarder is closed")]
 pub struct Closed;
 
 struct Pump {
@@ -134,8 +133,8 @@ impl Pump {
         }
     }
 
-    /// This member leads. Proposals that were queued for another leader weren't appended anywhere,
-    /// so their proposers are told to make them again.
+    /// Runs while this member is the leader. Proposals queued for another leader weren't appended
+    /// anywhere, so they are rejected and their proposers retry.
     async fn hand_back(&mut self, me: u64) {
         let mut queue = self.queue.lock().await;
         loop {
@@ -152,8 +151,8 @@ impl Pump {
         }
     }
 
-    /// Keeps a stream to `leader`. Returns false when it breaks, and true when another member leads
-    /// or the leader has moved.
+    /// Keeps a stream open to `leader`. Returns false when it breaks, and true when the leader or
+    /// its URLs change.
     async fn serve(&mut self, leader: u64) -> bool {
         let (mut moved, urls) = (self.links.table.watch(), self.links.table.urls(leader));
         let Ok(mut client) = self.links.client(leader, Purpose::Forward) else { return false };
@@ -161,7 +160,7 @@ impl Pump {
         let ending = end.clone().drop_guard();
         let (stands, gate) = oneshot::channel();
         let request = self.links.request(leader, batches(self.queue.clone(), gate, end));
-        // Opening may wait behind what an earlier stream has sent, and fails with the connection.
+        // Opening may queue behind an earlier stream's data, and fails with the connection.
         let opened = client.forward(request);
         let mut answers = match tokio::select! {
             opened = opened => opened,
@@ -182,7 +181,7 @@ impl Pump {
                 () = other(&mut self.leader, leader) => return true,
                 _ = moved.changed() => {
                     // At its old address the leader still handles all that was sent, and then
-                    // ends the stream.
+                    // closes the stream.
                     ending = ending.filter(|_| self.links.table.urls(leader) == urls);
                     continue;
                 }
@@ -203,14 +202,14 @@ impl Pump {
     }
 }
 
-/// Resolves when another leader than `leader` is known.
+/// Resolves when the known leader differs from `leader`.
 async fn other(watch: &mut watch::Receiver<u64>, leader: u64) {
     if watch.wait_for(|now| *now != leader).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Takes whatever is in the queue, from when the stream is open until `end`.
+/// Yields batches from the queue, from when the stream is open until `end`.
 fn batches(queue: Arc<Mutex<Queue>>, gate: oneshot::Receiver<()>, end: CancellationToken) -> impl Stream<Item = pb::ForwardRequest> + Send {
     enum State {
         Waiting(Arc<Mutex<Queue>>, oneshot::Receiver<()>),
@@ -228,8 +227,8 @@ fn batches(queue: Arc<Mutex<Queue>>, gate: oneshot::Receiver<()>, end: Cancellat
             let proposals = guard.take().await;
             (!proposals.is_empty()).then_some((pb::ForwardRequest { proposals }, guard))
         };
-        // `end` is looked at first, because what is taken after it would be lost. `take` loses
-        // nothing when it is dropped.
+        // Check `end` first, because a batch dequeued after it would be lost. `take` is cancel
+        // safe.
         let (message, guard) = tokio::select! {
             biased;
             () = end.cancelled() => return None,
@@ -245,21 +244,21 @@ mod tests {
     use crate::RECEIVE_LIMIT_BYTES;
     use prost::Message;
 
-    /// What comes out for proposals of these sizes: how many are in each message.
+    /// The number of proposals in each batch, for proposals of these sizes.
     async fn messages(sizes: &[usize]) -> Vec<usize> {
         let (sender, queued) = mpsc::channel(QUEUE);
         let (mut queue, space) = (Queue { queued, next: None }, Arc::new(Semaphore::new(0)));
         for (sequence, bytes) in (0..).zip(sizes) {
             let proposal = pb::ForwardedProposal { sequence, proposal: vec![7; *bytes].into(), term: 1 };
             let _reserved = Arc::clone(&space).acquire_many_owned(0).await.expect("never closed");
-            assert!(sender.send(Queued { proposal, _reserved }).await.is_ok(), "the queue is there");
+            assert!(sender.send(Queued { proposal, _reserved }).await.is_ok(), "the queue is open");
         }
         drop(sender);
         let (mut counts, mut next) = (Vec::new(), 0);
         loop {
             let proposals = queue.take().await;
             if proposals.is_empty() {
-                assert_eq!(next, sizes.len() as u64, "all came out");
+                assert_eq!(next, sizes.len() as u64, "all were dequeued");
                 return counts;
             }
             proposals.iter().for_each(|proposal| {
@@ -267,7 +266,7 @@ mod tests {
                 next += 1;
             });
             counts.push(proposals.len());
-            assert!(pb::ForwardRequest { proposals }.encoded_len() <= RECEIVE_LIMIT_BYTES, "a message that nobody takes");
+            assert!(pb::ForwardRequest { proposals }.encoded_len() <= RECEIVE_LIMIT_BYTES, "a message exceeds the receive limit");
         }
     }
 

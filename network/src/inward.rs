@@ -1,4 +1,5 @@
-//! Counts for each member what it sends to this one, and what it is answered.
+//! Per-peer traffic metrics, server side: counts the bytes of inbound requests and of their
+//! responses.
 
 use crate::channel::Links;
 use crate::traffic::{Answer, Counted};
@@ -10,7 +11,7 @@ use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::server::NamedService;
 use tower::Service;
 
-/// A service for all peers.
+/// Middleware around the peer service.
 #[derive(Clone)]
 pub struct Inward<S> {
     service: S,
@@ -18,12 +19,13 @@ pub struct Inward<S> {
 }
 
 impl<S> Inward<S> {
-    /// Counts for each caller what it sends and what it is answered.
+    /// Counts each caller's request and response bytes.
     pub fn new(service: S, links: Arc<Links>) -> Self {
         Self { service, links }
     }
 
-    /// The counters of whoever says to be a member. Whether that is true is found out later.
+    /// The counters of the member that the caller claims to be. Peer admission checks the claim
+    /// later.
     fn caller(&self, headers: &HeaderMap) -> Option<Arc<PeerMetrics>> {
         self.links.metrics_of_member(caller::member_id(headers)?)
     }

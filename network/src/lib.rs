@@ -1,9 +1,8 @@
-//! Members talk to members: openraft's network over gRPC, the peer service, and the small
-//! questions around it.
+//! The Raft transport: openraft's network over gRPC, the peer service, and the auxiliary peer RPCs.
 //!
-//! A connection holds a member *id*; where that member lives is looked up in the shared
-//! [`PeerTable`] at every (re)connect. Whoever calls says who it is in one metadata entry
-//! ([`Caller`]) and is judged ([`membership::admit`]) before openraft sees anything of it.
+//! A connection holds a member *id*; its address is looked up in the shared [`PeerTable`] at every
+//! (re)connect. Every caller identifies itself in one metadata entry ([`Caller`]) and must pass
+//! peer admission ([`membership::admit`]) before its request reaches openraft.
 
 mod call;
 pub mod caller;
@@ -45,16 +44,16 @@ pub use timeouts::Timeouts;
 /// Descriptors of `rusd.peer`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/peer_descriptor.bin");
 
-/// The newest peer protocol this release speaks, which also covers what its log may say:
-/// `rusd_storage::command::since` tells what each one has brought.
+/// The newest peer protocol version of this release. It also covers the commands in the log:
+/// `rusd_storage::command::since` lists what each version added.
 pub const PROTOCOL_VERSION: u32 = 4;
 
-/// The oldest one it still speaks; members that have none in common refuse each other.
+/// The oldest supported version. Members without a common version reject each other.
 pub const OLDEST_PROTOCOL_VERSION: u32 = 1;
 
-/// Oldest and newest peer protocol that this process announces. `RUSD_TEST_PROTOCOL=OLDEST-NEWEST`
-/// makes it announce others, so that a test can mix releases that don't exist yet; what is spoken
-/// stays the same.
+/// The oldest and newest peer protocol version that this process advertises.
+/// `RUSD_TEST_PROTOCOL=OLDEST-NEWEST` overrides them, so that a test can mix future releases; the
+/// actual protocol stays the same.
 pub fn protocol() -> (u32, u32) {
     static ANNOUNCED: std::sync::OnceLock<(u32, u32)> = std::sync::OnceLock::new();
     *ANNOUNCED.get_or_init(|| {
@@ -64,18 +63,18 @@ pub fn protocol() -> (u32, u32) {
     })
 }
 
-/// How large a message a member accepts. This doesn't depend on `--max-request-bytes`, because a
-/// smaller flag on one member must not stop its replication.
+/// Maximum size of an inbound peer message. It doesn't depend on `--max-request-bytes`, because a
+/// smaller value on one member must not stop its replication.
 pub const RECEIVE_LIMIT_BYTES: usize = 64 << 20;
 
-/// The largest request that clients may be allowed: with all that is put around it, it fits into a
-/// message to any member.
+/// Upper bound for the size of a client request: with all overhead it still fits into a message to
+/// any member.
 pub const REQUEST_BYTES_MAX: usize = RECEIVE_LIMIT_BYTES / 2;
 
 const _: () =
     assert!(rusd_storage::command::GRANTS_SINCE <= PROTOCOL_VERSION && rusd_storage::command::LEASE_GRANTS_SINCE <= PROTOCOL_VERSION);
 const _: () = assert!(rusd_storage::command::LIMITS_SINCE <= PROTOCOL_VERSION);
-// An entry may carry a membership beside its proposal, and positions and votes surround it.
+// An entry may carry a membership besides its proposal, and the message adds positions and votes.
 const _: () = assert!(rusd_storage::command::PROPOSAL_BYTES_MAX + (8 << 20) <= RECEIVE_LIMIT_BYTES);
 // A request grows a little when it becomes a proposal.
 const _: () = assert!(REQUEST_BYTES_MAX + (8 << 20) <= rusd_storage::command::PROPOSAL_BYTES_MAX);

@@ -1,7 +1,7 @@
-//! Parts of openraft that warn, in the log, of what is normal.
+//! Log filtering: openraft modules that log warnings or errors in normal operation.
 
-/// Parts of openraft that warn of what is normal: of each message that an election overtakes, and
-/// several times per second while a member is away, which [`crate::Presence`] tells once.
+/// Modules that warn about normal events: each message that an election makes stale, and a member
+/// that is down, several times per second. [`crate::Liveness`] logs the latter once.
 pub const REPETITIVE: &[&str] = &[
     "openraft::core::raft_core",
     "openraft::core::heartbeat",
@@ -10,6 +10,6 @@ pub const REPETITIVE: &[&str] = &[
     "openraft::raft::responder",
 ];
 
-/// Parts of openraft that log an error when somebody asks openraft something after it has stopped,
-/// as peers do while a member ends. If openraft has stopped by itself, the member says so.
+/// Modules that log an error for any call into openraft after it has stopped, which peers cause
+/// during shutdown. If openraft stops by itself, the member logs that.
 pub const PARTING: &[&str] = &["openraft::raft::raft_inner", "openraft::raft::stream_append"];

@@ -1,29 +1,29 @@
-//! Counters per peer, read by the metrics page.
+//! Per-peer metrics, exported on `/metrics`.
 
 use crate::contact::LastSeen;
 use rusd_storage::measure::{Counter, Histogram, Inflight, Stopwatch};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// What went to and came from one peer since start.
+/// Traffic to and from one peer since startup.
 #[derive(Debug, Default)]
 pub struct PeerMetrics {
     /// Bytes of messages sent.
     pub sent_bytes: AtomicU64,
     /// Bytes of messages received.
     pub received_bytes: AtomicU64,
-    /// Calls to the peer that failed.
+    /// Failed RPCs to the peer.
     pub sent_failures: AtomicU64,
-    /// Messages of the peer that were refused here.
+    /// Messages from the peer that were rejected here.
     pub received_failures: AtomicU64,
-    /// How long the answered pings took.
+    /// Round-trip times of successful pings.
     pub round_trips: RoundTrips,
     /// Snapshots that were sent to the peer.
     pub sent_snapshots: TransferMetrics,
     /// Snapshots that came from the peer.
     pub received_snapshots: TransferMetrics,
-    /// How often the peer could no longer be reached.
+    /// How often the peer became unreachable.
     pub disconnects: Counter,
-    /// Whether the last call to the peer succeeded.
+    /// Whether the last RPC to the peer succeeded.
     pub active: AtomicBool,
     /// When openraft last sent the peer a heartbeat.
     pub heartbeat_sent: LastSeen,
@@ -32,7 +32,7 @@ pub struct PeerMetrics {
     confirmations: AtomicU64,
 }
 
-/// How long pings take to be answered.
+/// Histogram of ping round-trip times.
 #[derive(Debug)]
 pub struct RoundTrips(pub Histogram);
 
@@ -42,16 +42,16 @@ impl Default for RoundTrips {
     }
 }
 
-/// Snapshots of one direction.
+/// Snapshot transfers in one direction.
 #[derive(Debug)]
 pub struct TransferMetrics {
-    /// Transfers under way.
+    /// Transfers in progress.
     pub in_flight: Inflight,
     /// Transfers that failed.
     pub failures: Counter,
     /// How long the successful transfers took.
     pub transfers: Histogram,
-    /// Transfers that went on where one before had broken.
+    /// Transfers that resumed an interrupted one.
     pub resumed: Counter,
 }
 
@@ -76,10 +76,10 @@ impl TransferMetrics {
     }
 }
 
-/// How many confirmation calls to one peer may be under way. The peer may not be answering.
+/// Maximum number of leadership confirmation RPCs in flight to one peer, which may be unresponsive.
 const CONFIRMATIONS_MAX: u64 = 64;
 
-/// One confirmation call under way.
+/// A permit for one confirmation RPC in flight.
 pub struct ConfirmationSlot<'a>(&'a PeerMetrics);
 
 impl Drop for ConfirmationSlot<'_> {
@@ -89,7 +89,7 @@ impl Drop for ConfirmationSlot<'_> {
 }
 
 impl PeerMetrics {
-    /// A place for one more confirmation call, if there are not too many under way.
+    /// Returns a permit for one more confirmation RPC, unless too many are in flight.
     pub fn confirmation_slot(&self) -> Option<ConfirmationSlot<'_>> {
         let slot = ConfirmationSlot(self);
         (self.confirmations.fetch_add(1, Relaxed) < CONFIRMATIONS_MAX).then_some(slot)
@@ -102,7 +102,7 @@ impl PeerMetrics {
     pub fn received(&self, bytes: usize) {
         self.received_bytes.fetch_add(bytes as u64, Relaxed);
     }
-    /// Records the outcome of a call.
+    /// Records the outcome of an RPC.
     pub fn outcome(&self, ok: bool) {
         if self.active.swap(ok, Relaxed) && !ok {
             self.disconnects.inc();

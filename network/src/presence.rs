@@ -1,11 +1,11 @@
-//! Knows which members can be reached, and since when. Every member pings every other
-//! one all the time.
+//! Peer liveness: tracks which members are reachable, and since when. Every member pings every
+//! other one continuously.
 //!
-//! Raft alone doesn't know, because followers never speak to each other while they have a leader.
-//! But a member that serves a membership change must judge whether the cluster survives it. And a
-//! member that was removed, or wiped, must be able to find out from any other member, not only from
-//! a leader that no longer calls it. Its pings are refused like every call of a stranger
-//! (`membership`), and that refusal tells it.
+//! Raft alone can't provide this, because followers don't contact each other while they have a
+//! leader. But a member that serves a membership change must check that the cluster survives it.
+//! And a removed or wiped member must be able to learn that from any peer, since the leader has
+//! stopped contacting it. Peer admission (`membership`) rejects its pings like any other RPC, with
+//! the reason.
 
 use crate::call::CallError;
 use crate::cause::cause;
@@ -21,29 +21,29 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-/// What a member's last ping told.
+/// The result of a member's last successful ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// Since when all pings were answered.
+    /// Since when all pings have succeeded.
     pub since: Instant,
     /// How long the last one took.
     pub round_trip: Duration,
-    /// Major and minor of the etcd version whose behaviour it has.
+    /// Major and minor of the etcd version that it is compatible with.
     pub etcd_version: (u64, u64),
-    /// The newest peer protocol that it speaks.
+    /// The newest peer protocol version that it supports.
     pub protocol: u32,
     /// Whether the member reports that its disk is slow.
     pub disk_is_slow: bool,
     /// Whether the member reports that its disk is nearly full.
     pub disk_is_low: bool,
-    /// What the history of its state began with.
+    /// The origin of its state.
     pub origin: Origin,
 }
 
-/// A member that doesn't answer.
+/// A member that doesn't respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gone {
-    /// When the first ping failed that wasn't answered.
+    /// When the first of the consecutive pings failed.
     pub since: Instant,
     /// Why the last one failed.
     pub why: String,
@@ -56,7 +56,7 @@ struct Peer {
     hurry: Arc<Notify>,
 }
 
-/// Pings the other members and remembers what they answer.
+/// Pings the other members and records their responses.
 pub struct Presence {
     links: Arc<Links>,
     peers: Mutex<HashMap<u64, Peer>>,
@@ -69,29 +69,29 @@ impl Presence {
         Arc::new(Self { links, peers: Mutex::default(), changed: watch::Sender::new(0) })
     }
 
-    /// Returns what the last ping told; `None` if the member can't be reached.
+    /// Returns the result of the last ping; `None` if the member is unreachable.
     pub fn seen(&self, id: u64) -> Option<Seen> {
         self.peers.lock().get(&id)?.seen
     }
 
-    /// Returns since when the member can't be reached, and why; `None` if it can, or nobody has
-    /// tried yet.
+    /// Returns since when the member is unreachable, and why; `None` if it is reachable or hasn't
+    /// been pinged yet.
     pub fn gone(&self, id: u64) -> Option<Gone> {
         self.peers.lock().get(&id)?.gone.clone()
     }
 
-    /// Pings the member now, for callers that can't rely on the last regular ping.
+    /// Pings the member now, for callers that can't rely on the last periodic ping.
     pub async fn answers(&self, id: u64) -> bool {
         self.ping(id).await.is_ok()
     }
 
-    /// Changes whenever a member comes or goes.
+    /// Changes whenever a member becomes reachable or unreachable.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Must be called when a member has called this one. If it counts as unreachable, it is
-    /// pinged again at once.
+    /// Must be called on an RPC from a member. If it counts as unreachable, it is pinged again at
+    /// once.
     pub fn heard(&self, id: u64) {
         if let Some(peer) = self.peers.lock().get(&id)
             && peer.seen.is_none()
@@ -100,8 +100,8 @@ impl Presence {
         }
     }
 
-    /// Pings all known members until `stop`. Each has a task of its own, which ends when the
-    /// member is forgotten.
+    /// Pings all known members until `stop`. Each has its own task, which exits when the member
+    /// leaves the peer table.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let me = self.links.roster.caller().member_id;
         let mut table = self.links.table.watch();
@@ -136,7 +136,7 @@ impl Presence {
                 return;
             }
             prober.judge(id, &probe);
-            // The second timeout in a row, as a rule. One may be a lost packet.
+            // Usually the second timeout in a row. A single one may be a lost packet.
             if matches!(probe.answer, Err(CallError::Late(_))) && self.gone(id).is_some_and(|gone| gone.since <= begin) {
                 self.links.disconnect(id);
             }
@@ -145,7 +145,7 @@ impl Presence {
         }
     }
 
-    /// Sends one ping and returns the answer.
+    /// Sends one ping and returns the response.
     async fn ping(&self, id: u64) -> Result<PingResponse, CallError> {
         let (metrics, begin) = (self.links.metrics(id), Instant::now());
         let ping = |mut client: Client, request| async move { client.ping(request).await };
@@ -157,8 +157,8 @@ impl Presence {
         Ok(answer)
     }
 
-    /// Stores the outcome of a ping. Returns false once the member is forgotten. It may be known
-    /// again by then, with another task.
+    /// Records the outcome of a ping. Returns false once the member has left the peer table. It may
+    /// have been added again by then, with another task.
     fn note(&self, id: u64, hurry: &Arc<Notify>, answer: Result<&PingResponse, &CallError>, round_trip: Duration) -> bool {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.hurry, hurry)) else { return false };

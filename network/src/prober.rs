@@ -1,6 +1,5 @@
-//! Tells of a member that goes on not answering, and of clocks that differ, in the words of etcd's
-//! prober, which alerts look for. etcd repeats these lines every few seconds; here they come ever
-//! more rarely.
+//! Peer prober: warns about unreachable members and clock drift, with the log messages of etcd's
+//! prober, which alerts match on. etcd repeats them every few seconds; here the interval grows.
 
 use crate::call::CallError;
 use crate::cause::cause;
@@ -8,25 +7,24 @@ use crate::pb::PingResponse;
 use rusd_storage::headway::Reminder;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// etcd looks for the first time after so many seconds. A member that is only started again is back
-/// by then.
+/// The delay before etcd's first probe. A member that merely restarts is back by then.
 const UNHEALTHY_AFTER_SECS: u64 = 5;
-/// Clocks that differ by more than this are told of, as in etcd.
+/// Larger clock drift is logged, as in etcd.
 const DRIFT_MAX: Duration = Duration::from_secs(1);
 /// What etcd calls the connection that it probes.
 const ROUND_TRIPPER: &str = "ROUND_TRIPPER_RAFT_MESSAGE";
 
-/// A ping that was answered or not.
+/// One ping and its outcome.
 pub struct Probe {
     /// When it was sent, by this member's clock.
     pub sent: SystemTime,
     /// How long it took.
     pub rtt: Duration,
-    /// What came back.
+    /// The response or the error.
     pub answer: Result<PingResponse, CallError>,
 }
 
-/// What is to be told of one member.
+/// The warning schedules for one member.
 #[derive(Debug, Default)]
 pub struct Prober {
     unhealthy: Option<Reminder>,
@@ -34,7 +32,7 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// Looks at the next ping.
+    /// Evaluates the next ping, and logs a warning if one is due.
     pub fn judge(&mut self, id: u64, probe: &Probe) {
         match &probe.answer {
             Ok(answer) => {
@@ -68,8 +66,8 @@ impl Prober {
     }
 }
 
-/// How far the clocks are apart, as far as one ping can tell: the answer was made some time between
-/// question and receipt. Older releases don't tell their time.
+/// The lower bound of the clock drift that one ping gives: the peer read its clock between send and
+/// receipt. Older releases don't report their time.
 fn drift(probe: &Probe, there_millis: u64) -> Duration {
     let sent = probe.sent.duration_since(UNIX_EPOCH).unwrap_or_default();
     if there_millis == 0 {
@@ -80,7 +78,7 @@ fn drift(probe: &Probe, there_millis: u64) -> Duration {
     if there < first { first - there } else { there.saturating_sub(last) }
 }
 
-/// This member's clock, for whoever pings it.
+/// This member's clock, for ping responses.
 pub fn clock_millis() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
@@ -96,6 +94,6 @@ mod tests {
         let probe = |rtt| Probe { sent: at(100), rtt: Duration::from_secs(rtt), answer: Err(CallError::Late(Duration::ZERO)) };
         let secs = |rtt, there: u64| drift(&probe(rtt), there * 1000).as_secs();
         assert_eq!([secs(0, 100), secs(5, 103), secs(5, 105), secs(5, 107), secs(5, 90), secs(0, 0)], [0, 0, 0, 2, 10, 0]);
-        assert!(drift(&probe(0), u64::MAX) > DRIFT_MAX, "whatever a peer says is taken");
+        assert!(drift(&probe(0), u64::MAX) > DRIFT_MAX, "any value from a peer is handled");
     }
 }

@@ -1,5 +1,5 @@
-//! What connects `membership` to a running member: its view of the applied state, and rejections
-//! on the wire.
+//! Peer admission at run time: connects `membership` to the applied state, and encodes rejections
+//! as gRPC statuses.
 
 use crate::Caller;
 use crate::membership::{Expulsion, Record, Rejection, Verdict};
@@ -16,7 +16,7 @@ const REJECTIONS: [(Verdict, &str, &str); 9] = [
     (Verdict::OtherCluster, "cluster", "etcdserver: cluster ID mismatch"),
     (Verdict::Wiped, "wiped", "this member's data dir is not the one it joined with"),
     (Verdict::WipedHere, "wiped-here", "the called member's data dir is not the one it joined with"),
-    (Verdict::OtherHistory, "history", "the two members' data belong to different histories of this cluster"),
+    (Verdict::OtherHistory, "history", "the two members' data belong to different incarnations of this cluster"),
     (Verdict::OtherVersion, "version", "no peer protocol version in common"),
     (Verdict::WrongTarget, "target", "the call was meant for another member"),
     (Verdict::Myself, "myself", "the caller claims to be the called member"),
@@ -25,25 +25,24 @@ const REJECTIONS: [(Verdict, &str, &str); 9] = [
 
 /// Returns the name and the message of a rejection.
 pub(crate) fn texts(verdict: Verdict) -> (&'static str, &'static str) {
-    let (_, name, message) = REJECTIONS.into_iter().find(|(known, ..)| *known == verdict).expect("a welcome is no rejection");
+    let (_, name, message) = REJECTIONS.into_iter().find(|(known, ..)| *known == verdict).expect("`Welcome` is not a rejection");
     (name, message)
 }
 
-/// The view of the membership that calls are judged by.
+/// The view of the membership that peer admission uses.
 pub trait Roster: Send + Sync + 'static {
-    /// Returns who this member is, with its current membership position. This goes out
-    /// with every call.
+    /// Returns this member's identity, with its current membership position. Sent with every RPC.
     fn caller(&self) -> Caller;
-    /// Changes whenever a verdict may change. This must be cheap, because it is asked for each
-    /// message of a long stream.
+    /// Changes whenever a verdict may change. Must be cheap: it is called for each message of a
+    /// long-lived stream.
     fn generation(&self) -> u64;
-    /// The origin of the state that this member waits for, as long as it holds none.
+    /// The origin of the state that this member waits for, while it has none.
     fn follows(&self) -> Origin;
-    /// What the applied state says of a member id.
+    /// The status of a member id in the applied state.
     fn record(&self, id: u64) -> Record;
 }
 
-/// Metadata key of a refusal. By it the refused member tells a refusal from other failures.
+/// Metadata key that distinguishes a rejection from other failures.
 const REFUSAL_KEY: &str = "rusd-refusal";
 /// Metadata key of the other fields of a [`Rejection`], hexadecimal and joined by `-`.
 const REFUSER_KEY: &str = "rusd-refuser";
@@ -59,7 +58,7 @@ pub fn refusal(rejection: &Rejection) -> Status {
     status
 }
 
-/// Returns which rejection a status is, if it is one.
+/// Decodes the rejection in a status, if there is one.
 pub fn refused(status: &Status) -> Option<Rejection> {
     let name = status.metadata().get(REFUSAL_KEY)?.to_str().ok()?;
     let (verdict, ..) = REJECTIONS.into_iter().find(|(_, known, _)| *known == name)?;
@@ -70,8 +69,8 @@ pub fn refused(status: &Status) -> Option<Rejection> {
     Some(Rejection { verdict, data_dir_id, membership, origin: Origin::from_number(next()), incarnation: next(), serving_voters: next() })
 }
 
-/// Set once it is certain that this member no longer belongs to the cluster. The
-/// first reason stays.
+/// Set once this member is fenced: it certainly doesn't belong to the cluster. The first reason
+/// wins.
 #[derive(Clone, Debug)]
 pub struct Expelled(watch::Sender<Option<Expulsion>>);
 
@@ -101,8 +100,8 @@ impl Expelled {
 pub struct RateLimit(parking_lot::Mutex<HashMap<(u64, &'static str), Instant>>);
 
 impl RateLimit {
-    /// Whether to log this about that caller now. Everything is forgotten once there are many ids,
-    /// because strangers may name any.
+    /// Whether to log this topic for this caller now. The table is cleared when it grows large,
+    /// because a caller can claim any id.
     pub fn allow(&self, id: u64, what: &'static str) -> bool {
         const PERIOD: Duration = Duration::from_secs(10);
         const MOST_IDS: usize = 1024;
@@ -138,7 +137,7 @@ mod tests {
         assert_eq!(
             refused(&status),
             Some(Rejection::by(&Caller::new(1, 10, 0), Verdict::Removed)),
-            "an older release doesn't say who it is"
+            "an older release doesn't identify itself"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! The peer service. It judges the caller, decodes the message, hands it to openraft or to the
-//! member, and encodes the answer.
+//! The gRPC peer service. Each handler admits the caller, decodes the request, passes it to
+//! openraft or to the member, and encodes the response.
 
 use crate::channel::Links;
 use crate::inward::Inward;
@@ -24,34 +24,34 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How many batches of one forward stream may wait for their entries. Beyond that the
-/// stream isn't read.
+/// Maximum number of batches of one forward stream that wait for their entries. Beyond that the
+/// stream isn't read (backpressure).
 const FORWARD_BATCHES: usize = 64;
 
-/// What only the member itself can answer.
+/// The RPC handlers that need the rest of the member.
 #[tonic::async_trait]
 pub trait Local: Send + Sync + 'static {
-    /// The newest vote this member has begun to save.
+    /// The newest vote that this member has started to persist.
     fn vote(&self) -> Option<Vote>;
-    /// Whether as far as this member knows `leader` still leads `term`.
+    /// Whether `leader` is still the leader of `term`, as far as this member knows.
     fn confirms(&self, term: u64, leader: u64) -> bool;
-    /// Whether this member leads a quorum, or hears its leader, and so votes for no other.
+    /// Whether this member is a leader with a quorum or in contact with its leader, and so grants
+    /// no vote.
     fn has_live_leader(&self) -> bool;
-    /// Returns a read index that was confirmed after `from` asked. `from` grants that this member
-    /// leads `granted_term`; 0 means that it doesn't say.
+    /// Returns a read index that was confirmed after the request of `from` arrived. `from` confirms
+    /// that this member is the leader of `granted_term`; 0 means no confirmation.
     async fn read_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal>;
-    /// Proposes on behalf of another member. Returns what was refused, once the fate
-    /// of all is known.
+    /// Proposes on behalf of another member. Returns the rejections, once all outcomes are known.
     async fn propose(&self, batch: Vec<pb::ForwardedProposal>) -> Vec<pb::ForwardRefusal>;
-    /// Answers the ping of a welcome member.
+    /// Responds to the ping of an admitted member.
     fn ping(&self, from: u64) -> pb::PingResponse;
-    /// Makes a membership change, if this member leads.
+    /// Makes a membership change, if this member is the leader.
     async fn change_member(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse;
     /// Returns the hash of this member's history.
     async fn hash(&self, question: pb::HashQuestion) -> pb::HashAnswer;
-    /// Tells how far this member is, and how large its store.
+    /// Returns this member's log indexes and store size.
     fn describe(&self) -> pb::DescribeResponse;
-    /// Renews leases and tells their remaining times, if this member leads.
+    /// Renews leases and returns their remaining TTLs, if this member is the leader.
     async fn leases(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Status>;
 }
 
@@ -83,7 +83,7 @@ impl Service {
         Self(Arc::new(Parts { links, raft, local, engine, log, complaints: RateLimit::default(), installing, partial }))
     }
 
-    /// Makes a service for a tonic router.
+    /// Wraps the service for a tonic router.
     pub fn into_server(self) -> Inward<RaftInternalServer<Self>> {
         let links = self.0.links.clone();
         let server =
@@ -93,11 +93,11 @@ impl Service {
 }
 
 impl Parts {
-    /// Lets only members through, so that nothing of a stranger reaches openraft.
+    /// Admits only members, so that no other caller's request reaches openraft.
     fn admit<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         let Some(caller) = Caller::from_metadata(request.metadata()) else {
-            if self.complaints.allow(0, "nobody") {
-                tracing::warn!(remote = ?request.remote_addr(), "refused a call that does not say which peer it comes from");
+            if self.complaints.allow(0, "anonymous") {
+                tracing::warn!(remote = ?request.remote_addr(), "rejected a peer RPC without an identity header");
             }
             return Err(Status::unauthenticated("not a peer of rusd"));
         };
@@ -106,8 +106,8 @@ impl Parts {
     }
 
     fn judge(&self, caller: &Caller) -> Result<(), Status> {
-        // A member on its way out must not vote or acknowledge any more: it has forgotten some of
-        // its promises, or belongs elsewhere.
+        // A fenced member must not vote or acknowledge: it has lost durable state, or belongs to
+        // another cluster.
         if self.links.expelled.is_set() {
             return Err(Status::unavailable("this member is leaving"));
         }
@@ -121,21 +121,20 @@ impl Parts {
         }
         if self.complaints.allow(caller.member_id, roster::texts(verdict).0) {
             let (peer, cluster) = (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
-            tracing::warn!(peer, cluster, ?verdict, "refused a call from a peer");
+            tracing::warn!(peer, cluster, ?verdict, "rejected an RPC from a peer");
         }
         Err(roster::refusal(&Rejection::by(&me, verdict)))
     }
 
-    /// Logs that a message of a welcome member makes no sense.
+    /// Logs an invalid message from an admitted member.
     fn complain(&self, caller: &Caller, what: &'static str, status: &Status) {
         if self.complaints.allow(caller.member_id, what) {
-            tracing::warn!(peer = format!("{:x}", caller.member_id), "refused {what}: {}", status.message());
+            tracing::warn!(peer = format!("{:x}", caller.member_id), "rejected {what}: {}", status.message());
         }
     }
 
-    /// Refuses to go on with a log that has lost what this member has acknowledged to this leader,
-    /// and takes this member out of service. openraft must not see such a request: its leader
-    /// asserts that nobody's log gets shorter.
+    /// Fences this member if its log lacks entries that it acknowledged to this leader. The request
+    /// must not reach openraft, whose leader asserts that no log shrinks.
     fn must_have(&self, vote: &Vote, acknowledged: Option<state::LogPosition>) -> Result<(), Status> {
         let Some(state::LogPosition { term, index }) = acknowledged else { return Ok(()) };
         let (bounds, floor) = self.log.bounds();
@@ -145,11 +144,11 @@ impl Parts {
         Err(Status::unavailable("this member has lost entries that it had acknowledged"))
     }
 
-    /// Refuses a leader without what is committed here, and takes this member out of service: it
-    /// may have the only copy.
+    /// Rejects a leader that lacks entries committed here, and fences this member: it may have the
+    /// only copy.
     fn must_agree(&self, vote: &Vote, claim: Claim<'_>) -> Result<(), Status> {
-        // The commit is looked at before the vote, so the vote is at least that of the
-        // leader who made it.
+        // Read the commit position before the vote, so the vote is at least that of the leader that
+        // committed it.
         let Some(committed) = self.log.contradicted(claim) else { return Ok(()) };
         if !is_current(vote, self.local.vote()) {
             return Ok(());
@@ -158,38 +157,37 @@ impl Parts {
         Err(Status::unavailable("this member has committed entries that the leader doesn't have"))
     }
 
-    /// Looks whether a candidate may ask this member, before openraft sees it. An empty
-    /// member that waits for data from elsewhere mustn't help those that have missed them to
-    /// found an empty cluster.
+    /// Validates a vote request before it reaches openraft. An empty member that waits for existing
+    /// data must not help members that are unaware of it to bootstrap an empty cluster.
     fn ask_vote_from(&self, caller: &Caller, message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
         let ask = codec::ask_vote_from(message)?;
-        own(caller, &ask.vote, &*self.local)?;
+        check_sender(caller, &ask.vote, &*self.local)?;
         if !membership::votes_for(self.links.roster.follows(), ask.last_log_id.map(|last| last.index)) {
-            return Err(Status::unavailable("this member waits for data that another one brings"));
+            return Err(Status::unavailable("this member is waiting for another member's data"));
         }
         Ok(ask)
     }
 
-    /// Looks whether an append can be true before openraft sees it.
+    /// Validates an append before it reaches openraft.
     fn append_from(&self, caller: &Caller, message: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let acknowledged = message.acknowledged;
         let request = codec::append_from(message)?;
-        own(caller, &request.vote, &*self.local)?;
+        check_sender(caller, &request.vote, &*self.local)?;
         let (previous, committed) = (request.prev_log_id, request.leader_commit);
         self.must_agree(&request.vote, Claim { previous, committed, entries: &request.entries })?;
         self.must_have(&request.vote, acknowledged)?;
         Ok(request)
     }
 
-    /// Records contact with a leader, unless it is known to be replaced.
+    /// Records contact with a leader, unless it is known to be deposed.
     fn contact(&self, vote: &Vote) {
         if self.local.vote().is_none_or(|own| *vote >= own) {
             self.links.contact.leader.touch();
         }
     }
 
-    /// Receives a snapshot and installs it. Returns the vote to answer with. Only one call
-    /// may run at a time.
+    /// Receives and installs a snapshot. Returns the vote for the response. Only one call may run
+    /// at a time.
     async fn take_in(&self, caller: &Caller, parts: Streaming<pb::SnapshotPart>) -> Result<Vote, Status> {
         let metrics = self.links.metrics(caller.member_id);
         let (from, headway, idle) = (caller.member_id, &self.links.receiving, self.links.timeouts.stall.max(BACKLOG));
@@ -198,7 +196,7 @@ impl Parts {
         let accept = |vote: &Vote, last| {
             *offered.lock() = Some(*vote);
             let agrees = || self.must_agree(vote, Claim { previous: last, ..Claim::default() }).is_ok();
-            own(caller, vote, &*self.local).is_ok() && is_current(vote, self.local.vote()) && agrees()
+            check_sender(caller, vote, &*self.local).is_ok() && is_current(vote, self.local.vote()) && agrees()
         };
         let receiving = transfer::receive(parts, taking, accept);
         let received =
@@ -208,7 +206,7 @@ impl Parts {
                 self.contact(&vote);
                 Ok(self.raft.install_full_snapshot(vote, snapshot).await.map_err(fatal)?.vote)
             }
-            // The sender has been replaced: our vote tells it so.
+            // The sender was deposed, and learns that from our vote.
             (received, Some(own)) if offered.lock().is_some_and(|vote| !is_current(&vote, Some(own))) => {
                 transfer::discard(received);
                 Ok(own)
@@ -216,33 +214,33 @@ impl Parts {
             // openraft's leader would take any other vote for a success.
             (received, _) => {
                 transfer::discard(received);
-                Err(Status::unavailable("the snapshot isn't taken in"))
+                Err(Status::unavailable("the snapshot was not accepted"))
             }
         }
     }
 }
 
-/// Refuses votes and orders in the name of another member. openraft would take what comes in this
-/// member's name for its own.
+/// Rejects requests whose vote names a member other than the caller. openraft would treat a vote in
+/// this member's name as its own.
 ///
-/// Terms that are billions ahead are refused, too.
-fn own(caller: &Caller, vote: &Vote, local: &dyn Local) -> Result<(), Status> {
+/// Also rejects terms that are billions ahead.
+fn check_sender(caller: &Caller, vote: &Vote, local: &dyn Local) -> Result<(), Status> {
     if vote.leader_id.voted_for != caller.member_id {
         return Err(Status::invalid_argument("a vote in the name of another member"));
     }
     Ok(codec::near(vote, local.vote())?)
 }
 
-/// Whether the sender of a snapshot isn't known to be replaced.
+/// Whether the sender isn't known to be deposed.
 fn is_current(vote: &Vote, own: Option<Vote>) -> bool {
     own.is_none_or(|own| *vote >= own)
 }
 
 fn busy() -> Status {
-    Status::unavailable("another snapshot is being taken in")
+    Status::unavailable("another snapshot is being received")
 }
 
-/// Belongs to an append stream, and tells when it is dropped that the stream has ended.
+/// Owned by an append stream; signals on drop that the stream has closed.
 struct AppendEnds(Arc<Links>);
 
 impl Drop for AppendEnds {
@@ -251,8 +249,8 @@ impl Drop for AppendEnds {
     }
 }
 
-/// Judges the caller of a long stream again whenever the membership or the table of
-/// peers has changed.
+/// Repeats peer admission for a long-lived stream whenever the membership or the peer table
+/// changes.
 struct Admission {
     parts: Arc<Parts>,
     caller: Caller,
@@ -276,8 +274,8 @@ impl Admission {
             return true;
         }
         self.seen = now;
-        // The caller stated its membership position at the start, and may know a newer one by now.
-        // So it may be taken for a stranger that it is no longer.
+        // The caller's membership position dates from when the stream was opened, and may be stale.
+        // So it may wrongly be rejected as `Stranger`.
         self.parts.judge(&self.caller).is_ok()
     }
 }
@@ -303,7 +301,7 @@ impl RaftInternal for Service {
                         Ok(request) => parts.contact(&request.vote),
                         Err(error) => {
                             metrics.received_failures.fetch_add(1, Relaxed);
-                            tracing::warn!(peer = format!("{:x}", caller.member_id), "ended an append stream: {}", error.message());
+                            tracing::warn!(peer = format!("{:x}", caller.member_id), "closed an append stream: {}", error.message());
                         }
                     }
                     future::ready(request.ok())
@@ -343,13 +341,13 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let one = self.0.installing.clone().try_acquire_owned().map_err(|_| busy())?;
         let parts = self.0.clone();
-        // This call ends with its connection, but what has arrived must be kept. So a task of its
-        // own takes it in, which ends with the stream.
+        // This handler is cancelled when its connection closes, but the received part must be kept.
+        // So a separate task receives it, and exits when the stream closes.
         let taking_in = tokio::spawn(async move {
             let _one = one;
             parts.take_in(&caller, request.into_inner()).await
         });
-        let vote = taking_in.await.map_err(|_| Status::internal("taking in a snapshot failed"))??;
+        let vote = taking_in.await.map_err(|_| Status::internal("failed to receive the snapshot"))??;
         Ok(Response::new(pb::SnapshotResponse { vote: Some(codec::vote_to(&vote)) }))
     }
 
@@ -360,7 +358,7 @@ impl RaftInternal for Service {
         self.0.admit(&request)?;
         let vote = codec::vote_from(request.into_inner().vote)?;
         if !is_current(&vote, self.0.local.vote()) {
-            // A sender that has been replaced learns it when it sends.
+            // A deposed sender finds out when it sends the snapshot.
             return Ok(Response::new(pb::SnapshotProgressResponse::default()));
         }
         self.0.partial.interrupt(&vote);
@@ -374,7 +372,7 @@ impl RaftInternal for Service {
     async fn transfer_leader(&self, request: Request<pb::TransferRequest>) -> Result<Response<pb::TransferResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let request = codec::transfer_from(request.into_inner())?;
-        own(&caller, request.from_leader(), &*self.0.local)?;
+        check_sender(&caller, request.from_leader(), &*self.0.local)?;
         let answer = self.0.raft.handle_transfer_leader(request).await.map_err(fatal)?;
         Ok(Response::new(codec::transfer_answer_to(answer)))
     }

@@ -1,34 +1,35 @@
-//! Every timeout between members, ours and openraft's, and what it is derived from.
+//! All timeouts for peer traffic, ours and openraft's, and how they derive from the flags.
 //!
 //! H is `--heartbeat-interval` and E is `--election-timeout`. A cluster works while a round trip
-//! takes less than E, however long its disks take for a sync. So nothing that waits for a round
-//! trip gives up before E, nothing that waits for a disk before `stall`, and nothing that waits
-//! behind data before [`BACKLOG`].
+//! takes less than E, however long its disks take to sync. So no wait for a round trip times out
+//! before E, no wait for a disk before `stall`, and no wait behind bulk data before
+//! [`BACKLOG_TIMEOUT`].
 //!
 //! | timeout | value | what it limits |
 //! |---|---|---|
-//! | `heartbeat` | H | the pause between two heartbeats |
+//! | `heartbeat` | H | the interval between heartbeats |
 //! | `election` | E | how long a silent leader is trusted |
 //! | [`Timeouts::campaign_after`] | E to 1.5 E | the silence before a member campaigns |
-//! | `round_trip` | 2 E, at least 1 s | a request that waits for no disk: a ping, a read |
+//! | `round_trip` | 2 E, at least 1 s | a request without disk I/O: a ping, a read |
 //! | | | how long a leader without a quorum sends heartbeats and refuses votes |
 //! | `stall` | 5 E, at least 5 s and `--raft-read-timeout` | a request that waits for a disk |
 //! | | | connecting, with TLS; TCP without an acknowledgement; an HTTP/2 ping |
-//! | [`BACKLOG`] | 524 s | an HTTP/2 ping or a snapshot chunk that waits behind data |
-//! | [`KEPT`] | 60 s | how long a broken snapshot transfer can be resumed |
-//! | [`FOUNDER_STARTING`] | 60 s | the wait for a founder that is opening its store |
-//! | [`SOLE_START`] | a ping's retry | the wait of a new sole member for former peers |
-//! | `round_trip`, at least 2 s | | the wait for a founder whose port is closed |
-//! | `stall` | | the wait for the first founder's election; `--force-new-cluster`'s check |
-//! | 1 s, 10 s | as in etcd | a founder's and a joiner's request for the members (`bootstrap.rs`) |
+//! | [`BACKLOG_TIMEOUT`] | 524 s | an HTTP/2 ping or a snapshot chunk queued behind data |
+//! | [`RESUME_WINDOW`] | 60 s | how long an interrupted snapshot transfer can be resumed |
+//! | [`PEER_STARTUP_TIMEOUT`] | 60 s | the wait for an initial member that is opening its store |
+//! | [`SINGLE_MEMBER_DELAY`] | a ping's retry | a new single member's wait for former peers |
+//! | `round_trip`, at least 2 s | | the wait for an initial member whose port is closed |
+//! | `stall` | | the wait for the first election at bootstrap; `--force-new-cluster`'s check |
+//! | 1 s, 10 s | as in etcd | the member list request at bootstrap and at join (`bootstrap.rs`) |
 //! | 2 E, 5 E | | how long a rejected member waits for a leader (`membership::Leaderless`) |
-//! | 5 E | | a sync, before the leader hands over (`sick_disk.rs`) |
-//! | 60 s, 600 s | | a member's hash of its history, at a start and later (`corruption.rs`) |
-//! | request timeout | 5 s + 2 E, as in etcd | what is forwarded for a client |
+//! | 5 E | | a sync, before the leader transfers leadership (`sick_disk.rs`) |
+//! | 60 s, 600 s | | a member's hash of its history, at startup and later (`corruption.rs`) |
+//! | request timeout | 5 s + 2 E, as in etcd | a forwarded client request |
 //!
 //! openraft has three settings, and uses each for several things. If they were H and E, it would
-//! drop a heartbeat's response after H, and a vote after a fraction of E. So they only limit its
-//! requests, and `src/server/consensus/{heartbeats,election}.rs` tell it when to act.
+//! drop a heartbeat's response after H, and a vote after a fraction of E. So they serve only as its
+//! RPC timeouts, and `src/server/consensus/{heartbeats,election}.rs` trigger heartbeats and
+//! elections.
 //!
 //! | openraft's | value | what it limits |
 //! |---|---|---|
@@ -36,12 +37,12 @@
 //! | `election_timeout_min` | `stall` + 1 ms | a vote, a pre-vote, a leader transfer |
 //! | `election_timeout_max` | 3 `stall` | the age of the newest response that lets a leader write |
 //!
-//! Appends and snapshots have no timeout of their own. They end with their connection: when TCP
-//! makes no progress for `stall`, or when the member answers no ping for `round_trip`
-//! (`presence.rs`).
+//! Appends and snapshots have no timeout of their own. They fail with their connection: when TCP
+//! makes no progress for `stall`, or when the member responds to no ping for `round_trip`
+//! (`liveness.rs`).
 //!
-//! Two shortcuts have fixed times, and fall back on the above when these are too short: the fast
-//! failover after a leader's process has ended (`dead_leader.rs`), and asking more voters to
+//! Two fast paths have fixed timeouts, and fall back on the above when these are too short:
+//! failover after a leader's process has exited (`dead_leader.rs`), and asking more voters to
 //! confirm a read (`read.rs`).
 
 use rusd_transport::limits::PEER_STREAM_WINDOW_BYTES;
@@ -51,42 +52,43 @@ use std::time::Duration;
 /// The slowest link on which no transfer times out: 128 kbit/s for each connection.
 const BYTES_PER_SEC_MIN: u64 = 16_000;
 
-/// How long the slowest link needs for all that may be in flight on a stream.
+/// How long the slowest link needs to drain a full stream window.
 pub const BACKLOG: Duration = Duration::from_secs(PEER_STREAM_WINDOW_BYTES as u64 / BYTES_PER_SEC_MIN);
 
-/// How long a broken transfer can be resumed. Meanwhile it takes disk and memory at the receiver.
-/// The sender keeps the log, and postpones what newer compactions have to do on disk.
+/// How long an interrupted snapshot transfer can be resumed. Meanwhile it uses disk space and
+/// memory at the receiver. The sender keeps the log, and postpones garbage collection for newer
+/// compactions.
 pub const KEPT: Duration = Duration::from_secs(60);
 
-/// The pause between two pings to a member that responds.
+/// The interval between pings to a member that responds.
 pub const PING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause between two pings to a member that doesn't.
+/// The interval between pings to a member that doesn't.
 pub const PING_RETRY: Duration = Duration::from_millis(100);
 
-/// How long a new sole member waits before it elects itself. If it has lost its disk, its former
-/// peers ping it meanwhile. Distant ones come later, and fence it then.
+/// How long a new single-member cluster waits before it elects itself. If the member has lost its
+/// disk, its former peers ping it meanwhile. Distant ones arrive later, and fence it then.
 pub const SOLE_START: Duration = PING_RETRY.saturating_add(Duration::from_millis(50));
 
-/// How long founders wait for one that has opened its port and doesn't respond. It may be reading
-/// a large backup.
+/// How long bootstrap waits for an initial member whose port is open but that doesn't respond. It
+/// may be reading a large backup.
 pub const FOUNDER_STARTING: Duration = Duration::from_secs(60);
 
-/// The timeouts that follow from the flags. The table above says what each one limits.
+/// The timeouts derived from the flags. The table above lists what each one limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// The pause between two heartbeats.
+    /// The interval between heartbeats.
     pub heartbeat: Duration,
     /// How long a silent leader is trusted.
     pub election: Duration,
-    /// How long a request may take that is answered from memory.
+    /// Timeout of a request that is served from memory.
     pub round_trip: Duration,
     /// How long a disk or a connection may make no progress.
     pub stall: Duration,
 }
 
 impl Default for Timeouts {
-    /// Those of etcd's default flags.
+    /// The timeouts for etcd's default flags.
     fn default() -> Self {
         Self::new(Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5))
     }
@@ -98,7 +100,7 @@ impl Timeouts {
         Self { heartbeat, election, round_trip: (election * 2).max(Duration::from_secs(1)), stall: (election * 5).max(read_timeout) }
     }
 
-    /// The range from which a member draws the silence after which it campaigns.
+    /// The range of the randomized election timeout.
     pub fn campaign_after(&self) -> Range<Duration> {
         self.election..self.election * 3 / 2
     }
@@ -106,7 +108,7 @@ impl Timeouts {
     /// openraft's `heartbeat_interval`, `election_timeout_min` and `election_timeout_max`, in
     /// milliseconds.
     pub fn of_openraft(&self) -> [u64; 3] {
-        // A flag may say "never", and openraft adds its settings to instants.
+        // A flag may be practically infinite, and openraft adds its settings to instants.
         let stall = self.stall.min(Duration::from_secs(86_400)).as_millis() as u64;
         [stall, stall + 1, stall * 3]
     }

@@ -1,6 +1,5 @@
-//! Counts what members send each other: the bytes of all questions and answers. Both ends of
-//! a connection count, each for the other one. This is the caller's; that of who answers is
-//! in `inward.rs`.
+//! Per-peer traffic metrics: counts the bytes of all requests and responses. Both ends of a
+//! connection count them. This is the client side; the server side is in `inbound_traffic.rs`.
 
 use crate::PeerMetrics;
 use bytes::Bytes;
@@ -17,7 +16,7 @@ pub(crate) type Answer<E> = Pin<Box<dyn Future<Output = Result<Response<Counted>
 /// A body whose bytes are counted.
 pub struct Counted {
     pub(crate) body: tonic::body::Body,
-    /// Nobody counts for strangers.
+    /// `None` if the caller isn't a member.
     pub(crate) peer: Option<Arc<PeerMetrics>>,
     pub(crate) count: fn(&PeerMetrics, usize),
 }
@@ -43,7 +42,7 @@ impl Body for Counted {
     }
 }
 
-/// The way to one peer.
+/// The channel to one peer, with byte counting.
 #[derive(Clone)]
 pub struct Outward {
     channel: Channel,
@@ -51,7 +50,7 @@ pub struct Outward {
 }
 
 impl Outward {
-    /// Counts for `peer` what passes the channel.
+    /// Counts the channel's traffic for `peer`.
     pub fn new(channel: Channel, peer: Arc<PeerMetrics>) -> Self {
         Self { channel, peer }
     }

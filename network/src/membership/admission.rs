@@ -1,51 +1,53 @@
-//! Admission: which peers may talk to this member. Raft sees nothing of the others.
+//! Peer admission: decides which peers may send RPCs to this member. Rejected requests never reach
+//! Raft.
 
 use crate::Caller;
 use rusd_storage::cluster::Origin;
 
-/// How a caller is received.
+/// The result of peer admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
     /// The caller is a member, or may be one that isn't known here yet.
     Welcome,
-    /// The caller has another cluster id.
+    /// The caller has a different cluster id.
     OtherCluster,
-    /// The caller was removed for ever.
+    /// The caller was permanently removed.
     Removed,
-    /// The caller isn't in the membership known here, which is at least as new as the one it knows.
-    /// It may also be a new member that has only the beginning of the log.
+    /// The caller isn't in the local membership, which is at least as new as its own. It may also
+    /// be a new member that has only the start of the log.
     Stranger,
-    /// The caller is a member with another data dir. Either it was wiped and has forgotten its
-    /// votes and entries, or its cluster has begun anew without this member.
+    /// The caller is a member with a different data dir. Either it was wiped and has lost its votes
+    /// and entries, or its cluster began a new incarnation without this member.
     Wiped,
-    /// The caller knows *this* member with another data dir, and this one holds nothing,
-    /// so it was wiped.
+    /// The caller expects a different data dir of *this* member, which has no state, so this member
+    /// was wiped.
     WipedHere,
     /// The caller belongs to another incarnation of this cluster.
     OtherHistory,
     /// The two members have no protocol version in common.
     OtherVersion,
-    /// The call was meant for another member.
+    /// The RPC was meant for another member.
     WrongTarget,
-    /// The caller claims to be this member. No member calls itself, so openraft must not see it.
+    /// The caller claims to be this member. No member calls itself, so this must not reach
+    /// openraft.
     Myself,
 }
 
-/// What the applied state says of a member id.
+/// The status of a member id in the applied state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record {
     /// It is a member, bound to this data dir id; 0 until it has published one.
     Member(u64),
     /// It was removed.
     Removed,
-    /// Nothing.
+    /// The id is unknown.
     Unknown,
 }
 
-/// Decides on a caller, of which this member has `record`.
+/// Admits or rejects a caller whose status in the applied state is `record`.
 ///
-/// The incarnation comes first, since removals, data dirs and log positions mean nothing to a
-/// member of another one.
+/// The incarnation is checked first, since removals, data dirs and log positions are meaningless
+/// across incarnations.
 pub fn admit(me: &Caller, caller: &Caller, record: Record) -> Verdict {
     let expects_another = caller.target_id != 0 && differ(caller.target_data_dir_id, me.data_dir_id);
     match record {
@@ -54,22 +56,23 @@ pub fn admit(me: &Caller, caller: &Caller, record: Record) -> Verdict {
         _ if differ(caller.target_id, me.member_id) => Verdict::WrongTarget,
         _ if caller.member_id == me.member_id => Verdict::Myself,
         _ if differ(caller.incarnation, me.incarnation) => Verdict::OtherHistory,
-        // The log has forked: a wiped member passed for new with one that missed its first start.
+        // The log has forked: a member that missed a peer's first start accepted it as new after a
+        // wipe.
         _ if me.bindings.contradict(&caller.bindings) => Verdict::OtherHistory,
         // Older releases may disagree on the origin of one state. They agree on its data dirs.
         _ if differ(caller.origin.number(), me.origin.number()) && record != Record::Member(caller.data_dir_id) => Verdict::OtherHistory,
         Record::Removed => Verdict::Removed,
         Record::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
         _ if expects_another && me.origin != Origin::NONE => Verdict::OtherHistory,
-        // A member that knows less than the caller is itself behind, and would stay so for ever if
-        // it refused.
+        // A member with an older membership than the caller's is behind, and would never catch up
+        // if it rejected the caller.
         Record::Unknown if me.membership.is_some() && me.membership >= caller.membership => Verdict::Stranger,
         _ if expects_another => Verdict::WipedHere,
         _ => Verdict::Welcome,
     }
 }
 
-/// Whether two ids are both known, and not the same. 0 stands for one that isn't known.
+/// Whether two ids are both known and different. 0 means unknown.
 pub(super) fn differ(one: u64, other: u64) -> bool {
     one != 0 && other != 0 && one != other
 }
@@ -119,14 +122,14 @@ mod tests {
         let me = &Caller { membership: at(1 << 32), origin: restored, incarnation: 100, ..Caller::new(1, 10, 100) };
         let call = |id, dir, origin| Caller { membership: at(3), origin, ..Caller::new(1, id, dir) };
         assert_eq!(judge(me, call(12, 7, restored)), Verdict::Welcome);
-        assert_eq!(judge(me, Caller { incarnation: 7, ..call(12, 7, restored) }), Verdict::OtherHistory, "the same backup, another time");
-        assert_eq!(judge(me, call(12, 7, Origin::NONE)), Verdict::Welcome, "it holds nothing, and takes what is here");
+        assert_eq!(judge(me, Caller { incarnation: 7, ..call(12, 7, restored) }), Verdict::OtherHistory, "a second restore of the same backup");
+        assert_eq!(judge(me, call(12, 7, Origin::NONE)), Verdict::Welcome, "it is empty, and adopts this state");
         assert_eq!(judge(me, call(12, 7, Origin::FOUNDED)), Verdict::OtherHistory);
         assert_eq!(judge(me, call(12, 7, other)), Verdict::OtherHistory, "restored from another backup");
-        assert_eq!(judge(me, call(66, 7, Origin::FOUNDED)), Verdict::OtherHistory, "removed here, which is nothing to it");
+        assert_eq!(judge(me, call(66, 7, Origin::FOUNDED)), Verdict::OtherHistory, "a removal in another incarnation doesn't count");
         assert_eq!(judge(me, call(11, 110, Origin::FOUNDED)), Verdict::Welcome, "they have agreed on its data dir");
         let old = Caller { target_id: 10, target_data_dir_id: 101, ..call(12, 7, Origin::NONE) };
-        assert_eq!(judge(me, old), Verdict::OtherHistory, "it knows this member with the data from before");
+        assert_eq!(judge(me, old), Verdict::OtherHistory, "it expects this member's previous data dir");
         assert_eq!(judge(me, Caller { member_id: 13, ..old }), Verdict::OtherHistory, "and isn't a member any more");
         let empty = &Caller::new(1, 10, 100);
         assert_eq!(judge(empty, old), Verdict::WipedHere);

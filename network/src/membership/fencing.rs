@@ -1,9 +1,9 @@
-//! Fencing: when a member must leave service because of what its peers say.
+//! Fencing: decides from its peers' rejections when a member must stop serving.
 //!
-//! A rejection is one peer's claim, and that peer may be the one that is wrong: its data may come
-//! from before a restore, or it was forced to go on alone while the others lived. So a member that
-//! holds data exits only if its removal is proven, if it can never have a quorum again, or if
-//! another incarnation serves beside its own.
+//! A rejection is only one peer's claim, and that peer may be wrong: its data may predate a
+//! restore, or it ran `--force-new-cluster` while the others were alive. So a member with data
+//! exits only if its removal is proven, if it can never reach a quorum again, or if another
+//! incarnation serves beside its own (split brain).
 
 use super::admission::{Verdict, differ};
 use super::quorum;
@@ -12,24 +12,24 @@ use rusd_storage::cluster::Origin;
 use rusd_storage::types::LogPosition;
 use std::collections::BTreeMap;
 
-/// Rejections of more peers are ignored. A cluster is small, but a caller may claim any id.
+/// Rejections from further peers are ignored. A cluster is small, but a caller can claim any id.
 const PEERS_MAX: usize = 1024;
 
-/// A peer's refusal of this member, with what is needed to weigh it. An older release sends zeros
-/// for what it doesn't know.
+/// A peer's rejection of this member, with the peer's state for evaluating it. Older releases send
+/// zeros for the fields they lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// Why it refuses.
+    /// The reason.
     pub verdict: Verdict,
-    /// Its data dir.
+    /// The peer's data dir id.
     pub data_dir_id: u64,
     /// The position of the membership that it has applied.
     pub membership: LogPosition,
-    /// What its state began with.
+    /// The origin of its state.
     pub origin: Origin,
-    /// The id of its incarnation.
+    /// Its incarnation id.
     pub incarnation: u64,
-    /// How many voters its cluster has, if that has a leader; else 0.
+    /// Number of voters in its cluster if that has a leader, else 0.
     pub serving_voters: u64,
 }
 
@@ -40,8 +40,9 @@ impl Rejection {
         Self { verdict, data_dir_id, membership: peer.membership.unwrap_or_default(), origin, incarnation, serving_voters }
     }
 
-    /// What it implies for this member that it has refused `caller` with this verdict. A member
-    /// that has begun anew doesn't know its former peers, and hears of them only when they call.
+    /// The rejection of this member that follows from rejecting `caller` with this verdict. A
+    /// member of a new incarnation doesn't know its former peers, and learns of them only from
+    /// their RPCs.
     pub fn implied_by(caller: &Caller, verdict: Verdict) -> Option<Self> {
         match verdict {
             Verdict::WipedHere => Some(Self::by(caller, Verdict::Wiped)),
@@ -51,53 +52,54 @@ impl Rejection {
     }
 }
 
-/// Why this member must stop.
+/// Why this member is fenced and must stop.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Expulsion {
-    /// This member was removed for ever.
+    /// This member was permanently removed.
     Removed,
     /// The data dir isn't the one that this member has published.
     Wiped,
-    /// So many voters belong to another incarnation that this one can have no quorum. These are the
-    /// members that said so.
+    /// So many voters belong to another incarnation that this one can't reach a quorum. Holds the
+    /// members that rejected it.
     OtherHistory(Vec<u64>),
     /// The member with this id serves another incarnation, which takes precedence.
     SplitBrain(u64),
-    /// This empty member was to found a cluster with the member of this id, which has one already.
+    /// This empty member was to bootstrap a cluster with the member of this id, which already has
+    /// one.
     NotAFounder(u64),
-    /// This member has forgotten what it had promised. The text says how others know.
+    /// This member has lost durable state. The string describes the evidence.
     SetBack(String),
-    /// The leader has other entries where this member has committed some, the last one here. Others
-    /// have forgotten them.
+    /// The leader's log conflicts with entries committed here, up to this position. Other members
+    /// have lost them.
     Contradicted(LogPosition),
 }
 
-/// For how long a member has been rejected without having a leader.
+/// How long a member has been rejected without having a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Leaderless {
-    /// It has one, or had one a moment ago.
+    /// It has a leader, or had one very recently.
     No,
     /// Long enough for an election.
     Briefly,
-    /// Long enough for peers that are about to start.
+    /// Long enough for other peers to start.
     Long,
 }
 
-/// What a member knows itself.
+/// The local state that the fencing decision needs.
 pub struct Facts<'a> {
-    /// What it says of itself to its peers.
+    /// This member's identity, as sent to its peers.
     pub me: Caller,
-    /// The voters in effect.
+    /// The effective voters.
     pub voters: &'a [u64],
-    /// The last entry that it has applied; `None` if it holds no state.
+    /// Its last applied entry; `None` if it has no state.
     pub applied: Option<LogPosition>,
     /// The index of the last entry in its log.
     pub last_index: u64,
-    /// The data dir that a member has published; 0 if none.
+    /// The data dir id that a member has published; 0 if none.
     pub data_dir_of: &'a dyn Fn(u64) -> u64,
     /// Whether it has had a leader since it started.
     pub had_a_leader: bool,
-    /// For how long it has had none.
+    /// How long it has had no leader.
     pub leaderless: Leaderless,
 }
 
@@ -108,12 +110,13 @@ impl Facts<'_> {
     }
 }
 
-/// Each peer's latest rejection of this member, until it accepts it again or can't be reached.
+/// Each peer's latest rejection of this member, until that peer accepts it again or becomes
+/// unreachable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rejections(BTreeMap<u64, Rejection>);
 
 impl Rejections {
-    /// Stores a peer's rejection, or with `None` forgets it. Returns whether that changes anything.
+    /// Records a peer's rejection, or clears it with `None`. Returns whether anything changed.
     pub fn set(&mut self, peer: u64, rejection: Option<Rejection>) -> bool {
         match rejection {
             None => self.0.remove(&peer).is_some(),
@@ -132,22 +135,22 @@ impl Rejections {
         self.0.keys().copied()
     }
 
-    /// Decides whether this member must leave service.
+    /// Decides whether this member must be fenced.
     pub fn fence(&self, facts: &Facts<'_>) -> Option<Expulsion> {
         let Some(applied) = facts.applied else {
-            // Nothing is lost with a member that holds no state, so one claim is enough.
+            // A member without state has nothing to lose, so one rejection is enough.
             let claims = |verdict| self.0.values().any(|rejection| rejection.verdict == verdict);
             return if claims(Verdict::Removed) { Some(Expulsion::Removed) } else { claims(Verdict::Wiped).then_some(Expulsion::Wiped) };
         };
         self.removed(facts, applied).or_else(|| self.outvoted(facts)).or_else(|| self.outranked(facts))
     }
 
-    /// A removal is proven by a member that this one knows by its data dir, in a membership newer
-    /// than all that is applied here.
+    /// A removal is proven by a peer whose data dir id is on record here, and whose membership is
+    /// newer than everything applied here.
     ///
-    /// After a start that counts at once: two members that `--force-new-cluster` has removed would
-    /// otherwise elect each other. But if this member's log is as long as that membership's, the
-    /// peer may have been forced while the others lived, so these get time to show up.
+    /// After a start it takes effect at once: two members removed by `--force-new-cluster` would
+    /// otherwise elect each other. But if this member's log reaches that membership's index, the
+    /// peer may have been forced while the others were alive, so they get time to reconnect.
     fn removed(&self, facts: &Facts<'_>, applied: LogPosition) -> Option<Expulsion> {
         let proofs = self.0.iter().filter(|(peer, rejection)| {
             let is_known = rejection.data_dir_id != 0 && rejection.data_dir_id == (facts.data_dir_of)(**peer);
@@ -161,16 +164,18 @@ impl Rejections {
         is_due.then_some(Expulsion::Removed)
     }
 
-    /// The voters that don't reject this member are too few for a quorum. A member that was just
-    /// restored waits longer, since the others may be restored one after the other.
+    /// The voters that don't reject this member are too few for a quorum. A freshly restored member
+    /// waits longer, since the others may be restored one at a time.
     fn outvoted(&self, facts: &Facts<'_>) -> Option<Expulsion> {
         if facts.leaderless < if facts.is_new() { Leaderless::Long } else { Leaderless::Briefly } {
             return None;
         }
-        // `Stranger` proves nothing: a new member knows old voters first, and they may not know it.
+        // `Stranger` proves nothing: a new member learns of old voters first, and they may not know
+        // it.
         let is_final = |verdict| matches!(verdict, Verdict::Removed | Verdict::Wiped | Verdict::OtherHistory);
         let rejections = facts.voters.iter().filter_map(|id| Some((*id, self.0.get(id)?)));
-        // A restore gives founders' ids back to their addresses. Alone that may be a wrong URL.
+        // A restore reassigns the initial member ids to their addresses. `WrongTarget` alone may
+        // just be a wrong URL.
         let against: Vec<_> = rejections.filter(|(_, it)| is_final(it.verdict) || it.verdict == Verdict::WrongTarget).collect();
         if !against.iter().any(|(_, it)| is_final(it.verdict)) || facts.voters.len() - against.len() >= quorum(facts.voters.len()) {
             return None;
@@ -182,8 +187,8 @@ impl Rejections {
         })
     }
 
-    /// Two incarnations have a quorum each (split brain), and the other one takes precedence. A
-    /// sole member that has served nobody yet yields to any.
+    /// Split brain: two incarnations each have a quorum, and the other one takes precedence. A
+    /// single-member cluster that hasn't served a client yet yields to any.
     fn outranked(&self, facts: &Facts<'_>) -> Option<Expulsion> {
         let me = Rejection::by(&facts.me, Verdict::Welcome);
         let yields = facts.is_new() && facts.voters == [facts.me.member_id];
@@ -194,17 +199,17 @@ impl Rejections {
     }
 }
 
-/// The precedence of an incarnation. A restore is an operator's decision, and an empty cluster is
-/// founded by accident. Then the larger one goes on. Both sides come to the same result.
+/// The precedence of an incarnation. A restore is an operator's decision, whereas an empty cluster
+/// is bootstrapped by accident. After that the larger one wins. Both sides reach the same result.
 fn rank(of: &Rejection) -> (bool, bool, u64, u64) {
     (of.origin.is_restored(), of.origin.is_imported(), of.serving_voters, of.incarnation)
 }
 
-/// The last position that one member has acknowledged to this leader.
+/// The last position that one member has acknowledged to this leader, for rollback detection.
 ///
-/// A disk that ignores fsync, or a machine that was rolled back, makes a log end earlier than its
-/// member has acknowledged. The member can't notice that, and openraft's leader only asserts that
-/// it never happens. So the leader sends this position, and the member checks that it has it.
+/// After a VM rollback, or on a disk that ignores fsync, a log ends before what its member has
+/// acknowledged. The member can't detect that, and openraft's leader only asserts that it never
+/// happens. So the leader sends this position, and the member checks that it has it.
 #[derive(Debug, Default)]
 pub struct Acknowledged {
     term: u64,
@@ -212,25 +217,25 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// The member has everything up to `position`.
+    /// Records that the member has everything up to `position`.
     pub fn note(&mut self, term: u64, position: LogPosition) {
         if self.term != term || self.position < Some(position) {
             *self = Self { term, position: Some(position) };
         }
     }
 
-    /// What the member has acknowledged in this term. Leaders since an earlier one may have
-    /// replaced what it acknowledged then.
+    /// What the member has acknowledged in `term`. Entries that it acknowledged in an earlier term
+    /// may since have been overwritten.
     pub fn in_term(&self, term: u64) -> Option<LogPosition> {
         self.position.filter(|_| self.term == term)
     }
 
-    /// Decides whether a member must leave service whose log ends at `last`, when its current
-    /// leader says that it has `acknowledged` this position.
+    /// Decides whether a member whose log ends at `last` must be fenced, given the position that
+    /// its current leader reports as `acknowledged`.
     pub fn fence(acknowledged: LogPosition, last: Option<LogPosition>) -> Option<Expulsion> {
         (last < Some(acknowledged)).then(|| {
             let ends = last.map_or_else(|| "is empty".into(), |last| format!("ends at index {}", last.index));
-            Expulsion::SetBack(format!("its log {ends}, and the leader was told of {}", acknowledged.index))
+            Expulsion::SetBack(format!("its log {ends}, but it acknowledged index {} to the leader", acknowledged.index))
         })
     }
 }
@@ -243,8 +248,8 @@ mod tests {
         Rejection::by(&Caller { membership: Some(LogPosition { term, index }), ..Caller::new(1, 0, data_dir_id) }, verdict)
     }
 
-    /// Member 1 has just started, knows member N by the data dir N * 10, and has applied entry 100
-    /// of term 2.
+    /// Member 1 has just started, has data dir id N * 10 on record for member N, and has applied
+    /// entry 100 of term 2.
     fn facts(voters: &[u64], leaderless: Leaderless) -> Facts<'_> {
         let applied = Some(LogPosition { term: 2, index: 100 });
         Facts { me: Caller::new(1, 1, 10), voters, applied, last_index: 100, data_dir_of: &|id| id * 10, had_a_leader: false, leaderless }
@@ -272,11 +277,11 @@ mod tests {
             [Leaderless::No, Leaderless::Long].map(|waited| fence(&Facts { last_index, ..facts(&[1, 2, 3], waited) }, &claim).is_some())
         };
         assert_eq!((exits(100, 20, 2, 101), exits(100, 20, 3, 101)), ([true; 2], [true; 2]));
-        assert_eq!(exits(100, 20, 3, 90), [false, true], "a member with a shorter log was forced to go on alone");
+        assert_eq!(exits(100, 20, 3, 90), [false, true], "a member with a shorter log forced a new cluster");
         assert_eq!(exits(101, 20, 3, 101), [false, true], "it isn't applied yet");
         assert_eq!(exits(100, 20, 2, 100), [false; 2], "this member has applied more, and no removal");
         assert_eq!(exits(100, 21, 2, 101), [false; 2], "another data dir: no member that this one knows");
-        assert_eq!(exits(100, 0, 2, 101), [false; 2], "an older release doesn't say who it is");
+        assert_eq!(exits(100, 0, 2, 101), [false; 2], "an older release doesn't identify itself");
     }
 
     #[test]

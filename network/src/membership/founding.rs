@@ -1,58 +1,58 @@
-//! Founding: when an empty member may begin a new incarnation.
+//! Cluster bootstrap: decides when an empty member may start a new incarnation.
 //!
-//! Empty members with the flags that they always had are a majority after many a disaster: two of
-//! three disks are lost, or only one member is restored. They must not found an empty cluster
-//! beside the data. So an empty member takes any state that another founder has, and founds only
-//! with a majority, after the others have had time to start.
+//! After many disasters, empty members with their original flags form a quorum: two of three disks
+//! are lost, or only one member is restored. They must not bootstrap an empty cluster beside the
+//! data. So an empty member adopts any state that another initial member has, and bootstraps only
+//! with a quorum, after a grace period for the others to start.
 
 use super::quorum;
 use rusd_storage::cluster::{IMPORTS_BEGIN, Origin};
 
-/// What an empty member knows of another founder.
+/// What an empty member knows of another initial member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Founder {
     /// It accepts this member, and has a state of this origin, or none.
     Accepts(Origin),
     /// It rejects this member.
     Rejects,
-    /// It can't be reached.
+    /// It is unreachable.
     Absent,
 }
 
-/// Whether the absent founders have had their time.
+/// The grace period for unreachable initial members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waited {
     /// One of them may be about to start.
     NotYet,
-    /// They have. As with etcd, a majority goes on without them.
+    /// It is over. As in etcd, a quorum proceeds without them.
     Enough,
-    /// No time is enough: an orchestrator starts all founders, so one that is absent may have data.
+    /// It never ends: an orchestrator starts all initial members, so an absent one may have data.
     ForAll,
 }
 
-/// What an empty member is to do.
+/// What an empty member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Begin {
-    /// Found the cluster. One founder goes `first`, so that they don't split the vote.
+    /// Bootstrap the cluster. One member campaigns `first`, to avoid a split vote.
     Found {
-        /// Whether that is this one.
+        /// Whether that is this member.
         first: bool,
     },
-    /// Wait to be led by the incarnation that this founder belongs to.
+    /// Wait for a leader of the incarnation that this initial member belongs to.
     Follow(u64, Origin),
-    /// Wait for these founders. If there are none, a majority is missing.
+    /// Wait for these initial members. An empty list means that there is no quorum.
     Wait(Vec<u64>),
-    /// Wait for an operator: these founders have different data.
+    /// Wait for an operator: these initial members have different data.
     Conflict(Vec<u64>),
-    /// Exit: this founder belongs to a cluster that this member must be added to.
+    /// Exit: this initial member belongs to a cluster that this member must be added to.
     Exit(u64),
 }
 
-/// Decides what the empty member `me` does, given all other founders.
+/// Decides what the empty member `me` does, given all other initial members.
 pub fn begin(me: u64, others: &[(u64, Founder)], waited: Waited) -> Begin {
     let ids = |is: &dyn Fn(Founder) -> bool| others.iter().filter(|(_, it)| is(*it)).map(|(id, _)| *id).collect::<Vec<u64>>();
     let states = others.iter().filter_map(|(id, it)| if let Founder::Accepts(origin) = it { Some((*id, *origin)) } else { None });
-    // A backup is worth more than what empty members have founded meanwhile.
+    // A backup takes precedence over a cluster that empty members have bootstrapped meanwhile.
     if let Some((from, origin)) = states.filter(|(_, origin)| *origin != Origin::NONE).max_by_key(|(_, origin)| origin.is_imported()) {
         let imported = ids(&|it| matches!(it, Founder::Accepts(origin) if origin.is_imported()));
         let agree = !origin.is_imported() || imported == ids(&|it| it == Founder::Accepts(origin));
@@ -68,11 +68,12 @@ pub fn begin(me: u64, others: &[(u64, Founder)], waited: Waited) -> Begin {
 }
 
 /// Whether an empty member that follows an incarnation of this origin may vote for a candidate
-/// whose log ends at `last_index`. It must not help one that has only just founded another.
+/// whose log ends at `last_index`. It must not help a candidate that has just bootstrapped another
+/// one.
 pub fn votes_for(follows: Origin, last_index: Option<u64>) -> bool {
     match follows {
         Origin::NONE => true,
-        // Entry 0 is the same in every founding.
+        // Entry 0 is the same in every bootstrap.
         Origin::FOUNDED => last_index > Some(0),
         _ => last_index >= Some(IMPORTS_BEGIN),
     }

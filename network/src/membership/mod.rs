@@ -1,22 +1,22 @@
 //! Cluster identity and membership, as one pure state machine: no clock, network or disk.
 //! `docs/internals/membership.md` explains the rules, and `network/tests/model` checks them.
 //!
-//! Ids don't tell one cluster from another: one that is restored, or founded again after its disks
-//! were lost, has the ids that it always had. Each such beginning is an *incarnation*.
+//! Ids don't distinguish clusters: one that is restored, or bootstrapped again after its disks were
+//! lost, has the same ids as before. Each bootstrap or restore starts an *incarnation*.
 //!
 //! ```text
-//!          founding                 admission, voters
+//!          bootstrap                admission, voters
 //! empty --------------> member ---------------------------+
-//!   |   Found | Follow    ^  |                            |
+//!   |                     ^  |                            |
 //!   |                     +--|----------------------------+
-//!   +---- fencing -----------+-----> fenced: exits, and its data stay
+//!   +---- fencing -----------+-----> fenced: exits, and keeps its data
 //! ```
 //!
 //! | decision | question |
 //! |---|---|
-//! | [`begin`] | May this empty member found a cluster? |
+//! | [`decide_bootstrap`] | May this empty member bootstrap a cluster? |
 //! | [`admit`] | May this peer's request reach Raft? |
-//! | [`Rejections::fence`], [`Acknowledged`] | Must this member leave service? |
+//! | [`Rejections::fence`], [`Acknowledged`] | Must this member stop serving? |
 //! | [`Voters`] | When does a new voter get its vote, and which changes are safe? |
 
 mod admission;
@@ -29,7 +29,7 @@ pub use fencing::{Acknowledged, Expulsion, Facts, Leaderless, Rejection, Rejecti
 pub use founding::{Begin, Founder, Waited, begin, votes_for};
 pub use voters::{Unsafe, Voters, is_voter};
 
-/// How many of so many voters are a quorum.
+/// The quorum size for this number of voters.
 const fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }

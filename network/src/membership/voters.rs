@@ -1,16 +1,18 @@
-//! Voters: when a new one gets its vote, and what `--strict-reconfig-check` forbids.
+//! Reconfiguration safety: when a new voter gets its vote, and what `--strict-reconfig-check`
+//! forbids.
 //!
 //! A member that is added as a voter is listed as one at once. If its vote would raise the quorum,
-//! it is *pending* until it has caught up, so that one that never starts costs nothing. That is
-//! safe for one pending voter beside an odd number of real ones: then every majority of the listed
-//! voters holds a quorum. In any other state a promotion is due, caught up or not.
+//! it is a *pending voter* until it has caught up, so that one that never starts costs no
+//! availability. That is safe for one pending voter beside an odd number of effective ones: every
+//! majority of the listed voters then contains a quorum. In any other state a promotion is due,
+//! caught up or not.
 //!
-//! The strict checks count the listed voters, so their results are etcd's.
+//! The strict checks count the listed voters, so their results match etcd's.
 
 use super::quorum;
 use rusd_storage::command::MemberRecord;
 
-/// Why the strict check refuses a change.
+/// Why the strict check rejects a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unsafe {
     /// Too few of the voters have ever started.
@@ -19,23 +21,22 @@ pub enum Unsafe {
     Unhealthy,
 }
 
-/// The members, and which of them the judging member is connected to.
+/// The members, and which of them the local member is connected to.
 pub struct Voters<'a> {
     /// All members.
     pub members: &'a [MemberRecord],
-    /// Whether the link to a member has been up long enough. It is true for the
-    /// judging member itself.
+    /// Whether the link to a member has been up long enough. True for the local member.
     pub connected: &'a dyn Fn(u64) -> bool,
     /// Whether there is a link to a member at all.
     pub linked: &'a dyn Fn(u64) -> bool,
 }
 
-/// Whether an operator takes the member for a voter.
+/// Whether the member is listed as a voter.
 pub fn is_voter(record: &MemberRecord) -> bool {
     !record.is_learner || record.pending_voter
 }
 
-/// Whether the member has been up once. It publishes its name when it starts.
+/// Whether the member has ever started. It publishes its name when it does.
 fn is_started(record: &MemberRecord) -> bool {
     !record.name.is_empty()
 }
@@ -90,7 +91,7 @@ impl Voters<'_> {
         if started + 1 < quorum(self.voters().count() + 1) { Err(Unsafe::NotEnoughStarted) } else { Ok(()) }
     }
 
-    /// The ids of the members that really vote.
+    /// The ids of the members that vote in Raft.
     fn real(&self) -> impl Iterator<Item = u64> {
         self.members.iter().filter(|record| !record.is_learner).map(|record| record.id)
     }
@@ -101,13 +102,14 @@ impl Voters<'_> {
         voters.iter().filter(|id| (self.linked)(**id)).count() >= quorum(voters.len())
     }
 
-    /// Whether one more vote leaves the quorum as it is. A voter that is added then isn't pending.
+    /// Whether one more vote leaves the quorum size unchanged. A voter that is added then isn't
+    /// pending.
     pub fn vote_is_free(&self) -> bool {
         self.real().count().is_multiple_of(2)
     }
 
-    /// Returns the pending voter that is to get its vote now. `removal` is a member that is about
-    /// to be removed: if the others can't do without the vote, it is given first.
+    /// Returns the pending voter to promote now. `removal` is a member that is about to be removed:
+    /// if the others need the vote for a quorum, the promotion comes first.
     pub fn due_promotion(&self, caught_up: &dyn Fn(u64) -> bool, removal: Option<u64>) -> Option<u64> {
         let pending = || self.members.iter().filter(|record| record.pending_voter).map(|record| record.id);
         let best = pending().filter(|id| Some(*id) != removal).max_by_key(|id| (caught_up(*id), (self.linked)(*id)))?;
@@ -133,7 +135,7 @@ mod tests {
         MemberRecord { is_learner: true, pending_voter: true, ..member(id, name) }
     }
 
-    /// Judged by member 1, connected to itself and `up`.
+    /// The view of member 1, which is connected to itself and `up`.
     fn judge<T>(members: &[MemberRecord], up: &[u64], ask: impl Fn(Voters<'_>) -> T) -> T {
         let connected = |id| id == 1 || up.contains(&id);
         ask(Voters { members, connected: &connected, linked: &connected })

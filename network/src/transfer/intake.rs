@@ -1,9 +1,8 @@
-//! Tells how far the taking in of a snapshot is, as long as it lasts. The first and the last line
-//! are etcd's.
+//! Progress reporting while a snapshot is received. The first and the last log line are etcd's.
 
 use rusd_storage::headway::{Headway, Reminder};
 
-/// A transfer under way. When this is dropped nothing is under way any more.
+/// A transfer in progress. Dropping it clears the reported progress.
 pub struct Intake<'a> {
     headway: &'a Headway,
     from: String,
@@ -12,8 +11,8 @@ pub struct Intake<'a> {
 }
 
 impl<'a> Intake<'a> {
-    /// A transfer from a member begins. `have` of its `bytes` are here already, if a broken one is
-    /// continued.
+    /// Starts reporting a transfer from a member. If it is resumed, `received_bytes` of its `bytes`
+    /// are already here.
     pub fn begin(headway: &'a Headway, from: u64, index: u64, have: u64, bytes: u64) -> Self {
         let from = format!("{from:x}");
         tracing::info!(
@@ -22,11 +21,11 @@ impl<'a> Intake<'a> {
             incoming_snapshot_message_size_bytes = bytes,
             "receiving database snapshot"
         );
-        headway.begin("taking in the data of the cluster from another member", have, bytes);
+        headway.begin("receiving a snapshot from another member", have, bytes);
         Self { headway, from, have, reminder: Reminder::default() }
     }
 
-    /// Notes that so many more bytes have come.
+    /// Records that `bytes` more have arrived.
     pub fn more(&mut self, bytes: u64) {
         self.have += bytes;
         self.headway.reached(self.have, bytes);
@@ -37,12 +36,12 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// All has come, and is put in the place of what was here.
+    /// The snapshot is complete, and is being installed.
     pub fn arrived(&self) {
-        self.headway.begin("putting the received data in place", 0, 0);
+        self.headway.begin("installing the received snapshot", 0, 0);
     }
 
-    /// All of it is on the disk.
+    /// The snapshot is durable.
     pub fn saved(&self) {
         tracing::info!(
             remote_snapshot_sender_id = self.from,

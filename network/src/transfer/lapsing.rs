@@ -1,4 +1,4 @@
-//! Keeps something for a limited time.
+//! A slot whose value expires after a TTL, for the state of interrupted snapshot transfers.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -10,8 +10,7 @@ struct Kept<T> {
     timer: AbortHandle,
 }
 
-/// Keeps one value at most. A value that lapses, or is replaced, is dropped on a thread where
-/// blocking does no harm.
+/// Holds at most one value. An expired or replaced value is dropped on a blocking thread.
 pub struct Lapsing<T> {
     kept: Arc<Mutex<Option<Kept<T>>>>,
 }
@@ -23,14 +22,14 @@ impl<T> Default for Lapsing<T> {
 }
 
 impl<T: Send + 'static> Lapsing<T> {
-    /// Keeps `value` for so long.
+    /// Stores `value` for `ttl`.
     pub fn put(&self, value: T, lasts: Duration) {
         let slot = Arc::downgrade(&self.kept);
         let mut kept = self.kept.lock();
-        // The timer needs the same lock, so it can't look before the value is stored.
+        // The timer needs the same lock, so it can't fire before the value is stored.
         let timer = tokio::spawn(async move {
             tokio::time::sleep(lasts).await;
-            // A value that was put since then has a timer of its own.
+            // A value that was stored since then has its own timer.
             let lapsed = slot.upgrade().and_then(|slot| slot.lock().take_if(|kept| kept.timer.id() == tokio::task::id()));
             discard(lapsed);
         });
@@ -39,14 +38,14 @@ impl<T: Send + 'static> Lapsing<T> {
         end(before);
     }
 
-    /// Takes the value out, if it is still there.
+    /// Takes the value, unless it has expired.
     pub fn take(&self) -> Option<T> {
         let kept = self.kept.lock().take()?;
         kept.timer.abort();
         Some(kept.value)
     }
 
-    /// Looks at the value, if it is still there.
+    /// Inspects the value, unless it has expired.
     pub fn peek<R>(&self, look: impl FnOnce(&T) -> R) -> Option<R> {
         self.kept.lock().as_ref().map(|kept| look(&kept.value))
     }
@@ -67,7 +66,7 @@ fn end<T: Send + 'static>(kept: Option<Kept<T>>) {
     }
 }
 
-/// Drops a value whose end may block.
+/// Drops a value whose destructor may block.
 pub fn discard<T: Send + 'static>(value: T) {
     drop(tokio::task::spawn_blocking(move || drop(value)));
 }
@@ -85,7 +84,7 @@ mod tests {
         assert_eq!(lapsing.peek(|_| ()), Some(()));
         lapsing.put(kept.clone(), Duration::from_secs(60));
         tokio::time::sleep(Duration::from_secs(59)).await;
-        assert!(lapsing.take().is_some(), "the second time counts");
+        assert!(lapsing.take().is_some(), "the second `put` resets the TTL");
         lapsing.put(kept.clone(), Duration::from_secs(60));
         tokio::time::sleep(Duration::from_secs(61)).await;
         assert!(lapsing.take().is_none());

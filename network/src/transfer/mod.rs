@@ -1,10 +1,11 @@
-//! A snapshot travels as a head, checksummed chunks, and an end. Without its end
-//! nothing is installed.
+//! Resumable snapshot transfer (InstallSnapshot): a header, checksummed chunks, and an end marker.
+//! Nothing is installed without the end marker.
 //!
-//! When a transfer breaks, the receiver keeps what has arrived ([`Partial`]) and the sender keeps
-//! the snapshot and the log after it ([`Interrupted`]), both for [`KEPT`] at most. The next sender,
-//! the same or a new leader, asks what is there and continues from it where that is sound
-//! (`rusd_storage::transfer::Progress`). Nothing is kept if damage or a disk broke the transfer.
+//! When a transfer is interrupted, the receiver keeps what has arrived ([`PartialSnapshot`]) and
+//! the sender keeps the snapshot and the log after it ([`InterruptedSends`]), both for at most
+//! [`RESUME_WINDOW`]. The next sender, the same or a new leader, queries the receiver's progress
+//! and resumes from it where that is safe (`rusd_storage::transfer::Progress`). Nothing is kept
+//! after corruption or a disk error.
 
 mod intake;
 mod lapsing;
@@ -22,12 +23,12 @@ use rusd_storage::raft::types::TypeConfig;
 use rusd_storage::transfer::Transferred;
 pub use send::{Interrupted, send};
 
-/// How many chunks may wait between the disk and the connection, on either side. That is 512 KiB as
-/// a rule, 4 MiB at most.
+/// Maximum number of chunks buffered between the disk and the connection, on either side: usually
+/// 512 KiB, at most 4 MiB.
 const CHUNKS_AHEAD: usize = 8;
 
-/// Lets other threads have the CPU between two chunks, because writes must not wait while a member
-/// is sent a snapshot. On two busy cores this took a quarter off the writes' p99.
+/// Yields the CPU between chunks, so that a snapshot transfer doesn't delay writes. On two busy
+/// cores this cuts the p99 write latency by a quarter.
 fn make_way() {
     std::thread::yield_now();
 }

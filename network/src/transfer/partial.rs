@@ -1,4 +1,5 @@
-//! What is left at the receiver of a transfer that broke, and whose transfer is under way.
+//! Receiver state for resuming a snapshot transfer: the part kept from an interrupted transfer, and
+//! the sender of the active one.
 
 use super::KEPT;
 use super::lapsing::{Lapsing, discard};
@@ -11,44 +12,44 @@ use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
-/// The receiver's record of the last broken transfer and of the one under way.
+/// The receiver's record of the last interrupted transfer and of the active one.
 #[derive(Default)]
 pub struct Partial {
     kept: Lapsing<Receiver>,
-    /// The vote of the leader whose transfer is under way, once it is known.
+    /// The vote of the active transfer's sender, once it is known.
     sender: Mutex<Option<Vote>>,
-    /// Counts how often the transfer under way was told to stop waiting.
+    /// Incremented to abort the active transfer.
     interruptions: watch::Sender<u64>,
 }
 
 impl Partial {
-    /// Returns how far the broken transfer got.
+    /// Returns how far the interrupted transfer got.
     pub fn progress(&self) -> Option<Progress> {
         self.kept.peek(Receiver::progress)
     }
 
-    /// Must be called when a sender is about to send. Then the connection of the transfer under way
-    /// must be dead, unless a newer leader sends it.
+    /// Must be called when a sender is about to start. Aborts the active transfer, whose connection
+    /// must be dead, unless it comes from a newer leader.
     pub fn interrupt(&self, vote: &Vote) {
         if self.sender.lock().is_none_or(|sender| *vote >= sender) {
             self.interruptions.send_modify(|count| *count += 1);
         }
     }
 
-    /// Keeps the whole frames that have arrived.
+    /// Keeps the complete frames that have arrived.
     pub(super) async fn keep(&self, receiver: Receiver) {
         if let Ok(Some(receiver)) = tokio::task::spawn_blocking(move || receiver.interrupted()).await {
             self.kept.put(receiver, KEPT);
         }
     }
 
-    /// Takes what was kept, whatever it is.
+    /// Takes the kept part, whatever its progress.
     pub(super) fn take(&self) -> Option<Receiver> {
         self.kept.take()
     }
 
-    /// Takes what was kept, if its progress is exactly `wanted`. Anything else is dropped, and the
-    /// next sender begins from the start.
+    /// Takes the kept part if its progress is exactly `wanted`. Otherwise drops it, and the next
+    /// sender starts over.
     pub(super) fn take_exactly(&self, wanted: Progress) -> Option<Receiver> {
         let receiver = self.take()?;
         if receiver.progress() == wanted {
@@ -64,23 +65,24 @@ impl Partial {
     }
 }
 
-/// The transfer under way. It ends when this is dropped.
+/// The active transfer. It ends on drop.
 pub struct UnderWay<'a> {
     partial: &'a Partial,
     interrupted: watch::Receiver<u64>,
 }
 
 impl UnderWay<'_> {
-    /// Sets whose transfer it is.
+    /// Records the sender's vote.
     pub fn is_of(&self, vote: Vote) {
         *self.partial.sender.lock() = Some(vote);
     }
 
-    /// Returns the next part, or none at the end. An error says that the transfer broke.
+    /// Returns the next part, or `None` at the end of the stream. An error means that the transfer
+    /// was interrupted.
     pub async fn next(&mut self, parts: &mut Streaming<pb::SnapshotPart>, idle: Duration) -> Result<Option<pb::SnapshotPart>, Status> {
         tokio::select! {
             biased;
-            Ok(()) = self.interrupted.changed() => Err(Status::aborted("its sender, or the next one, begins anew")),
+            Ok(()) = self.interrupted.changed() => Err(Status::aborted("superseded by a new snapshot transfer")),
             part = tokio::time::timeout(idle, parts.next()) => {
                 part.map_err(|_| Status::deadline_exceeded("the transfer makes no progress"))?.transpose()
             }

@@ -1,4 +1,4 @@
-//! Receives a snapshot.
+//! The receiving side of a snapshot transfer: verifies the chunks and writes them to disk.
 
 use super::intake::Intake;
 use super::lapsing::discard;
@@ -15,25 +15,25 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::{Status, Streaming};
 
-/// What is needed to take in a snapshot.
+/// What is needed to receive a snapshot.
 pub struct Taking<'a> {
     /// Id of the sender.
     pub from: u64,
-    /// How far the transfer is.
+    /// Progress of the transfer.
     pub headway: &'a Headway,
     /// Holds the partial Db.
     pub engine: &'a Engine,
-    /// Keeps what broken transfers leave.
+    /// Keeps the part that an interrupted transfer leaves.
     pub partial: &'a Partial,
     /// The counters of the sender.
     pub metrics: &'a PeerMetrics,
-    /// A transfer that makes no progress for this long is given up.
+    /// A transfer that makes no progress for this long is aborted.
     pub idle: Duration,
 }
 
-/// Receives a whole snapshot, verified and durable. Returns none if `accept` refuses the sender; it
-/// is asked at the beginning, and again when everything is there. What arrived before a break is
-/// kept, so this must run to its end even if the sender is gone.
+/// Receives a whole snapshot, verified and durable. Returns `None` if `accept` rejects the sender;
+/// it is called at the start, and again when the snapshot is complete. The part received before an
+/// interruption is kept, so this must not be cancelled when the sender disconnects.
 pub async fn receive(
     mut parts: Streaming<pb::SnapshotPart>,
     taking: Taking<'_>,
@@ -42,7 +42,7 @@ pub async fn receive(
     let mut under_way = taking.partial.under_way();
     let first = under_way.next(&mut parts, taking.idle).await?.and_then(|part| part.part);
     let Some(Part::Head(head)) = first else {
-        return Err(Status::invalid_argument("a snapshot begins with its head"));
+        return Err(Status::invalid_argument("a snapshot must begin with its header"));
     };
     let (weight, pruned, resumes) = (head.bytes, head.pruned, head.resumes);
     let (vote, meta) = codec::head_from(head)?;
@@ -91,8 +91,8 @@ pub async fn receive(
         }
     }
     intake.arrived();
-    // The sender may have been replaced meanwhile. openraft would then drop the snapshot, but the
-    // new leader can continue it.
+    // The sender may have been deposed meanwhile. openraft would then drop the snapshot, but the
+    // new leader can resume it.
     if !accept(&vote, meta.last_log_id) {
         keep(filling).await?;
         return Ok(None);
@@ -100,16 +100,16 @@ pub async fn receive(
     let receiver = filling.end().await?;
     let contained = receiver.progress().position;
     let snapshot = blocking(move || receiver.finish()).await?;
-    // The state machine would refuse it, too, but whatever it refuses ends this member.
+    // The state machine would reject it too, but any error there is fatal to this member.
     if meta.last_log_id.as_ref().map(position).unwrap_or_default() != contained {
         discard(snapshot);
-        return Err(Status::invalid_argument("the head of a snapshot names another position than its content"));
+        return Err(Status::invalid_argument("snapshot header and content have different log positions"));
     }
     intake.saved();
     Ok(Some((vote, Snapshot { meta, snapshot })))
 }
 
-/// Takes chunks in on a thread of its own, which needn't be woken for each of them.
+/// Writes chunks on a dedicated thread, which needn't be woken for each of them.
 struct Filling {
     chunks: mpsc::Sender<pb::SnapshotChunk>,
     thread: JoinHandle<Result<Receiver, Status>>,
@@ -121,7 +121,7 @@ impl Filling {
         let thread = tokio::task::spawn_blocking(move || {
             while let Some(chunk) = queue.blocking_recv() {
                 if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-                    return Err(Status::data_loss("a snapshot chunk was damaged on its way"));
+                    return Err(Status::data_loss("snapshot chunk checksum mismatch"));
                 }
                 receiver.chunk(chunk.data).map_err(failed)?;
                 super::make_way();
@@ -131,15 +131,15 @@ impl Filling {
         Self { chunks, thread }
     }
 
-    /// Returns false if an earlier chunk wasn't taken; [`Self::end`] tells why.
+    /// Returns false if an earlier chunk failed; [`Self::end`] returns the error.
     async fn take(&self, chunk: pb::SnapshotChunk) -> bool {
         self.chunks.send(chunk).await.is_ok()
     }
 
-    /// Returns the receiver once it has taken all chunks.
+    /// Returns the receiver once it has written all chunks.
     async fn end(self) -> Result<Receiver, Status> {
         drop(self.chunks);
-        self.thread.await.unwrap_or_else(|_| Err(Status::internal("taking in a snapshot failed")))
+        self.thread.await.unwrap_or_else(|_| Err(Status::internal("failed to receive the snapshot")))
     }
 }
 
@@ -148,8 +148,8 @@ fn failed(error: StorageError) -> Status {
 }
 
 impl Taking<'_> {
-    /// Returns what a broken transfer has left, if the sender continues it. Otherwise that is
-    /// removed and a new transfer begins.
+    /// Returns the part kept from an interrupted transfer, if the sender resumes it. Otherwise
+    /// removes that part and starts a new transfer.
     async fn begin(&self, weight: u64, resumes: Option<pb::SnapshotPosition>) -> Result<Receiver, Status> {
         let engine = self.engine.clone();
         let receiver = match resumes {
@@ -164,7 +164,7 @@ impl Taking<'_> {
             Some(wanted) => self
                 .partial
                 .take_exactly(codec::progress_from(wanted))
-                .ok_or_else(|| Status::failed_precondition("the part of a snapshot that it goes on from is not here"))?,
+                .ok_or_else(|| Status::failed_precondition("cannot resume the snapshot transfer: the received part is missing"))?,
         };
         if let Some(free) = self.engine.free_bytes()
             && let Err(status) = must_fit(free, weight, receiver.bytes())
@@ -180,8 +180,8 @@ impl Taking<'_> {
     }
 }
 
-/// Whether the disk has room for what isn't there yet. The sender tries again by itself, so it
-/// finds room that is made later.
+/// Checks that the disk has space for the rest of the snapshot. The sender retries automatically,
+/// so space that is freed later is noticed.
 fn must_fit(free: u64, weight: u64, have: u64) -> Result<(), Status> {
     let needed = weight.saturating_add(weight / 4).saturating_sub(have).saturating_add(MARGIN_BYTES);
     if weight == 0 || free >= needed {
@@ -189,11 +189,11 @@ fn must_fit(free: u64, weight: u64, have: u64) -> Result<(), Status> {
     }
     let mib = |bytes: u64| bytes >> 20;
     let sentence = format!(
-        "the state takes {} MiB of disk while it is received, {} MiB are free: make room, it is tried again",
+        "not enough disk space: receiving the snapshot needs {} MiB, {} MiB are free; free some space, the transfer is retried",
         mib(needed),
         mib(free)
     );
-    tracing::warn!(needed, free, "a snapshot was refused: {sentence}");
+    tracing::warn!(needed, free, "rejected a snapshot: {sentence}");
     Err(Status::resource_exhausted(sentence))
 }
 
@@ -201,7 +201,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, StorageErr
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(failed(error)),
-        Err(_) => Err(Status::internal("taking in a snapshot failed")),
+        Err(_) => Err(Status::internal("failed to receive the snapshot")),
     }
 }
 
@@ -215,8 +215,8 @@ mod tests {
     use tonic::codec::{Codec, EncodeBody};
     use tonic_prost::ProstCodec;
 
-    /// The parts of a snapshot of an empty state. By its head it reaches `last`, by its content
-    /// entry 9 of term 2.
+    /// The parts of a snapshot of an empty state. Its header says `last`, its content entry 9 of
+    /// term 2.
     fn empty(last: LogPosition) -> Streaming<SnapshotPart> {
         let content = [&[1][..], &2_u64.to_le_bytes(), &9_u64.to_le_bytes(), &[0; 4]].concat();
         let chunks = [content, [&[3][..], &[0; 16]].concat()];
@@ -237,7 +237,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (engine, _) = Engine::open(directory.path(), Options::default(), &mut |_| Ok(())).expect("a new store");
         let (partial, metrics, headway) = (Partial::default(), PeerMetrics::default(), Headway::default());
-        let refused = Err("the head of a snapshot names another position than its content".to_owned());
+        let refused = Err("snapshot header and content have different log positions".to_owned());
         for (term, index, expected) in [(2, 9, Ok(true)), (2, 8, refused.clone()), (1, 9, refused)] {
             let idle = Duration::from_secs(60);
             let taking = Taking { from: 7, headway: &headway, engine: &engine, partial: &partial, metrics: &metrics, idle };
@@ -251,12 +251,12 @@ mod tests {
         let gib = 1 << 30;
         assert!(must_fit(2 * gib, gib, 0).is_ok());
         assert!(must_fit(gib + gib / 4, gib, gib / 2).is_ok(), "half of it is there already");
-        assert!(must_fit(0, 0, 0).is_ok(), "a sender that doesn't say");
+        assert!(must_fit(0, 0, 0).is_ok(), "a sender that omits the size");
         let refused = must_fit(gib + gib / 4, gib, 0).expect_err("it would leave nothing");
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
             refused.message(),
-            "the state takes 1312 MiB of disk while it is received, 1280 MiB are free: make room, it is tried again"
+            "not enough disk space: receiving the snapshot needs 1312 MiB, 1280 MiB are free; free some space, the transfer is retried"
         );
     }
 }

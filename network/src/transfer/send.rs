@@ -1,4 +1,4 @@
-//! Sends a snapshot.
+//! The sending side of a snapshot transfer: queries the receiver's progress, then streams the rest.
 
 use super::{CHUNKS_AHEAD, KEPT, Lapsing, Snapshot};
 use crate::channel::{Client, Links};
@@ -18,10 +18,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// The progress of a transfer that has handed over everything.
+/// The progress value once everything has been passed to the connection.
 const END: u64 = u64::MAX;
 
-/// Counts what is handed to the connection.
+/// Counts what is passed to the connection.
 struct Sent {
     chunks: u64,
     bytes: u64,
@@ -44,7 +44,7 @@ impl Sent {
 /// Sends the whole snapshot, or what the receiver lacks of it. Returns the receiver's vote.
 pub async fn send(links: &Links, target: u64, client: Client, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
     let Transferred::Outgoing(outgoing) = snapshot.snapshot else {
-        return Err(Status::internal("a received snapshot can't be sent on"));
+        return Err(Status::internal("a received snapshot cannot be forwarded"));
     };
     let head = pb::SnapshotHead { bytes: outgoing.weight(), pruned: true, ..codec::head_to(&vote, &snapshot.meta) };
     tracing::info!(
@@ -72,7 +72,7 @@ async fn ask_and_send(
 ) -> Result<Vote, Status> {
     let held = ask(links, target, client.clone(), &vote).await?;
     if held.applied.is_some_and(|applied| applied >= outgoing.position()) {
-        // The snapshot was installed, and the connection broke before the answer.
+        // The snapshot was installed, and the connection broke before the response.
         return Ok(vote);
     }
     let resumed = held.progress.filter(|held| outgoing.resume(held));
@@ -81,21 +81,20 @@ async fn ask_and_send(
     send_parts(links, target, client, outgoing, head).await
 }
 
-/// What a peer says of itself before it is sent a snapshot.
+/// What the receiver reports before it is sent a snapshot.
 #[derive(Default)]
 struct Held {
     progress: Option<Progress>,
     applied: Option<LogPosition>,
 }
 
-/// Asks what the receiver has. A member of an older release can't tell, and counts as
-/// having nothing.
+/// Queries what the receiver has. An older release lacks this RPC, and counts as having nothing.
 async fn ask(links: &Links, target: u64, mut client: Client, vote: &Vote) -> Result<Held, Status> {
     let request = links.request(target, pb::SnapshotProgressRequest { vote: Some(codec::vote_to(vote)) });
-    // The receiver may first have to finish with a transfer whose connection is gone.
+    // The receiver may first have to clean up a transfer whose connection is gone.
     let limit = links.timeouts.stall.saturating_mul(2);
     let answer = tokio::time::timeout(limit, client.snapshot_progress(request)).await;
-    match answer.map_err(|_| Status::deadline_exceeded(format!("no answer in {limit:?}")))? {
+    match answer.map_err(|_| Status::deadline_exceeded(format!("no response within {limit:?}")))? {
         Ok(answer) => {
             let answer = answer.into_inner();
             let applied = answer.applied.map(|at| LogPosition { term: at.term, index: at.index });
@@ -132,12 +131,12 @@ impl Drop for InFlight {
     }
 }
 
-/// What the sender keeps of transfers that broke, by receiver.
+/// The sender's state of interrupted transfers, by receiver.
 #[derive(Default)]
 pub struct Interrupted(Mutex<HashMap<u64, Lapsing<Attempt>>>);
 
-/// An attempt to send a snapshot. While it is kept after a break, the next attempt finds the same
-/// snapshot, and the log after it.
+/// An attempt to send a snapshot. While it is kept after an interruption, the next attempt finds
+/// the same snapshot, and the log after it.
 struct Attempt {
     _hold: Hold,
     _in_flight: InFlight,
@@ -146,7 +145,8 @@ struct Attempt {
     from: Option<i64>,
     /// The last revision that the receiver had in an earlier attempt.
     reached: Option<i64>,
-    /// If this attempt gets no further than the one before, the snapshot is kept until this moment.
+    /// If this attempt gets no further than the previous one, the snapshot is kept until this
+    /// deadline.
     until: Instant,
 }
 
@@ -158,13 +158,14 @@ impl Attempt {
         Self { _hold: hold, _in_flight: in_flight, position, from: None, reached, until }
     }
 
-    /// Keeps the snapshot for the next attempt, but not for ever if the receiver gets no further.
+    /// Keeps the snapshot for the next attempt, but not indefinitely if the receiver makes no
+    /// progress.
     fn broke(mut self, links: &Links, target: u64, status: &Status) {
         if matches!(status.code(), Code::ResourceExhausted | Code::DataLoss | Code::InvalidArgument | Code::FailedPrecondition) {
             return;
         }
         let now = Instant::now();
-        // A receiver that was restarted begins anew. That counts as a change, too.
+        // A restarted receiver starts over. That counts as a change too.
         if self.from.is_some() && self.from != self.reached {
             self.until = now + KEPT;
         }
@@ -175,7 +176,8 @@ impl Attempt {
     }
 }
 
-/// Resolves once the connection has taken nothing for `idle`, as when the receiver's disk hangs.
+/// Resolves once the connection has accepted nothing for `idle_timeout`, as when the receiver's
+/// disk hangs.
 async fn stalled(progress: Arc<AtomicU64>, idle: Duration) {
     let mut seen = 0;
     loop {
@@ -193,20 +195,20 @@ fn parts(outgoing: Outgoing, head: pb::SnapshotHead, sent: Sent) -> impl Stream<
     tokio::task::spawn_blocking(move || read_ahead(outgoing, &read));
     let head = stream::once(future::ready(part(Part::Head(head))));
     head.chain(stream::unfold((sent, chunks), |(mut sent, mut chunks)| async move {
-        // If a chunk can't be read, the stream stops without its end part, so the receiver
+        // If a chunk can't be read, the stream closes without its end marker, so the receiver
         // installs nothing.
         let chunk = chunks.recv().await?;
         Some((part(sent.count(chunk)), (sent, chunks)))
     }))
 }
 
-/// Reads all chunks ahead, and sends `None` after the last one. It stops early when
-/// nobody wants more.
+/// Reads all chunks ahead, and sends `None` after the last one. Stops early if the channel is
+/// closed.
 fn read_ahead(mut outgoing: Outgoing, read: &mpsc::Sender<Option<pb::SnapshotChunk>>) {
     loop {
         let chunk = match outgoing.next_chunk() {
             Ok(chunk) => chunk.map(|data| pb::SnapshotChunk { crc32c: crc32c::crc32c(&data), data }),
-            Err(error) => return tracing::error!("can't read the snapshot: {error}"),
+            Err(error) => return tracing::error!("failed to read the snapshot: {error}"),
         };
         let is_end = chunk.is_none();
         super::make_way();

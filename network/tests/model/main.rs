@@ -1,5 +1,6 @@
-//! Model-checks `rusd_network::membership` with stateright: every order of the members' steps and
-//! of a few faults, on up to five hosts. `docs/internals/membership.md` says what is left out.
+//! Model-checks `rusd_network::membership` with stateright: every interleaving of the members'
+//! steps and a few faults, on up to five hosts. `docs/internals/membership.md` lists what is left
+//! out.
 //!
 //! `MODEL_EVENTS=1` allows one more fault in each search.
 
@@ -14,7 +15,7 @@ const ONE_SERVES: &str = "two incarnations don't both serve once they reach each
 const NO_MIX: &str = "incarnations never mix";
 const LAST_COPY: &str = "the only copy of data is never to be deleted";
 const NO_EXIT: &str = "no healthy member exits";
-const NO_FOUNDING: &str = "pods found no cluster beside data";
+const NO_FOUNDING: &str = "pods bootstrap no cluster beside data";
 const MAJORITY: &str = "a connected majority of the listed voters commits";
 const SAFE_CHANGE: &str = "a change that the strict check allows commits";
 
@@ -49,7 +50,7 @@ impl Model for Scenario {
     }
 }
 
-/// If members of two incarnations have a leader each and one pings the other, one is to be fenced.
+/// If members of two incarnations each have a leader and one pings the other, one must be fenced.
 fn one_serves(scenario: &Scenario, state: &State) -> bool {
     let network = scenario.network(state);
     let serving: Vec<usize> = (0..scenario.hosts).filter(|host| network.leaders[*host].is_some()).collect();
@@ -82,20 +83,20 @@ fn a_majority_commits(scenario: &Scenario, state: &State) -> bool {
     })
 }
 
-/// Empty hosts, of which the first `founders` have flags that name each other.
+/// Empty hosts, of which the first `initial_members` list each other in `--initial-cluster`.
 fn empty(hosts: usize, founders: usize, kinds: &'static [Kind], events: u8, crashes: u8) -> Scenario {
     let more: u8 = std::env::var("MODEL_EVENTS").map_or(0, |more| more.parse().expect("a number"));
     Scenario { hosts, founders, kinds, events: events + more, crashes, before: Vec::new(), is_orchestrated: false, without: None }
 }
 
-/// The founders have founded the cluster, and it has grown to `members`.
+/// The initial members have bootstrapped the cluster, and it has grown to `members`.
 fn running(members: usize, scenario: Scenario) -> Scenario {
     let founding = (0..scenario.founders).map(Action::Start).chain([Action::Found(0)]);
     let growth = (scenario.founders..members).flat_map(|host| [Action::Add(0, host), Action::Start(host), Action::Lead(0)]);
     Scenario { before: founding.chain(growth).collect(), ..scenario }
 }
 
-/// No property may break. With each of these rules switched off, its property must.
+/// Checks that all properties hold, and that disabling each of these rules violates its property.
 fn check(scenario: &Scenario, faults: &[(Without, &str)]) {
     let search = |without| Scenario { without, ..scenario.clone() }.checker();
     let checked = search(None).spawn_bfs().join();

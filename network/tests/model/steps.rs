@@ -1,9 +1,10 @@
-//! What can happen: the members' own steps, and a bounded number of faults and operator's actions.
+//! The model's transitions: the members' own steps, and a bounded number of faults and operator
+//! actions.
 
 use crate::world::{Disk, Entry, Host, Member, Network, Without, founder_id, host_of};
 use rusd_network::membership::{Acknowledged, Begin, Expulsion, Founder, Verdict, Waited, begin};
 
-/// A kind of fault, or of an operator's action.
+/// A kind of fault or operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Wipe,
@@ -19,7 +20,7 @@ pub enum Action {
     Crash(usize),
     /// A crash before the addition of a member is applied.
     CrashEarly(usize),
-    /// An empty founder decides what to do.
+    /// An empty initial member decides whether to bootstrap.
     Found(usize),
     /// A member that a quorum elects replicates its log, and publishes and promotes members.
     Lead(usize),
@@ -33,11 +34,11 @@ pub enum Action {
     Rollback(usize),
     Add(usize, usize),
     Remove(usize, u64),
-    /// The host changes sides.
+    /// The host moves to the other side of the partition.
     Partition(usize),
 }
 
-/// A property that a step has broken.
+/// A property that a step has violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Violation {
     Mixed,
@@ -55,7 +56,7 @@ pub struct State {
     pub crashes: u8,
     /// How many disks each host has had.
     pub disks: Vec<u8>,
-    /// No disk is wiped after a rollback: a majority could lose an entry that way.
+    /// No disk is wiped after a rollback: a quorum could lose an entry that way.
     pub has_rolled_back: bool,
     pub violation: Option<Violation>,
 }
@@ -111,7 +112,7 @@ impl Scenario {
                 (Action::Partition(at), may(Kind::Partition) || host.is_cut_off),
             ];
             actions.extend(each.into_iter().filter_map(|(action, is_possible)| is_possible.then_some(action)));
-            // The members with the longest log are alike, so one of them stands for all.
+            // The members with the longest log are symmetric, so one represents all.
             if leads && network.leaders[at] == Some(at) && !network.disk(at).lags {
                 actions.extend(
                     network.followers(at).into_iter().filter(|to| network.disk(*to).log.is_empty()).map(|to| Action::SendFirst(at, to)),
@@ -128,7 +129,7 @@ impl Scenario {
         actions
     }
 
-    /// Returns the state after an action; `None` if the action is refused.
+    /// Returns the state after an action; `None` if the action is rejected.
     pub fn step(&self, state: &State, action: Action) -> Option<State> {
         let (network, mut next) = (self.network(state), state.clone());
         match action {
@@ -180,8 +181,8 @@ impl Scenario {
         (next != *state).then_some(next)
     }
 
-    /// The id of a member that starts empty: the one that a peer keeps for it, else a founder's.
-    /// It may have asked no peer in time, so having been started before doesn't stop it here.
+    /// The id of a member that starts empty: the one that a peer has reserved for it, else its
+    /// initial id. It may have reached no peer in time, so an earlier start doesn't stop it here.
     fn identity(&self, network: &Network<'_>, at: usize) -> Option<(u64, bool)> {
         let records = network.members.iter().flatten().flat_map(|member| &member.records);
         let kept = records.filter(|record| host_of(record.id) == at && record.id != founder_id(at) && record.data_dir_id == 0);
@@ -207,7 +208,7 @@ impl Scenario {
         Some(())
     }
 
-    /// Gives the leader's log to all that take it.
+    /// Replicates the leader's log to all its followers.
     fn replicate(&self, state: &mut State, leader: usize) {
         let (followers, log) = (self.network(state).followers(leader), state.log(leader).clone());
         for host in followers {
@@ -219,7 +220,7 @@ impl Scenario {
         }
     }
 
-    /// A change of the voters counts from when it is appended, so the new ones must commit it.
+    /// A change of voters takes effect when it is appended, so the new voters must commit it.
     fn commit(&self, state: &mut State, leader: usize, entry: Entry) {
         state.log(leader).push(entry);
         if !self.network(state).can_lead(leader) {

@@ -1,5 +1,6 @@
-//! Hosts, disks and logs, with Raft reduced to its result: a quorum of members that accept each
-//! other commits in one step. Every decision of a member is made by `rusd_network::membership`.
+//! The model's state: hosts, disks and logs. Raft is abstracted to its result: a quorum of members
+//! that accept each other commits in one step. `rusd_network::membership` makes every decision of a
+//! member.
 
 use rusd_network::Caller;
 use rusd_network::caller::Bindings;
@@ -10,16 +11,16 @@ use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{ChangeMember, MemberRecord, PublishMember};
 use rusd_storage::types::LogPosition;
 
-/// A rule that is switched off, as it was missing in release 2e5de2a.
+/// A rule to disable, to show that the model catches its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Without {
-    /// Only the origin, and the data dirs of caller and target, tell two incarnations apart.
+    /// Only the origin and the data dirs of caller and target distinguish two incarnations.
     IncarnationIds,
     /// A member with a leader ignores all rejections.
     Precedence,
     /// `Stranger` counts as another incarnation.
     TolerantJoin,
-    /// A majority of empty pods founds a cluster.
+    /// A quorum of empty pods bootstraps a cluster.
     UnanimousFounding,
     /// Every new voter is pending until it has caught up.
     FreeVotes,
@@ -28,7 +29,7 @@ pub enum Without {
 /// A log entry. A member id is a multiple of ten plus its host, which is also its peer URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Entry {
-    /// The first so many hosts begin an incarnation. This entry is the same every time.
+    /// The first `initial_members` hosts start an incarnation. This entry is the same every time.
     Begin {
         founders: usize,
         is_restored: bool,
@@ -68,9 +69,9 @@ pub struct Disk {
 pub struct Host {
     pub disk: Option<Disk>,
     pub is_up: bool,
-    /// It has left service, and stays down until its disk is replaced.
+    /// It is fenced, and stays down until its disk is replaced.
     pub is_fenced: bool,
-    /// It can talk only to hosts on the same side.
+    /// It can reach only hosts on the same side of the partition.
     pub is_cut_off: bool,
 }
 
@@ -79,15 +80,15 @@ pub struct Member {
     pub me: Caller,
     /// The applied state.
     pub cluster: Cluster,
-    /// The members as they are in effect.
+    /// The effective members.
     pub records: Vec<MemberRecord>,
     pub applied: Option<LogPosition>,
-    /// The ids that it pings: the members, or else the founders.
+    /// The ids that it pings: the members, or else the initial members.
     pub peers: Vec<u64>,
 }
 
 impl Member {
-    /// Applies a disk's log with the real state of the members.
+    /// Applies a disk's log to the real membership state.
     pub fn of(disk: &Disk, founders: usize, without: Option<Without>) -> Self {
         let (mut cluster, mut origin, mut applied, mut membership) = (Cluster::default(), Origin::NONE, None, None);
         let mut before_last = None;
@@ -144,7 +145,7 @@ impl Member {
         self.records.iter().find(|record| record.id == id).map_or(0, |record| record.data_dir_id)
     }
 
-    /// The members that really vote.
+    /// The members that vote in Raft.
     pub fn voters(&self) -> Vec<u64> {
         self.records.iter().filter(|record| !record.is_learner).map(|record| record.id).collect()
     }
@@ -163,7 +164,7 @@ impl Member {
     }
 }
 
-/// The running members of some hosts, and what follows when they talk to each other.
+/// The running members of some hosts, and the results of their RPCs to each other.
 pub struct Network<'a> {
     pub hosts: &'a [Host],
     pub members: Vec<Option<Member>>,
@@ -202,7 +203,7 @@ impl<'a> Network<'a> {
         self.members[one].is_some() && self.members[other].is_some() && self.hosts[one].is_cut_off == self.hosts[other].is_cut_off
     }
 
-    /// What the host of `id` says to a call of `from`; `None` if it can't be reached.
+    /// The verdict of the host of `id` on an RPC from `from`; `None` if it is unreachable.
     pub fn call(&self, from: usize, id: u64) -> Option<Verdict> {
         self.are_connected(from, host_of(id)).then(|| {
             let (caller, target) = (self.member(from), self.member(host_of(id)));
@@ -215,7 +216,7 @@ impl<'a> Network<'a> {
         id == self.disk(from).id || self.call(from, id) == Some(Verdict::Welcome)
     }
 
-    /// The hosts that take this one's entries, itself included.
+    /// The hosts that accept this one's entries, itself included.
     pub fn followers(&self, leader: usize) -> Vec<usize> {
         let ids = self.member(leader).records.iter().map(|record| record.id);
         let takes = |id: &u64| self.is_linked(leader, *id) && self.disk(host_of(*id)).log.len() <= self.disk(leader).log.len();
@@ -231,14 +232,14 @@ impl<'a> Network<'a> {
         voters.iter().filter(|id| followers.contains(&host_of(**id))).count() > voters.len() / 2
     }
 
-    /// Asks the rules for voters, as this leader would.
+    /// Evaluates the reconfiguration rules as this leader would.
     pub fn with_voters<T>(&self, leader: usize, ask: impl FnOnce(Voters<'_>) -> T) -> T {
         let linked = |id| self.is_linked(leader, id);
         ask(Voters { members: &self.member(leader).records, connected: &linked, linked: &linked })
     }
 
-    /// Why this host would leave service, once it has exchanged pings with all that it reaches and
-    /// has waited long enough.
+    /// Why this host would be fenced, once it has exchanged pings with all reachable hosts and has
+    /// waited long enough.
     pub fn fence(&self, host: usize) -> Option<Expulsion> {
         let (member, mut rejections) = (self.members[host].as_ref()?, Rejections::default());
         for (from, caller) in self.members.iter().enumerate().filter_map(|(from, caller)| Some((from, caller.as_ref()?))) {
