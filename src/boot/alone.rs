@@ -1,13 +1,13 @@
-//! `--force-new-cluster`: this member goes on alone, with all it has, when the majority is lost for
-//! ever.
+//! `--force-new-cluster`: disaster recovery after permanent quorum loss. This member continues as a
+//! single-member cluster, with all its data.
 //!
-//! It is refused where it would be a mistake: if there is no data, if the member never voted (it
-//! may lack what was acknowledged), if it was removed, and while enough other members answer to be
-//! a majority with this one, because then nothing is lost. In a cluster of one it does nothing, but
-//! for letting a member start that has lost its newest writes with the journal.
+//! It is rejected where it would be a mistake: without data, on a learner (which may lack
+//! acknowledged writes), on a removed member, and while enough other voters respond to form a
+//! quorum with this one, because then nothing is lost. In a single-member cluster it does nothing,
+//! except let a member start that has lost its newest writes with the journal.
 //!
-//! A flag that was left in place isn't carried out again. After a power cut this member may be the
-//! first that is up, and the others, who are only slower, would be removed with all they have.
+//! A flag that was left in place is not applied again. After a power cut this member may be the
+//! first one up, and the others, which are only slower, would be removed with all their data.
 
 use crate::config::Config;
 use crate::identity::bootstrap::{self, BootstrapError, member_dir};
@@ -17,14 +17,13 @@ use rusd_storage::raft::types::Membership;
 use rusd_transport::Dialer;
 use std::time::Duration;
 
-/// What to do if the flag has stood there since it was carried out.
-pub const NOT_AGAIN: &str = "--force-new-cluster was carried out before, and isn't carried out again: take the flag out. If what is missing \
-                             now is lost for ever, too, start this member once without the flag, and then with it";
+/// The message for a flag that was left in place after it was applied.
+pub const NOT_AGAIN: &str = "--force-new-cluster was already applied and is ignored: remove the flag. If what is missing now is permanently lost too, start this member once without the flag, and then with it";
 
-/// Makes this member the only one, unless it is that already.
+/// Makes this member the only one, unless it already is.
 ///
 /// # Errors
-/// It would be a mistake, or the store fails.
+/// Forcing would be a mistake, or the store fails.
 pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &mut Opened) -> Result<(), super::BootError> {
     let (me, membership, directory) = (stored.member_id, opened.newest_membership()?, opened.engine.directory());
     if membership.voter_ids().next().is_none() {
@@ -35,10 +34,10 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &m
         return Err(if learns { BootstrapError::ForcedLearner(me) } else { BootstrapError::Removed(config.data_dir.clone()) }.into());
     }
     if membership.nodes().count() == 1 {
-        // The start that forced it may have been killed before it changed the marks.
+        // The process that forced it may have been killed before it updated the marker files.
         bootstrap::mark_forced(&directory);
         bootstrap::clear_set_back(&directory);
-        tracing::info!("--force-new-cluster: this member is the only one already; take the flag out");
+        tracing::info!("--force-new-cluster: this member is already the only one; remove the flag");
         return Ok(());
     }
     refuse_majority(dialer, stored, &membership, config.timeouts().stall).await?;
@@ -58,13 +57,13 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &m
         removed = gone.join(","),
         term = at.term,
         index = at.index,
-        "forced a new cluster of this member alone; the others are removed for ever"
+        "forced a new cluster of this member alone; the others are permanently removed"
     );
     Ok(())
 }
 
-/// Fails if the other voters that live are a majority with this member. A voter counts as alive if
-/// one of its peer URLs answers for our cluster.
+/// Fails if the live voters form a quorum with this member. A voter counts as alive if one of its
+/// peer URLs responds with our cluster id.
 async fn refuse_majority(dialer: &Dialer, stored: &Stored, membership: &Membership, timeout: Duration) -> Result<(), BootstrapError> {
     let voters: Vec<u64> = membership.voter_ids().collect();
     let others = membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));

@@ -1,9 +1,9 @@
-//! A member that took itself for a founder, and hears that the cluster has removed it.
+//! Rejoin: a member that started as an initial member learns that the cluster has removed it.
 //!
-//! When it started, nobody answered its question whether there is a cluster already, so it went by
-//! its flags. If the others keep a place for a member with its URLs, it was replaced: it takes the
-//! id of that place, as it would have done at once, and begins again as another process. If they
-//! don't, somebody may still be about to add it, and then the next start finds the place.
+//! At startup no peer responded to its check for an existing cluster, so it followed its flags. If
+//! the cluster has an unstarted member with its peer URLs, it was replaced: it adopts that member's
+//! id, as it would have at startup, and re-executes itself. Otherwise an operator may still be
+//! about to add it, and the next start finds that member.
 
 use super::BootError;
 use crate::identity::{self, bootstrap};
@@ -12,14 +12,13 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Who refuses this member may have just started, and know of its removal before it knows of its
-/// place.
+/// The rejecting peer may have just started, and have applied the removal but not yet the addition.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Pause between two looks.
+/// Delay between lookups.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether this member has promised nothing to anybody yet. From then on it doesn't. Its data dir
-/// is as good as an empty one, so a member that is added later may begin with it.
+/// Whether this member has neither voted nor applied an entry. Stops Raft so that this stays true.
+/// Its data dir is then as good as an empty one, so a member that is added later may use it.
 pub async fn is_untouched(server: &Server) -> bool {
     if server.state.applied().is_some() {
         return false;
@@ -28,8 +27,7 @@ pub async fn is_untouched(server: &Server) -> bool {
     server.consensus.vote().get().is_none()
 }
 
-/// Takes the id of the place that the others keep for a member with these URLs. Returns whether
-/// there is one.
+/// Adopts the id of the unstarted member with these peer URLs. Returns whether there is one.
 pub async fn takes_place(server: &Server) -> bool {
     let directory = server.engine.directory();
     let Some(founder) = identity::load(&directory).ok().flatten() else { return false };
@@ -43,13 +41,12 @@ pub async fn takes_place(server: &Server) -> bool {
     };
     let replaced = identity::replace(&directory, &joining);
     if let Err(error) = &replaced {
-        tracing::warn!(%error, "this member can't take the place that the cluster keeps for it");
+        tracing::warn!(%error, "failed to adopt the member id that the cluster reserves for this member");
     }
     replaced.is_ok()
 }
 
-/// Puts a new process in the place of this one, with the same arguments. Returns only if that
-/// fails.
+/// Replaces this process with a new one, with the same arguments. Returns only on failure.
 pub fn begin() -> BootError {
     crate::logging::end();
     let mut arguments = std::env::args_os();

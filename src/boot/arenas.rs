@@ -1,31 +1,31 @@
-//! Gives the threads that serve clients arenas of their own on a large machine.
+//! Per-thread jemalloc arenas, to avoid allocator lock contention on large machines.
 //!
-//! Threads that share an arena of jemalloc wait for each other's locks. But each arena in use keeps
-//! about 1.5 MB that nobody needs, so the program begins with four (`src/main/allocator.rs`), and
-//! more are made only where there are cores for them.
+//! Threads that share an arena contend for its locks. But each arena in use retains about 1.5 MB,
+//! so the binary starts with four (`src/main/allocator.rs`), and more are created only where there
+//! are cores for them.
 
 use std::ffi::CStr;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Up to so many threads get along with the arenas that are there from the start.
+/// Up to this many threads share the initial arenas.
 const SHARING_MAX: usize = 4;
 
-/// Arenas that threads take in turn. Threads for blocking work come and go, so there can't be one
-/// for each thread.
+/// Arenas that are assigned round-robin. Blocking threads come and go, so there can't be one per
+/// thread.
 pub struct Arenas {
     numbers: Vec<u32>,
     taken: AtomicUsize,
 }
 
 impl Arenas {
-    /// Makes one for each of so many threads, or none if they are few.
+    /// Creates one arena per thread, or none if there are few threads.
     pub fn for_threads(threads: usize) -> Self {
         let wanted = if threads > SHARING_MAX { threads } else { 0 };
         Self { numbers: (0..wanted).filter_map(|_| control(c"arenas.create", None)).collect(), taken: AtomicUsize::new(0) }
     }
 
-    /// Lets the calling thread use the next one. If jemalloc refuses, it goes on with a shared one.
+    /// Binds the calling thread to the next arena. If that fails, it keeps a shared one.
     pub fn enter(&self) {
         if let Some(next) = self.taken.fetch_add(1, Ordering::Relaxed).checked_rem(self.numbers.len()) {
             control(c"thread.arena", Some(self.numbers[next]));
@@ -33,12 +33,12 @@ impl Arenas {
     }
 }
 
-/// Returns a number of jemalloc's, and replaces it if there is a `new` one.
+/// Reads a jemalloc setting, and replaces it if `new` is given.
 #[allow(unsafe_code)]
 fn control(name: &CStr, mut new: Option<u32>) -> Option<u32> {
     let (mut old, mut bytes) = (0_u32, size_of::<u32>());
     let (new, new_bytes) = new.as_mut().map_or((null_mut(), 0), |new| (std::ptr::from_mut(new).cast(), size_of::<u32>()));
-    // SAFETY: the name is a C string, and both numbers have the size that jemalloc is told of.
+    // SAFETY: the name is a C string, and both numbers have the size that is passed to jemalloc.
     let error = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut old).cast(), &raw mut bytes, new, new_bytes) };
     (error == 0).then_some(old)
 }

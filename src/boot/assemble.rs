@@ -1,21 +1,21 @@
-//! Puts a member together, in three stages.
+//! Wires up a member's components, in three stages.
 //!
-//! | stage | what is there afterwards |
+//! | stage | result |
 //! |---|---|
-//! | [`open`] | the store, and who this member is |
-//! | [`join`] | openraft, and every part that can be asked |
+//! | [`open`] | the store, and this member's identity |
+//! | [`start_consensus`] | openraft, and every component that serves requests |
 //! | the rest of [`assemble`] | the peer ports, and the tasks of `tasks.rs` |
 //!
 //! The order matters in five places, which are marked with these numbers:
 //!
-//! 1. **The old end of the log is known before the first entry is applied.** Tokens from entries up
-//!    to there ended with the process that knew them, and must not count again.
-//! 2. **A member that goes on alone applies its own entry before it serves peers.** They don't know
-//!    that they were removed, and might take the entry away.
-//! 3. **Peers are served before anybody waits for a quorum.** The others may wait for this member.
-//! 4. **The watch hub runs on the threads for clients.** What it wakes runs there, too, and a
-//!    thousand watchers must not keep a heartbeat waiting.
-//! 5. **Peers are served to the very end.** A leader that hands over still needs them.
+//! 1. **The old end of the log is known before the first entry is applied.** Auth tokens from
+//!    entries up to there expired with the previous process, and must not become valid again.
+//! 2. **After `--force-new-cluster` a member applies its own entry before it serves peers.** They
+//!    don't know that they were removed, and might overwrite the entry.
+//! 3. **Peers are served before anything waits for a quorum.** The others may wait for this member.
+//! 4. **The watch dispatcher runs on the client runtime.** The tasks that it wakes run there too,
+//!    and a thousand watchers must not delay a heartbeat.
+//! 5. **Peers are served until the process exits.** A leader transfer still needs them.
 
 use super::listening::serve_peers;
 use super::patience::Patience;
@@ -63,24 +63,24 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Who the member is, and where its state comes from.
+/// The member's identity, and the source of its state.
 pub struct Beginning {
-    /// Its ids, and whom it knew first.
+    /// Its ids and the initial members.
     pub stored: Stored,
     /// Its state and its log.
     pub store: Store,
 }
 
-/// Where a store is.
+/// Where a store comes from.
 pub enum Store {
-    /// It comes from this directory, if there is one yet.
+    /// This directory, which may not have a store yet.
     Directory(PathBuf),
-    /// It comes from an etcd that has just ended.
+    /// An etcd that has just exited.
     Taken(Box<Ready>),
 }
 
 impl Store {
-    /// `forced` is this member if it is to go on alone, with what it has.
+    /// `forced` is this member's id if `--force-new-cluster` is set.
     fn open(self, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<Opened, BootError> {
         let chosen = options.engine.journal_dir.clone();
         let (opened, is_taken) = match self {
@@ -90,16 +90,16 @@ impl Store {
         let is_chosen = chosen.is_some();
         opened.engine.check_space();
         if !is_chosen && opened.engine.is_low() {
-            // It would take the last of the space, and can wait.
+            // The journal would use the last of the disk space, and can wait.
             return Ok(opened);
         }
         let directory = chosen.unwrap_or_else(|| opened.engine.directory());
         match opened.engine.keep_journal(&directory, rand::rng().next_u64()) {
-            // The directory may have been among what was set aside.
+            // The takeover may have moved the directory aside.
             Err(error) if is_taken && is_chosen => tracing::warn!(%error, "--wal-dir is used from the next start on"),
-            // A full disk, for example. The Db can do without.
+            // A full disk, for example. The Db works without a journal.
             Err(error) if !is_chosen && opened.engine.failure().borrow().is_none() => {
-                tracing::warn!(%error, "there is no journal until the next start, so single writes take longer");
+                tracing::warn!(%error, "failed to create the journal; single writes are slower until the next start");
             }
             kept => kept?,
         }
@@ -107,9 +107,10 @@ impl Store {
     }
 }
 
-/// Opens the store in a directory. If its newest writes are lost, only who is forced to go on alone
-/// may do without them, and only once: later their disk may just be late. It is marked before, for
-/// going on alone may still be refused, and then it must not vote any more.
+/// Opens the store in a directory. If the journal with its newest writes is lost, only
+/// `--force-new-cluster` may proceed without it, and only once: later its disk may just be mounted
+/// late. The member is first marked as rolled back, since forcing may still be rejected, and then
+/// it must not vote.
 fn open_in(directory: &Path, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<Opened, StorageError> {
     let lost = match raft::open(directory, options.clone(), results.clone()) {
         Err(lost @ StorageError::JournalLost { .. }) => lost,
@@ -127,7 +128,7 @@ fn open_in(directory: &Path, options: raft::Options, results: Arc<dyn ResultSink
     raft::open(directory, raft::Options { engine, ..options }, results)
 }
 
-/// How the store is opened.
+/// The options for opening the store.
 pub fn store_options(config: &Config) -> raft::Options {
     raft::Options {
         memory_bytes: config.memory_budget_bytes,
@@ -142,10 +143,9 @@ pub fn store_options(config: &Config) -> raft::Options {
     }
 }
 
-/// Puts the member together. Also returns the newest commit that the last run knew, which the
-/// member must have applied before it may answer anybody. `front` are the threads that serve
-/// clients. What this member does of its own accord ends with `stop`, and what clients still need
-/// with `end`.
+/// Assembles the member. Also returns the last commit position of the previous run, which must be
+/// applied before any client is served. Background tasks exit on `stop`, and the tasks that clients
+/// still need on `end`.
 pub async fn assemble(
     config: Arc<Config>,
     beginning: Beginning,
@@ -155,7 +155,7 @@ pub async fn assemble(
     (stop, end): (&CancellationToken, &CancellationToken),
     patience: &Arc<Patience>,
 ) -> Result<(Api, Option<LogPosition>), BootError> {
-    // Until the members have published their names, those of the flags count.
+    // Use the names from the flags until the members have published theirs.
     let founders = beginning.stored.founders.iter().map(|founder| (founder.id, founder.name.clone()));
     logging::know_members(founders.chain([(beginning.stored.member_id, config.name.clone())]));
     let secured = Secured { dialer: secured.dialer.expecting(beginning.stored.peers_server_name.as_deref()), ..secured };
@@ -170,17 +170,17 @@ pub async fn assemble(
     let server = &api.server;
     patience.know(server.clone());
 
-    // (2) It begins nothing else meanwhile.
+    // (2) Nothing else starts meanwhile.
     if let Some(index) = goes_on_alone {
         let mut failed = server.engine.failure();
         tokio::select! {
-            // The index is counted as etcd does.
+            // The index is counted as in etcd.
             () = results.waiters.wait_applied(index + 1) => {}
             _ = failed.wait_for(Option::is_some) => {}
             () = stop.cancelled() => {}
         }
     }
-    // (3) Who needs a quorum waits for it in a task, or later in `super::serve_clients`.
+    // (3) Whatever needs a quorum waits for it in a task, or later in `super::serve_clients`.
     serve_peers(server, service, peer)?;
     tasks::for_clients(&api, front, end);
     let founders = if stored.joins { Vec::new() } else { stored.founders };
@@ -191,7 +191,7 @@ pub async fn assemble(
     Ok((api, committed))
 }
 
-/// The first stage: opens the store, and makes certain who this member is.
+/// The first stage: opens the store, and confirms this member's identity.
 async fn open(
     config: &Config,
     Beginning { mut stored, store }: Beginning,
@@ -204,8 +204,7 @@ async fn open(
     options.engine.headway = patience.headway.clone();
     let forced = config.force_new_cluster.then_some(stored.member_id);
     let opening = tokio::task::spawn_blocking(move || store.open(options, results, forced));
-    // Nobody was promised anything since the start, so the process may end in the midst of it, as
-    // by a kill.
+    // Nothing was acknowledged since startup, so the process may exit in the middle, as if killed.
     let opened = stop.run_until_cancelled(opening).await.ok_or(BootError::Stopped)?;
     let mut opened = opened.map_err(|error| BootError::Threads(std::io::Error::other(error)))??;
     if config.force_new_cluster {
@@ -216,24 +215,24 @@ async fn open(
         && !stored.peers_were_asked
         && let Some(joining) = bootstrap::look_for_cluster(dialer, &stored, &config.initial_cluster_token).await?
     {
-        // Nobody was promised anything under the old id.
+        // Nothing was voted or acknowledged under the old id.
         identity::replace(&opened.engine.directory(), &joining).map_err(BootstrapError::from)?;
         stored = joining;
     }
     Ok((stored, opened))
 }
 
-/// Whether this member has promised nothing to anybody yet.
+/// Whether this member has neither voted nor applied an entry.
 fn is_untouched(opened: &Opened) -> bool {
     !opened.has_vote && opened.state.applied().is_none()
 }
 
-/// The second stage: starts openraft over the opened store, and makes every part that can be asked.
-/// The store must have been opened with these `results`, and the current runtime is that of
-/// consensus. The peer ports are to be served with the service.
+/// The second stage: starts openraft on the opened store, and creates every component that serves
+/// requests. The store must have been opened with these `results`, and the current runtime must be
+/// the consensus runtime. Returns the service for the peer ports too.
 ///
 /// # Errors
-/// The times are impossible, or the store can't be continued.
+/// The timeouts are invalid, or Raft can't start from the store.
 pub async fn join(
     config: Arc<Config>,
     stored: &Stored,
@@ -288,8 +287,8 @@ pub async fn join(
     Ok((api(server, leases, results, front), service))
 }
 
-/// Returns where the other members are. What these have agreed on is newer than the flags of the
-/// first start.
+/// Builds the peer table. The applied membership takes precedence over the flags of the first
+/// start.
 fn peer_table(stored: &Stored, state: &State) -> Arc<PeerTable> {
     let table = Arc::new(PeerTable::default());
     let members = state.members();
@@ -300,7 +299,7 @@ fn peer_table(stored: &Stored, state: &State) -> Arc<PeerTable> {
     table
 }
 
-/// Adds what only clients ask.
+/// Adds the components that only clients use.
 fn api(server: Arc<Server>, leases: Arc<Leases>, results: &Results, front: &Handle) -> Api {
     let there = RemoteLeases::new(server.consensus.clone());
     let routing = LeaseRouting::new(leases.clone(), there, server.consensus.turnover().clone(), server.config.request_timeout());

@@ -1,7 +1,9 @@
-//! An empty member founds a cluster with the others, unless one of them has data. The rule is
-//! `rusd_network::membership::begin`; this asks the founders, and measures the time.
+//! Cluster bootstrap: an empty member initializes Raft with the other initial members, unless one
+//! of them has data. The rule is `rusd_network::membership::decide_bootstrap`; this file polls the
+//! peers and keeps the time.
 //!
-//! While it waits, the cluster may run already, and it has promised nothing yet (`anew.rs`).
+//! While it waits, the cluster may already be running, and this member has no durable Raft state
+//! yet (`rejoin.rs`).
 
 use super::patience::Patience;
 use crate::identity::{self, remote};
@@ -15,10 +17,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at the other founders.
+/// Interval between checks of the other initial members.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Founds the cluster, unless another founder has data. `patience` logs what this member waits for.
+/// Bootstraps the cluster, unless another initial member has data. `progress` logs what this member
+/// waits for.
 pub async fn found(server: Arc<Server>, founders: Vec<identity::Founder>, patience: Arc<Patience>) {
     let founders: BTreeMap<u64, Vec<String>> = founders.into_iter().map(|founder| (founder.id, founder.peer_urls)).collect();
     let others: Vec<u64> = founders.keys().copied().filter(|id| *id != server.identity.member_id).collect();
@@ -30,12 +33,12 @@ pub async fn found(server: Arc<Server>, founders: Vec<identity::Founder>, patien
     if let Some(first) = first.filter(|_| !server.consensus.links().expelled.is_set())
         && let Err(error) = server.consensus.initialize(founders, first).await
     {
-        tracing::error!(%error, "the cluster can't be founded");
+        tracing::error!(%error, "failed to bootstrap the cluster");
     }
 }
 
-/// Waits until it is clear what to do. Returns `None` if this member founds nothing, and else
-/// whether it goes first.
+/// Waits for a decision. Returns `None` if this member doesn't bootstrap, else whether it campaigns
+/// first.
 async fn decide(server: &Server, others: &[u64], patience: &Patience) -> Option<bool> {
     let (links, presence, began) = (server.consensus.links(), server.members.presence(), Instant::now());
     let me = server.identity.member_id;
@@ -53,14 +56,14 @@ async fn decide(server: &Server, others: &[u64], patience: &Patience) -> Option<
             && began.elapsed() >= links.timeouts.round_trip.max(Duration::from_secs(2))
             && (began.elapsed() >= FOUNDER_STARTING || !any_starts(links, missing).await)
         {
-            tracing::info!(missing = list(server, missing), "founding the cluster without members that can't be reached");
+            tracing::info!(missing = list(server, missing), "bootstrapping the cluster without the unreachable members");
             decision = begin(me, &founders(), Waited::Enough);
         }
         patience.founding(match decision {
             Begin::Found { first } => return Some(first),
             Begin::Follow(from, origin) => {
                 server.roster.belong_to(origin);
-                tracing::info!(from = format!("{from:x}"), "another founder brings data; this empty member takes them from there");
+                tracing::info!(from = format!("{from:x}"), "another initial member has data; this empty member will replicate them");
                 return None;
             }
             Begin::Exit(other) => {
@@ -68,16 +71,16 @@ async fn decide(server: &Server, others: &[u64], patience: &Patience) -> Option<
                 return None;
             }
             Begin::Conflict(ids) => Some(format!(
-                "these founders bring different data, so they can't form a cluster: {}. Stop all that shouldn't count",
+                "cannot form a cluster: these initial members have different data: {}. Stop those whose data should not be used",
                 list(server, &ids)
             )),
-            // A missing majority is logged elsewhere.
+            // A missing quorum is logged elsewhere.
             Begin::Wait(ids) if ids.is_empty() => None,
             Begin::Wait(ids) if server.config.is_orchestrated => {
-                Some(format!("waiting for all founders, since one that is absent may have the cluster's data: {}", list(server, &ids)))
+                Some(format!("waiting for all initial members, since an absent one may have the cluster's data: {}", list(server, &ids)))
             }
             Begin::Wait(ids) => Some(format!(
-                "waiting for founders that have opened their peer port and say nothing yet: {}. One may be reading a backup",
+                "waiting for initial members whose peer port is open but that do not respond yet: {}. One may be reading a backup",
                 list(server, &ids)
             )),
         });
@@ -89,8 +92,8 @@ fn list(server: &Server, members: &[u64]) -> String {
     members.iter().map(|id| format!("{} ({id:x})", reach::name(server, *id))).collect::<Vec<_>>().join(", ")
 }
 
-/// Whether one of these members has opened its port, and neither answers nor refuses. So it is with
-/// a process that is still opening its store.
+/// Whether one of these members has an open port, but neither responds nor rejects, like a process
+/// that is still opening its store.
 async fn any_starts(links: &Links, missing: &[u64]) -> bool {
     let each = missing.iter().map(|id| async {
         let (urls, timeouts) = (links.table.to_dial(*id), links.timeouts);

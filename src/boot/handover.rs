@@ -1,8 +1,8 @@
-//! `--socket-reuse-port`: a process is started beside the one that runs on the same data, and goes
-//! on when that has ended.
+//! Process handover for `--socket-reuse-port`: a process that is started beside the running one
+//! waits for the data dir lock, and continues when that one has exited.
 //!
-//! It waits before it binds its ports. With SO_REUSEPORT the kernel would give it half of the new
-//! connections from then on, and nobody would answer them.
+//! It waits before it binds its ports. With SO_REUSEPORT the kernel would otherwise give it half of
+//! the new connections, which it couldn't serve.
 
 use super::notify;
 use crate::config::Config;
@@ -11,25 +11,25 @@ use rusd_storage::headway::Reminder;
 use std::fs::{File, TryLockError};
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at the lock.
+/// Interval between attempts to take the lock.
 const POLL: Duration = Duration::from_millis(10);
-/// How often systemd is told what this process waits for. The log is told ever more rarely.
+/// How often systemd is notified of the wait. Log lines back off.
 const TELL: Duration = Duration::from_secs(5);
 
-/// Waits until no other process has the data directory. Who goes on takes the lock itself, a moment
-/// later.
+/// Waits until no other process holds the data dir lock. The store takes the lock itself, shortly
+/// after.
 pub fn wait(config: &Config) {
-    // Without the file there is nobody, and a file that can't be opened is told of by those who
-    // need it.
+    // Without the file there is no other process. Other errors are reported when the store is
+    // opened.
     let Ok(lock) = File::options().read(true).write(true).open(member_dir(config).join("LOCK")) else { return };
     let (mut told, mut reminder): (Option<Instant>, _) = (None, Reminder::after(0));
     while let Err(TryLockError::WouldBlock) = lock.try_lock() {
         if told.is_none_or(|told| told.elapsed() >= TELL) {
             told = Some(Instant::now());
-            notify::waits("waiting for the end of the process that has the data directory");
+            notify::waits("waiting for the process that has locked the data directory to exit");
         }
         if reminder.is_due() {
-            tracing::info!(data_dir = %config.data_dir.display(), "another process has the data directory; this one goes on when that has ended");
+            tracing::info!(data_dir = %config.data_dir.display(), "another process has the data directory locked; waiting for it to exit");
         }
         std::thread::sleep(POLL);
     }
@@ -50,11 +50,11 @@ mod tests {
         std::fs::create_dir_all(&member).expect("it is made");
         let lock = File::create(member.join("LOCK")).expect("it is made");
         wait(&config);
-        lock.lock().expect("nobody has it");
+        lock.lock().expect("it is unlocked");
         let second = std::thread::spawn(move || wait(&config));
         std::thread::sleep(POLL * 3);
         assert!(!second.is_finished());
         drop(lock);
-        second.join().expect("it goes on");
+        second.join().expect("it continues");
     }
 }

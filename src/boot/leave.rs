@@ -1,16 +1,16 @@
-//! Ends a member: stop accepting, hand over leadership, let calls end, close the store. If that
-//! takes longer than a second, the log and systemd hear what it waits for.
+//! Graceful shutdown: stop accepting, transfer leadership, drain requests, close the store. If that
+//! takes more than a second, the log and systemd show what it waits for.
 //!
 //! | step | waits for | a second signal |
 //! |---|---|---|
-//! | hand over leadership | another member | leaves it to an election |
-//! | let calls end | clients | cuts them off |
-//! | write down the rest of the leases | the disk | goes on at once: leases then last longer |
-//! | close the store | the disk | changes nothing, for `PATIENCE` |
+//! | transfer leadership | another member | leaves it to an election |
+//! | drain requests | clients | cuts them off |
+//! | checkpoint the leases' remaining TTLs | the disk | skips the wait: leases then last longer |
+//! | close the store | the disk | has no effect for `FORCED_CLOSE_TIMEOUT` |
 //!
-//! Only a member that is the whole cluster writes down the rest of the leases.
+//! Only a single-member cluster checkpoints the leases.
 //!
-//! Whatever was acknowledged is on the disk before, so the process may end in each of these steps,
+//! Everything acknowledged is already durable, so the process may exit in any of these steps, just
 //! as it may be killed at any time.
 
 use super::listening::Listening;
@@ -22,17 +22,17 @@ use parking_lot::Mutex;
 use rusd_storage::headway::{Reminder, rounded};
 use std::time::Duration;
 
-/// How long all tries to hand leadership over may take. A stop must not wait for a slow election,
-/// which goes on without this member.
+/// Total timeout of the leader transfer attempts. Shutdown must not wait for a slow election, which
+/// proceeds without this member.
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// A stop that takes longer than so many seconds is explained.
+/// A shutdown that takes longer logs what it waits for.
 const TOLD_AFTER_SECS: u64 = 1;
-/// Pause between two looks at whether to explain.
+/// Interval between checks whether a log line is due.
 const LOOK: Duration = Duration::from_millis(100);
 /// How long the store may take to close after a second signal.
 pub const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What a member waits for while it ends.
+/// What the shutdown is waiting for.
 #[derive(Debug, Default)]
 struct Step(Mutex<&'static str>);
 
@@ -53,20 +53,21 @@ impl Step {
                 what = format!("{what} (connections: {})", serve::clients());
             }
             let so_far = rounded(reminder.elapsed());
-            tracing::info!(so_far, "still shutting down: waiting for {what}; a second signal ends the waiting");
+            tracing::info!(so_far, "still shutting down: waiting for {what}; send a second signal to stop waiting");
             notify::stops(&format!("shutting down: waiting for {what}"));
         }
     }
 }
 
-const CLIENTS: &str = "clients to end their calls";
+const CLIENTS: &str = "client requests to finish";
 
-/// Ends the member. A `healthy` one hands over first. Calls may go on for `drain`.
+/// Shuts the member down. A `healthy` one transfers leadership first. Requests may continue for
+/// `drain_timeout`.
 pub async fn leave(listening: &Listening, healthy: bool, drain: Duration, signals: &Signals) {
     let step = Step::default();
     tokio::select! {
         () = steps(listening, healthy, drain, signals, &step) => {}
-        () = step.tell() => unreachable!("it tells for ever"),
+        () = step.tell() => unreachable!("it never returns"),
     }
 }
 
@@ -83,7 +84,7 @@ async fn steps(listening: &Listening, healthy: bool, drain: Duration, signals: &
     let _ = signals.hurry.run_until_cancelled(tokio::time::timeout(drain, listening.tasks.wait())).await;
     step.is("the disk");
     if healthy {
-        // This member still leads if it is the only one. Nobody can renew a lease here any more.
+        // A single member is still the leader here, and no client can renew a lease any more.
         signals.hurry.run_until_cancelled(listening.api.leases.part()).await;
     }
     listening.end.cancel();
@@ -95,12 +96,12 @@ async fn steps(listening: &Listening, healthy: bool, drain: Duration, signals: &
     };
     match tokio::task::spawn_blocking(close).await {
         Ok(Ok(())) => tracing::info!("closed the member"),
-        Ok(Err(error)) if healthy => tracing::error!(%error, "the store didn't close well; what was acknowledged is safe in the log"),
+        Ok(Err(error)) if healthy => tracing::error!(%error, "failed to close the store cleanly; acknowledged writes are safe in the log"),
         _ => {}
     }
 }
 
-/// Hands leadership over, so that the other members don't have to wait for an election.
+/// Transfers leadership, so that the other members don't have to wait for an election.
 async fn hand_over(server: &Server) {
     let leads = server.consensus.believed_leader() == server.identity.member_id;
     let others = server.state.members().iter().any(|member| member.id != server.identity.member_id && !member.is_learner);
@@ -108,7 +109,7 @@ async fn hand_over(server: &Server) {
         return;
     }
     match server.members.hand_over().to_best(HAND_OVER).await {
-        Ok(to) => tracing::info!(to = format!("{to:x}"), "handed leadership over"),
-        Err(error) => tracing::warn!(%error, "leadership wasn't handed over"),
+        Ok(to) => tracing::info!(to = format!("{to:x}"), "transferred leadership"),
+        Err(error) => tracing::warn!(%error, "leader transfer failed"),
     }
 }

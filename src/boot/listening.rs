@@ -1,10 +1,10 @@
-//! Serves the ports: those for clients, for metrics and for the other members.
+//! Listeners: serves the client, metrics and peer ports.
 //!
-//! | port | threads | served | until |
+//! | port | runtime | served from | until |
 //! |---|---|---|---|
-//! | peers | consensus | before a quorum is awaited | the process ends: handing over needs them |
-//! | metrics | front | as soon as there is something to tell | the last call has ended |
-//! | clients | front | once it has caught up | the first signal; then calls may end |
+//! | peers | consensus | before a quorum is awaited | process exit: a leader transfer needs them |
+//! | metrics | front | when the member is assembled | the last request has finished |
+//! | clients | front | when it has caught up | the first signal; then requests are drained |
 
 use super::{BootError, DRAIN};
 use crate::config::KeepAlive;
@@ -20,21 +20,21 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 
-/// What serves clients, and how it is ended.
+/// The client listeners, and the tokens that stop them.
 pub struct Listening {
     front: tokio::runtime::Handle,
     /// The member.
     pub api: Api,
-    /// Ends the serving of clients.
+    /// Stops serving clients.
     pub shutdown: CancellationToken,
-    /// The ports of clients, each of which waits for its calls.
+    /// One task per client port, each of which waits for its requests.
     pub tasks: TaskTracker,
-    /// Ends what must outlast it.
+    /// Stops what must outlive the client requests.
     pub end: CancellationToken,
 }
 
 impl Listening {
-    /// `front` are the threads that serve clients.
+    /// `front` is the runtime that serves clients.
     pub fn new(front: tokio::runtime::Handle, api: Api, end: CancellationToken) -> Self {
         Self { front, api, shutdown: CancellationToken::new(), tasks: TaskTracker::new(), end }
     }
@@ -60,7 +60,7 @@ impl Listening {
         Ok(())
     }
 
-    /// Serves whoever reads metrics until `end`.
+    /// Serves the metrics ports until `end`.
     pub fn serve_metrics(&self, ports: Vec<Port>) -> Result<(), BootError> {
         let _entered = self.front.enter();
         for port in ports {
@@ -80,7 +80,7 @@ impl Listening {
     }
 }
 
-/// Serves the other members: calls of consensus, reflection, and [`http::peer_router`].
+/// Serves the peer ports: the Raft RPCs, gRPC reflection, and [`http::peer_router`].
 pub fn serve_peers(server: &Arc<Server>, service: rusd_network::Service, ports: Vec<Port>) -> Result<(), BootError> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(rusd_network::FILE_DESCRIPTOR_SET)
@@ -93,7 +93,7 @@ pub fn serve_peers(server: &Arc<Server>, service: rusd_network::Service, ports: 
         let terms = Terms {
             endpoint: "peer",
             guest: Guest::Other,
-            // (5) of `assemble.rs`: nobody ever cancels this.
+            // (5) of `assemble.rs`: this is never cancelled.
             shutdown: CancellationToken::new(),
             grace: Duration::ZERO,
             keep_alive: KeepAlive::default(),
@@ -104,7 +104,7 @@ pub fn serve_peers(server: &Arc<Server>, service: rusd_network::Service, ports: 
     Ok(())
 }
 
-/// Logs how a port is served, in etcd's words.
+/// Logs how a port is served, with etcd's messages.
 fn announce(port: &Port, traffic: &str) {
     if port.takes_plain() {
         tracing::info!(traffic, address = %port, "serving client traffic insecurely; this is strongly discouraged!");

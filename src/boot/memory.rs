@@ -1,15 +1,14 @@
-//! `--memory-mlock`: keeps the member's memory from being swapped to disk.
+//! `--memory-mlock`: locks the member's memory with `mlockall`, so that it is never swapped out.
 
 use std::io;
 
 /// The number of the capability to lock any amount of memory (CAP_IPC_LOCK).
 const IPC_LOCK: u32 = 14;
 
-/// Locks all memory of this process, also what it will take later. Pages count once they are used.
+/// Locks all current and future memory of this process. Pages are locked when they are first used.
 ///
 /// # Errors
-/// The system limits how much may be locked. The member would end at that limit, so nothing is
-/// locked.
+/// RLIMIT_MEMLOCK is finite. The member would crash at that limit, so nothing is locked.
 pub fn lock() -> io::Result<()> {
     if !raise_limit() && !has_capability() {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the memory that may be locked is limited (ulimit -l)"));

@@ -1,16 +1,16 @@
-//! Runs a member: from its flags to serving clients, and from a signal to its end.
+//! Member lifecycle: startup from the flags to serving clients, and shutdown from a signal to exit.
 //!
 //! ```text
-//! bind all ports -> take over the data of an etcd, if they are there -> who am I (bootstrap)
+//! bind all ports -> take over etcd's data, if any -> determine the identity (bootstrap)
 //!   -> open the store, start Raft, serve peers, start all tasks (assemble) -> serve metrics
-//!   -> the known commit is applied, there is a leader -> publish -> serve clients
-//! SIGTERM -> stop accepting, hand over leadership, let calls end -> close the store -> exit 0
-//! removed from the cluster -> say so, mark the data dir -> the same, but for handing over
+//!   -> apply the known commits, wait for a leader -> publish -> serve clients
+//! SIGTERM -> stop accepting, transfer leadership, drain requests -> close the store -> exit 0
+//! removed from the cluster -> log it, mark the data dir -> the same, without leader transfer
 //! ```
 //!
-//! While calls end, this member goes on with all that they need: watches hear what others write,
-//! leases are renewed and end, and the metrics ports answer. A client can't know that it should
-//! look elsewhere as long as its connection is open.
+//! While requests drain, this member keeps running all that they need: watches receive other
+//! members' writes, leases are renewed and expire, and the metrics ports respond. A client doesn't
+//! fail over as long as its connection is open.
 //!
 //! There are two runtimes, so that a client's big LIST never delays a heartbeat. "consensus" runs
 //! Raft, the peer service and the waiting in this file; "front" serves clients.
@@ -64,23 +64,22 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
-/// How many threads serve clients at least. Otherwise there is one for each core that this process
-/// may use.
+/// Minimum number of threads that serve clients. Otherwise there is one per available core.
 const FRONT_THREADS_MIN: usize = 2;
-/// How many threads run Raft and serve peers.
+/// Number of threads that run Raft and serve peers.
 const CONSENSUS_THREADS: usize = 2;
-/// How long open calls may go on at a shutdown; watches never end by themselves.
+/// How long open requests may continue at shutdown; watches never finish by themselves.
 const DRAIN: Duration = Duration::from_secs(3);
-/// How long open calls may go on in a member that was removed.
+/// How long open requests may continue on a removed member.
 const DRAIN_REMOVED: Duration = Duration::from_millis(500);
-/// An etcd gives up the lock of its data some time before its last port.
+/// etcd releases its database lock some time before it closes its last port.
 const REPLACED: Duration = Duration::from_secs(10);
-/// How long a start may wait for the cluster version.
+/// How long startup waits for the cluster version.
 const VERSION_PATIENCE: Duration = Duration::from_millis(500);
-/// Pause between two looks at something that has no notification.
+/// Polling interval for conditions that have no notification.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Why a member can't run, or can't go on.
+/// Why a member can't start or can't continue.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum BootError {
@@ -102,11 +101,11 @@ pub enum BootError {
     Spans(#[from] opentelemetry_otlp::ExporterBuildError),
     #[error("can't start threads: {0}")]
     Threads(std::io::Error),
-    #[error("the member was stopped before it had begun")]
+    #[error("the member was stopped during startup")]
     Stopped,
     #[error("can't use a bound port: {0}")]
     Listener(std::io::Error),
-    #[error("can't listen to signals: {0}")]
+    #[error("can't install signal handlers: {0}")]
     Signals(std::io::Error),
     #[error(transparent)]
     Consensus(#[from] StartError),
@@ -114,7 +113,7 @@ pub enum BootError {
     ConsensusStopped(String),
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    #[error("the cluster knows this member under another id now, which it has taken; start it again ({0})")]
+    #[error("this member has adopted a new member id, but failed to restart itself; start it again ({0})")]
     BeginsAnew(String),
     #[error("{}", crate::identity::bootstrap::corrupt(*.0))]
     Inconsistent(u64),
@@ -122,31 +121,31 @@ pub enum BootError {
     Wiped(u64),
     #[error("{}", crate::identity::bootstrap::other_history(*.member, .others))]
     OtherHistory { member: u64, others: String },
-    #[error("{}. This is known from member {peer:x}", crate::identity::bootstrap::split_brain(*.member))]
+    #[error("{}. Reported by member {peer:x}", crate::identity::bootstrap::split_brain(*.member))]
     SplitBrain { member: u64, peer: u64 },
-    #[error("{0} belongs to a cluster already, so this member founds none; start it again, and it is added there")]
+    #[error("{0} already belongs to a cluster, so this member does not bootstrap one; start it again to add it there")]
     NotAFounder(String),
-    #[error("{}. This is known because {known}", crate::identity::bootstrap::set_back(*.member))]
+    #[error("{}. Evidence: {known}", crate::identity::bootstrap::set_back(*.member))]
     SetBack { member: u64, known: String },
     #[error("{}", crate::identity::bootstrap::contradicted(*.member, *.index))]
     Contradicted { member: u64, index: u64 },
 }
 
-/// Runs a member until a signal ends it (`Ok`) or it can't go on.
+/// Runs a member until a signal stops it (`Ok`) or it fails.
 pub fn run(config: Config) -> Result<(), BootError> {
     let config = Arc::new(config);
     if config.lock_memory
         && let Err(error) = memory::lock()
     {
-        tracing::warn!(%error, "the memory isn't locked, in spite of --memory-mlock; it may be swapped to disk");
+        tracing::warn!(%error, "--memory-mlock: failed to lock the memory; it may be swapped to disk");
     }
     let secured = Secured::new(&config)?;
     let ready = if config.take_over { replace::wait(&config)? } else { None };
     if config.socket_reuse_port {
         handover::wait(&config);
     }
-    let patience = if ready.is_some() { REPLACED } else { Duration::ZERO };
-    let ports = bind(&config, &secured, patience)?;
+    let bind_timeout = if ready.is_some() { REPLACED } else { Duration::ZERO };
+    let ports = bind(&config, &secured, bind_timeout)?;
     let cores = std::thread::available_parallelism().map_or(FRONT_THREADS_MIN, usize::from);
     let front = runtime("front", cores.max(FRONT_THREADS_MIN))?;
     let consensus = runtime("consensus", CONSENSUS_THREADS)?;
@@ -155,23 +154,23 @@ pub fn run(config: Config) -> Result<(), BootError> {
         tokio::select! {
             result = live(config, ports, secured, ready, front.handle().clone(), &signals) => result,
             () = out_of_patience(&signals) => {
-                tracing::warn!("stopping took too long, leaving; what was acknowledged is safe in the log");
+                tracing::warn!("shutdown timed out, exiting; acknowledged writes are safe in the log");
                 Ok(())
             }
         }
     });
-    // Blocking reads that still run belong to clients that are gone, so nobody waits for them.
+    // Blocking reads that still run belong to disconnected clients, so don't wait for them.
     front.shutdown_background();
     consensus.shutdown_background();
     if matches!(result, Err(BootError::BeginsAnew(_))) { Err(anew::begin()) } else { result }
 }
 
-/// Binds all ports, and tries again for so long.
-fn bind(config: &Config, secured: &Secured, patience: Duration) -> Result<Ports, PortError> {
+/// Binds all ports, retrying for `timeout`.
+fn bind(config: &Config, secured: &Secured, timeout: Duration) -> Result<Ports, PortError> {
     let began = std::time::Instant::now();
     loop {
         match Ports::bind(config, secured) {
-            Err(_) if began.elapsed() < patience => std::thread::sleep(POLL),
+            Err(_) if began.elapsed() < timeout => std::thread::sleep(POLL),
             bound => return bound,
         }
     }
@@ -189,11 +188,11 @@ fn runtime(name: &'static str, threads: usize) -> Result<Runtime, BootError> {
         .map_err(BootError::Threads)
 }
 
-/// Returns a token that SIGTERM and SIGINT cancel. It is for proxies, which hold nothing: a second
-/// signal ends the process at once.
+/// Returns a token that SIGTERM and SIGINT cancel. It is for proxies, which are stateless: a second
+/// signal exits at once.
 ///
 /// # Errors
-/// The system doesn't tell of signals.
+/// The signal handlers can't be installed.
 pub fn stop_signal() -> Result<CancellationToken, BootError> {
     let Signals { stop, hurry, .. } = Signals::listen()?;
     tokio::spawn(async move {
@@ -203,8 +202,8 @@ pub fn stop_signal() -> Result<CancellationToken, BootError> {
     Ok(stop)
 }
 
-/// Resolves when the process has to end, whatever it does. A disk that hangs, or a start that waits
-/// for somebody, must not keep it.
+/// Resolves when the process must exit unconditionally. A hanging disk, or a startup that waits for
+/// peers, must not block the exit.
 async fn out_of_patience(signals: &Signals) {
     signals.stop.cancelled().await;
     let hurried = async {
@@ -255,8 +254,7 @@ async fn live(
             let is_untouched = anew::is_untouched(&server).await;
             let begins_anew = is_untouched && anew::takes_place(&server).await;
             if !begins_anew {
-                // The texts are etcd's. A member that was removed has done nothing wrong, so this
-                // is no error.
+                // The messages are etcd's. Removal is not a failure, so the exit code is 0.
                 tracing::warn!(error = %BootError::Removed, "server error");
                 tracing::warn!(advice = bootstrap::COME_BACK, "data-dir used by this member must be removed");
             }
@@ -269,7 +267,7 @@ async fn live(
         Err(error) => {
             tracing::error!(%error, "this member leaves service");
             if server.consensus.links().expelled.is_set() {
-                // It must neither vote nor campaign while calls end.
+                // It must neither vote nor campaign while requests drain.
                 server.consensus.shutdown().await;
             }
             if let BootError::SetBack { member, .. } = error {
@@ -292,8 +290,7 @@ async fn live(
     result
 }
 
-/// Prepares the spans of calls, if there are to be any. The threads that serve clients send them,
-/// too.
+/// Sets up distributed tracing, if it is enabled. Spans are exported on the client runtime.
 fn trace(config: &Config, front: &tokio::runtime::Handle) -> Result<Option<Arc<Spans>>, BootError> {
     let Some(wanted) = &config.tracing else { return Ok(None) };
     let _entered = front.enter();
@@ -302,7 +299,7 @@ fn trace(config: &Config, front: &tokio::runtime::Handle) -> Result<Option<Arc<S
     Ok(Some(Arc::new(spans)))
 }
 
-/// Makes the data dir of an etcd one of ours. If it is interrupted, the next start begins again.
+/// Converts an etcd data dir to rusd's format. If interrupted, the next start begins again.
 async fn take_over(config: &Config) -> Result<(), BootError> {
     replace::clean_up(config);
     let place = replace::place(config);
@@ -323,8 +320,8 @@ async fn serve_clients(
     let server = &listening.api.server;
     let mut ports = Some((client, client_http));
     let mut open_ports = || ports.take().map_or(Ok(()), |(client, client_http)| listening.serve_clients(client, client_http));
-    // A pod has a readiness probe that keeps clients away. It may have the last copy of the data,
-    // which serializable reads and `snapshot save` get without a quorum.
+    // A pod's readiness probe keeps clients away. The pod may have the last copy of the data, which
+    // serializable reads and `snapshot save` can get without a quorum.
     let without_quorum = async {
         if server.config.is_orchestrated && committed.is_some() && !server.config.initial_corrupt_check {
             tokio::time::sleep(server.consensus.timeouts().stall).await;
@@ -355,7 +352,7 @@ async fn get_ready(
     patience: &Patience,
 ) -> Result<bool, BootError> {
     let caught_up = async {
-        // No client may get an answer from before a write that this member once acknowledged.
+        // No client may see a state older than a write that this member has acknowledged.
         wait_for(|| server.state.applied() >= committed).await;
         wait_for(|| server.consensus.status().leader != 0).await;
     };
@@ -377,7 +374,7 @@ async fn get_ready(
     }
     tracing::info!(local_member_id = %format_args!("{:x}", server.identity.member_id), cluster_id = %format_args!("{:x}", server.identity.cluster_id),
         "published local member to cluster through raft");
-    // The leader of a new cluster decides at once on its version, which some clients look for.
+    // The leader of a new cluster decides the cluster version at once, and some clients check it.
     let _ = tokio::time::timeout(VERSION_PATIENCE, wait_for(|| !server.state.cluster_version().is_empty())).await;
     Ok(true)
 }
@@ -388,8 +385,7 @@ async fn wait_for(condition: impl Fn() -> bool) {
     }
 }
 
-/// Resolves when this member must leave service: its store or openraft has failed, or it no longer
-/// belongs to the cluster.
+/// Resolves when this member must stop serving: its store or openraft has failed, or it is fenced.
 async fn failure(server: &Server) -> BootError {
     let (mut store, mut raft, mut expelled) =
         (server.engine.failure(), server.consensus.failure(), server.consensus.links().expelled.watch());
@@ -401,7 +397,7 @@ async fn failure(server: &Server) -> BootError {
     }
 }
 
-/// Says why this member no longer belongs to the cluster.
+/// Converts the reason for fencing to an error.
 fn expulsion(server: &Server, why: Option<&Expulsion>) -> BootError {
     let member = server.identity.member_id;
     match why {
@@ -415,13 +411,13 @@ fn expulsion(server: &Server, why: Option<&Expulsion>) -> BootError {
         Some(Expulsion::SplitBrain(peer)) => BootError::SplitBrain { member, peer: *peer },
         Some(Expulsion::NotAFounder(peer)) => BootError::NotAFounder(reach::name(server, *peer)),
         Some(Expulsion::SetBack(known)) => BootError::SetBack { member, known: known.clone() },
-        // Counted as etcd does.
+        // Counted as in etcd.
         Some(Expulsion::Contradicted(committed)) => BootError::Contradicted { member, index: committed.index + 1 },
         Some(Expulsion::Removed) | None => BootError::Removed,
     }
 }
 
-/// Logs what somebody who has just started a member wants to know, as the last line of its start.
+/// Logs the client URLs and the data dir for the operator, as the last line of startup.
 fn greet(config: &Config) {
     let urls: Vec<&str> = config.listen_client_urls.iter().map(|url| url.as_str().trim_end_matches('/')).collect();
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());

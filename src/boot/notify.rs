@@ -1,30 +1,30 @@
-//! Notifies systemd (`Type=notify`) with datagrams to the socket that it names.
+//! `sd_notify`: readiness and status datagrams for systemd (`Type=notify`).
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// How long systemd waits for the next word of a member that has asked for patience.
+/// How far each notification extends systemd's start timeout.
 const EXTENSION: Duration = Duration::from_secs(30);
 
-/// Tells systemd that clients are served, if it asked.
+/// Notifies systemd that clients are served.
 pub fn ready() {
     tell("READY=1\nSTATUS=clients are served\n");
 }
 
-/// Tells systemd why clients aren't served yet, and asks it not to give up for now. This must be
-/// repeated well within `EXTENSION`.
+/// Reports why clients aren't served yet, and extends the start timeout. Must be repeated well
+/// within `TIMEOUT_EXTENSION`.
 pub fn waits(why: &str) {
     tell(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}\n", EXTENSION.as_micros(), why.replace('\n', " ")));
 }
 
-/// Tells systemd that the member ends, and what it waits for.
+/// Reports that the member is stopping, and what it waits for.
 pub fn stops(why: &str) {
     tell(&format!("STOPPING=1\nSTATUS={}\n", why.replace('\n', " ")));
 }
 
-/// Whether systemd, or somebody like it, wants to know.
+/// Whether a service manager wants notifications.
 pub fn is_asked() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
@@ -37,7 +37,7 @@ fn tell(message: &str) {
     };
     let told = told.and_then(|address| {
         let socket = UnixDatagram::unbound()?;
-        // Nobody reads a full socket, and that must not keep a member from starting.
+        // A full socket that isn't read must not block startup.
         socket.set_nonblocking(true)?;
         socket.send_to_addr(message.as_bytes(), &address)
     });

@@ -1,13 +1,13 @@
-//! Tells why a member doesn't serve clients yet: in the log after two seconds and then ever more
-//! rarely, and to systemd all the time. Without that systemd would end a member that isn't ready
-//! after 90 seconds, and start it again, over and over: the first of three members can't serve
-//! clients before the second one runs.
+//! Startup progress reporting: why a member doesn't serve clients yet. It is logged after two
+//! seconds and then with backoff, and sent to systemd continuously. Otherwise systemd would restart
+//! a member that isn't ready after 90 seconds, over and over: the first of three members can't
+//! serve clients before the second one runs.
 //!
-//! | the member | what is told | systemd |
+//! | the member | what is reported | systemd's timeout |
 //! |---|---|---|
-//! | can't reach a majority | who is missing, where, and what came of an attempt | is to wait |
-//! | reads or writes data | how far it is, and how long it may take | is to wait while it gets on |
-//! | waits for something else | for what | hears nothing, so that it ends what hangs |
+//! | can't reach a quorum | the missing members, their URLs and errors | is extended |
+//! | reads or writes data | progress and estimated time | is extended while it makes progress |
+//! | waits for something else | what it waits for | isn't extended, so a hung start is killed |
 
 use super::notify;
 use crate::config::{Config, Discovery};
@@ -19,13 +19,12 @@ use rusd_transport::Dialer;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at what the member does.
+/// Interval between checks whether a report is due.
 const LOOK: Duration = Duration::from_millis(250);
-/// How often systemd is told.
+/// How often systemd is notified.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// The least that a member does in this time if it gets on: so many hundredths of a second on a
-/// CPU, or so many bytes from and to disks. One that waits for itself still has timers and
-/// heartbeats.
+/// The least activity per interval that counts as progress: CPU time in hundredths of a second, or
+/// bytes of disk I/O. A deadlocked member still runs timers and heartbeats.
 const TICKS_MIN: u64 = 30;
 const DISK_BYTES_MIN: u64 = 256 << 10;
 
@@ -34,65 +33,64 @@ const DISK_BYTES_MIN: u64 = 256 << 10;
 enum Why {
     /// It waits for other members, which may take days.
     Others(String),
-    /// It does something itself, which comes to an end.
+    /// It is doing a finite amount of work itself.
     Works(String),
 }
 
-/// The part of a start that nothing is known of yet but what it is.
+/// A phase of startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The data of an etcd are taken over, if there are any.
+    /// Taking over etcd's data, if any.
     TakingOver,
-    /// The member finds out who it is.
+    /// Determining the member's identity.
     Identity,
-    /// The store is opened, and all tasks are started.
+    /// Opening the store and starting all tasks.
     Opening,
-    /// The member looks for its leader, and applies what was committed.
+    /// Waiting for a leader and applying committed entries.
     CatchingUp,
-    /// The cluster takes up the member's name and URLs.
+    /// Publishing the member's name and URLs through Raft.
     Publishing,
 }
 
-/// Knows what a starting member does, and tells it.
+/// Tracks and reports what a starting member is doing.
 pub struct Patience {
     config: Arc<Config>,
     dialer: Dialer,
-    /// How far the opening of the store is.
+    /// Progress of opening the store.
     pub headway: Arc<Headway>,
-    /// Who knows the other members. It comes later, because there is much to tell before.
+    /// Gives access to the other members. Set later, because reporting starts before it exists.
     server: OnceLock<Arc<Server>>,
-    /// Why an empty member doesn't found the cluster yet.
+    /// Why an empty member doesn't bootstrap the cluster yet.
     founding: Mutex<Option<String>>,
-    /// What was applied when this was first looked at, and how far it is since then. A log may
-    /// begin at 2^32.
+    /// The applied index at the first check, and the progress since then. A log may begin at 2^32.
     applied: OnceLock<u64>,
     applying: Headway,
     reminder: Mutex<Reminder>,
 }
 
 impl Patience {
-    /// Begins to count the time.
+    /// Starts the clock.
     pub fn new(config: Arc<Config>, dialer: Dialer) -> Arc<Self> {
         let (headway, server, founding, applied, applying) = Default::default();
         Arc::new(Self { config, dialer, headway, server, founding, applied, applying, reminder: Mutex::default() })
     }
 
-    /// Sets who knows the other members. Only the first call counts.
+    /// Sets the server. Only the first call has an effect.
     pub fn know(&self, server: Arc<Server>) {
         let _ = self.server.set(server);
     }
 
-    /// Sets why an empty member doesn't found the cluster yet, if there is another reason than that
-    /// too few others are there.
+    /// Sets why an empty member doesn't bootstrap the cluster yet, unless the reason is a missing
+    /// quorum.
     pub fn founding(&self, why: Option<String>) {
         *self.founding.lock() = why;
     }
 
-    /// Does a part of the start, and meanwhile tells why it takes long.
+    /// Runs a phase of startup, and meanwhile reports why it is slow.
     pub async fn during<T>(&self, part: Part, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            () = self.tell(part) => unreachable!("it tells for ever"),
+            () = self.tell(part) => unreachable!("it never returns"),
         }
     }
 
@@ -126,7 +124,7 @@ impl Patience {
         let so_far = rounded(self.reminder.lock().elapsed());
         match why {
             Why::Others(why) => tracing::warn!(so_far, "{why}"),
-            // Whoever takes a snapshot in tells how far it is.
+            // The snapshot receiver logs its own progress.
             Why::Works(_) if self.receiving().is_some() => {}
             Why::Works(what) => tracing::info!(so_far, "{what}"),
         }
@@ -151,7 +149,7 @@ impl Patience {
         }
     }
 
-    /// Says whom a member asks that doesn't know yet who it is.
+    /// Describes what a member without an identity is querying.
     async fn why_it_is_nobody(&self) -> Why {
         match &self.config.discovery {
             Discovery::Registry(_) => return Why::Others("waiting for the other members in the discovery service".into()),
@@ -161,7 +159,7 @@ impl Patience {
         let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
         let each = others.map(|(name, urls)| async move { format!("{name} {}", reach::by_url(&self.dialer, urls, 0).await) });
         let answers = futures::future::join_all(each).await.join("; ");
-        Why::Works(format!("asking the members of the cluster who this one is. {answers}"))
+        Why::Works(format!("requesting this member's identity from its peers. {answers}"))
     }
 
     async fn why_it_is_behind(&self, part: Part, server: &Server) -> Why {
@@ -181,13 +179,13 @@ impl Patience {
         }
         let leader = reach::name(server, status.leader);
         Why::Works(match part {
-            Part::Publishing => format!("waiting until the cluster has taken up this member's name and URLs; {leader} leads it"),
+            Part::Publishing => format!("waiting for this member's name and URLs to be published; the leader is {leader}"),
             _ => format!("waiting for the log of the leader {leader}"),
         })
     }
 }
 
-/// Names the voters that can't be reached, if a majority needs one of them.
+/// Reports why there is no leader, and which voters are unreachable.
 async fn why_nobody_leads(server: &Server) -> Why {
     let (me, members, table) = (server.identity.member_id, server.state.members(), &server.consensus.links().table);
     let record = |id: u64| members.iter().find(|member| member.id == id);
@@ -200,17 +198,17 @@ async fn why_nobody_leads(server: &Server) -> Why {
     let who = if missing.is_empty() { String::new() } else { format!(". {}", reach::describe(server, &missing).await) };
     if there < needed {
         return Why::Others(format!(
-            "waiting for a majority of the cluster: {there} of {voters} members can be reached, {needed} are needed{who}"
+            "waiting for a quorum: {there} of {voters} voters reachable, {needed} needed{who}"
         ));
     }
     let is_new = members.is_empty();
     Why::Works(match is_new {
-        true => format!("waiting for a leader that takes this member in; {there} of {voters} members can be reached{who}"),
-        false => format!("waiting for the election of a leader; {there} of {voters} members can be reached{who}"),
+        true => format!("waiting for a leader to replicate to this member; {there} of {voters} voters reachable{who}"),
+        false => format!("waiting for a leader election; {there} of {voters} voters reachable{who}"),
     })
 }
 
-/// What this process has done.
+/// Cumulative CPU time and disk I/O of this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Work {
     ticks: u64,
@@ -223,10 +221,10 @@ impl Work {
         Self::read(&read("stat"), &read("io"))
     }
 
-    /// Reads the system's two files about a process.
+    /// Parses `/proc/PID/stat` and `/proc/PID/io`.
     fn read(stat: &str, io: &str) -> Self {
-        // The name of the program stands in parentheses and may have blanks. The times in user and
-        // system mode are fields 14 and 15.
+        // The process name is in parentheses and may contain spaces. User and system time are
+        // fields 14 and 15.
         let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
         let bytes = io.lines().filter_map(|line| line.strip_prefix("read_bytes: ").or_else(|| line.strip_prefix("write_bytes: ")));
         let sum = |numbers: &mut dyn Iterator<Item = &str>| numbers.filter_map(|number| number.parse::<u64>().ok()).sum();

@@ -1,6 +1,5 @@
-//! All ports are bound before anything else is done. So a process that can't have one of them ends
-//! at once and touches no data. Clients can connect to a bound port that isn't served yet, and
-//! wait.
+//! Port binding. All ports are bound first, so a process that can't get one exits at once and
+//! touches no data. Clients can connect to a bound port that isn't served yet, and wait.
 
 use super::secure::{Secured, TLS_CLIENTS, TLS_OTHERS};
 use crate::config::text::system_text;
@@ -24,23 +23,23 @@ pub struct Ports {
     pub metrics: Vec<Port>,
 }
 
-/// A port can't be bound. The text is Go's.
+/// A port can't be bound. The message is Go's.
 #[derive(Debug, thiserror::Error)]
 #[error("listen {}: bind: {}", target(url), system_text(error))]
 pub struct PortError {
-    /// The flag that asks for the port.
+    /// The flag that configures the port.
     pub flag: &'static str,
     url: Url,
     error: io::Error,
 }
 
 impl PortError {
-    /// Returns what the user can do about it, if that is known.
+    /// Returns the remedy, if one is known.
     pub fn advice(&self) -> Option<String> {
         let taken = self.error.kind() == io::ErrorKind::AddrInUse;
         let port = self.url.port_or_known_default().filter(|_| taken && !urls::is_unix(self.url.scheme()))?;
         Some(format!(
-            "another process has port {port}, maybe a member that runs already: `ss -ltnp sport = :{port}` names it, --{} chooses another port",
+            "another process has port {port}, possibly a running member: `ss -ltnp sport = :{port}` shows it, --{} selects another port",
             self.flag
         ))
     }
@@ -69,8 +68,8 @@ impl Ports {
     }
 }
 
-/// Binds the ports of one flag. URLs with and without TLS may share a port. `tls` says which
-/// schemes mean TLS, and who does the handshakes.
+/// Binds the ports of one flag. URLs with and without TLS may share a port. `tls` has the schemes
+/// that mean TLS, and the acceptor for the handshakes.
 fn bind(flag: &'static str, urls: &[Url], tls: Option<(&[&str], &Arc<Acceptor>)>, reuse_port: bool) -> Result<Vec<Port>, PortError> {
     let mut places: Vec<(String, &Url)> = Vec::new();
     for url in urls {

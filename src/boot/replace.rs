@@ -1,17 +1,17 @@
-//! `--rusd-take-over`: a member starts beside the etcd that runs on its data dir, and goes on in
-//! its place when that ends.
+//! Live migration (`--rusd-take-over`): a member starts beside the etcd that runs on its data dir,
+//! and replaces it when it exits.
 //!
 //! ```text
-//! etcd runs     its snapshots are taken in, the first whole, later ones from where the last one
-//!               ended; nothing listens here yet
-//! etcd ends     the lock of its database is free: the rest of the keys, the small things and the
-//!               log are read, which takes moments
-//! from then on  bind the ports, open the store (it is in memory already), serve
+//! etcd runs    its snapshots are imported, the first in full, later ones incrementally;
+//!              no port is bound yet
+//! etcd exits   its database lock is free: the remaining keys, the metadata and the log are
+//!              read, which takes moments
+//! afterwards   bind the ports, open the store (it is already in memory), serve
 //! ```
 //!
-//! Each member goes on with the log, the term and the vote of its etcd. So it is for the others
-//! what a member is that was restarted, and Raft's own argument says why nothing is lost: whatever
-//! was acknowledged is in the log of a majority, and only who has it can be elected.
+//! Each member continues with the log, term and vote of its etcd. To the others it is a restarted
+//! member, so Raft's safety argument applies: every acknowledged write is in the log of a quorum,
+//! and only a member that has it can be elected.
 
 use super::BootError;
 use super::assemble::store_options;
@@ -30,19 +30,20 @@ use std::time::{Duration, Instant};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
-/// Pause between two looks at the lock.
+/// Interval between attempts to take the lock.
 const POLL: Duration = Duration::from_millis(5);
-/// So often a new snapshot is taken while the etcd goes on. Kubernetes compacts what is five
-/// minutes old, and once a compaction has passed what is here, all of it has to be read again.
+/// How often a new snapshot is taken while etcd runs. Kubernetes compacts revisions that are five
+/// minutes old, and once a compaction passes the imported revision, everything has to be read
+/// again.
 const REFRESH: Duration = Duration::from_secs(4 * 60);
-/// Pause after a snapshot that couldn't be taken.
+/// Delay after a failed snapshot.
 const RETRY: Duration = Duration::from_secs(30);
-/// How long one URL may take.
+/// Connect timeout per URL.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Frames of gRPC: etcd sends 32 KiB at a time, other releases perhaps more.
+/// Maximum gRPC message size: etcd sends 32 KiB at a time, other releases perhaps more.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// Where the data of an etcd are, by the flags.
+/// The location of etcd's data, from the flags.
 pub fn place(config: &Config) -> TakeOver {
     let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
     TakeOver { data_dir, wal_dir, ttl_min_secs: config.lease_ttl_min_secs() }
@@ -53,14 +54,13 @@ fn snapshot(config: &Config) -> PathBuf {
     config.data_dir.join("member.snapshot")
 }
 
-/// Removes what a process has left that was killed while it waited for the end of an etcd.
+/// Removes the snapshot file left by a process that was killed while it waited for etcd to exit.
 pub fn clean_up(config: &Config) {
-    // As a rule there is nothing.
+    // Usually there is none.
     let _ = std::fs::remove_file(snapshot(config));
 }
 
-/// Waits for the end of the etcd, if there is one, and returns all that it takes to go on in its
-/// place.
+/// Waits for etcd to exit, if there is one, and returns all that is needed to replace it.
 pub fn wait(config: &Config) -> Result<Option<Ready>, BootError> {
     let place = place(config);
     place.begin()?;
@@ -83,21 +83,21 @@ pub fn wait(config: &Config) -> Result<Option<Ready>, BootError> {
             Ok(revision) => {
                 tracing::info!(
                     revision,
-                    "prepared to go on in the place of the etcd on this data dir: stop it now, and don't start it again"
+                    "ready to take over from the etcd on this data dir: stop it now, and don't start it again"
                 );
                 due = Instant::now() + REFRESH;
             }
             Err(error) => {
-                tracing::warn!(%error, "can't prepare while the etcd runs. Once it has ended all of its data will be read, which takes longer");
+                tracing::warn!(%error, "failed to import a snapshot of the running etcd; all its data will be read after it exits, which takes longer");
                 due = Instant::now() + RETRY;
             }
         }
     };
-    tracing::info!("the etcd has ended; going on in its place");
+    tracing::info!("etcd has exited; taking over");
     Ok(Some(place.ready(base, database)?))
 }
 
-/// Why there is no snapshot.
+/// Why taking a snapshot failed.
 #[derive(Debug, thiserror::Error)]
 enum SourceError {
     #[error("{}: {}", .0.code(), .0.message())]
@@ -112,8 +112,8 @@ enum SourceError {
     TakeOver(#[from] TakeOverError),
 }
 
-/// The etcd that still runs, as a client sees it. This member has the same flags, so it knows where
-/// and how.
+/// A client of the running etcd. This member has the same flags, so it knows the URLs and TLS
+/// settings.
 struct Source {
     urls: Vec<String>,
     clients: Settings,
@@ -126,22 +126,22 @@ impl Source {
         let Side { settings, .. } = &config.security.clients;
         let listened = config.listen_client_urls.iter().map(|url| url.as_str().trim_end_matches('/').to_owned());
         Self {
-            // What is advertised may lead to other members.
+            // Advertised URLs may lead to other members, so they come last.
             urls: listened.chain(config.advertise_client_urls.iter().cloned()).collect(),
-            // Whom clients may be is no rule for the etcd.
+            // The allow list for clients doesn't apply to etcd's own certificate.
             clients: Settings { allowed: Allowed::All, ..settings.clone() },
             user: config.take_over_user.clone(),
             file: snapshot(config),
         }
     }
 
-    /// Adds what is new in a snapshot of now.
+    /// Takes a snapshot and imports what is new in it.
     fn take_in(&self, base: &mut Base) -> Result<i64, SourceError> {
         let taken = self.save().and_then(|()| match check_digest(&self.file)? {
             true => Ok(base.catch_up(&Database::open(&self.file, Lock::Shared)?)?),
             false => Err(SourceError::Short),
         });
-        // It may not be there.
+        // It may not exist.
         let _ = std::fs::remove_file(&self.file);
         taken
     }
@@ -157,7 +157,7 @@ impl Source {
         if let Some(Login { name, password }) = self.user.clone() {
             let login = pb::AuthenticateRequest { name, password };
             let token = pb::auth_client::AuthClient::new(channel.clone()).authenticate(login).await?.into_inner().token;
-            let token = MetadataValue::try_from(token).map_err(|_| tonic::Status::internal("the token isn't text"))?;
+            let token = MetadataValue::try_from(token).map_err(|_| tonic::Status::internal("the auth token is not ASCII"))?;
             request.metadata_mut().insert("token", token);
         }
         let mut client = pb::maintenance_client::MaintenanceClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);

@@ -1,4 +1,4 @@
-//! Where the results of applied entries go: to waiting requests, to the clock of leases and to the
+//! Dispatches the results of applied entries to waiting requests, to lease expiry and to the auth
 //! tokens.
 
 use crate::access::Tokens;
@@ -9,31 +9,31 @@ use rusd_storage::raft::ResultSink;
 use rusd_storage::types::LogPosition;
 use std::sync::{Arc, OnceLock};
 
-/// Hands results on. The store is opened with this.
+/// The [`ResultSink`] that the store is opened with.
 pub struct Results {
     /// The requests that wait for their entries.
     pub waiters: Arc<Waiters>,
-    /// The tokens that clients may show.
+    /// The auth tokens that clients may present.
     pub tokens: Arc<Tokens>,
-    /// What only the opened store can tell, so it comes later.
+    /// Set once the store is open.
     known: OnceLock<Known>,
 }
 
 struct Known {
-    /// The end of the log when the process began. Tokens from entries up to there ended with the
-    /// process that knew them.
+    /// The end of the log at process start. Tokens from entries up to there expired with the
+    /// previous process.
     log_end: Option<LogPosition>,
     leases: Arc<Leases>,
 }
 
 impl Results {
-    /// [`Self::know`] must be called before anything is applied.
+    /// [`Self::set_recovered`] must be called before anything is applied.
     pub fn new(waiters: Arc<Waiters>, tokens: Arc<Tokens>) -> Arc<Self> {
         Arc::new(Self { waiters, tokens, known: OnceLock::new() })
     }
 
-    /// Must be called between the opening of the store and the start of consensus, with the end of
-    /// the log that was found and this member's clock of leases. Only the first call counts.
+    /// Must be called between opening the store and starting consensus, with the end of the
+    /// recovered log and this member's leases. Only the first call has an effect.
     pub fn know(&self, log_end: Option<LogPosition>, leases: Arc<Leases>) {
         let _ = self.known.set(Known { log_end, leases });
     }
@@ -62,7 +62,7 @@ impl ResultSink for Results {
 }
 
 /// Whether an entry is newer than a log that ended at `end`. An entry of a later term may have
-/// taken the place of one in that log.
+/// overwritten one in that log.
 fn is_after(entry: LogPosition, end: LogPosition) -> bool {
     entry.index > end.index || entry.term > end.term
 }

@@ -1,4 +1,5 @@
-//! Sets up TLS as the settings say, for the ports and for connections to other members.
+//! TLS setup: builds the acceptors for the ports and the dialer for peer connections from the
+//! flags.
 
 use crate::config::{Config, Generated, Side};
 use crate::server::duties::certificates::Certificates;
@@ -8,20 +9,19 @@ use std::sync::Arc;
 
 /// Schemes that mean TLS on client ports.
 pub const TLS_CLIENTS: &[&str] = &["https", "unixs"];
-/// Schemes that mean TLS on ports for peers and metrics. There etcd speaks plainly over socket
-/// files.
+/// Schemes that mean TLS on peer and metrics ports. There etcd uses plaintext on Unix sockets.
 pub const TLS_OTHERS: &[&str] = &["https"];
 
-/// Everything that has to do with certificates. The files are read here for the first time, so that
-/// a mistake is reported before anything listens.
+/// The TLS acceptors and the dialer. The certificate files are first read here, so that a mistake
+/// is reported before any port is bound.
 #[derive(Debug, Default)]
 pub struct Secured {
-    /// Does the handshakes on client ports.
+    /// The acceptor for client ports.
     pub clients: Option<Arc<Acceptor>>,
-    /// Does the handshakes on metrics ports. Whoever collects metrics must come from an address
-    /// that its certificate names, as in etcd.
+    /// The acceptor for metrics ports. A scraper must connect from an address in its certificate,
+    /// as in etcd.
     pub metrics: Option<Arc<Acceptor>>,
-    /// Does the handshakes on peer ports.
+    /// The acceptor for peer ports.
     pub peers: Option<Arc<Acceptor>>,
     /// Connects to peers.
     pub dialer: Dialer,
@@ -49,18 +49,18 @@ impl SecureError {
 }
 
 impl Secured {
-    /// Returns the certificates that this member shows.
+    /// Returns the certificates that this member presents.
     pub fn certificates(&self) -> Certificates {
-        // Metrics ports show the same certificate as client ports.
+        // Metrics ports present the same certificate as client ports.
         let clients = self.clients.as_ref().or(self.metrics.as_ref()).map(|acceptor| ("client", acceptor.clone()));
         let peers = self.peers.as_ref().map(|acceptor| ("peer", acceptor.clone()));
         Certificates { shown: clients.into_iter().chain(peers).collect(), calling: self.dialer.tls().cloned() }
     }
 
-    /// Reads certificates, or generates them.
+    /// Reads or generates the certificates.
     ///
     /// # Errors
-    /// The certificates can't be used, or can't be made.
+    /// The certificates are unusable, or can't be generated.
     pub fn new(config: &Config) -> Result<Self, SecureError> {
         let security = &config.security;
         let has = |urls: &[url::Url], schemes: &[&str]| urls.iter().any(|url| schemes.contains(&url.scheme()));
@@ -74,7 +74,7 @@ impl Secured {
         };
         let metrics = Settings { check_addresses: true, ..clients.clone() };
         let mut dialer = Dialer::default();
-        // Without settings the default dialer trusts whom the system trusts. That is looked up only
+        // Without settings the default dialer uses the system's trust store, which is loaded only
         // when an `https` URL is dialled.
         if (Settings { check_addresses: false, ..peers.clone() }) != Settings::default() {
             let connector = Connector::new(&peers).map_err(|error| SecureError::Tls { side: "peer", error })?;

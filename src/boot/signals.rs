@@ -1,5 +1,5 @@
-//! SIGTERM and SIGINT: the first one ends the member in order, the second one ends the waiting for
-//! others.
+//! Signal handling: the first SIGTERM or SIGINT starts a graceful shutdown, the second stops
+//! waiting for clients and peers.
 
 use super::BootError;
 use parking_lot::Mutex;
@@ -8,25 +8,25 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Ctrl-C reaches all processes of a terminal, and a supervisor among them may pass its own on.
-/// Both come at once, and are one wish.
+/// Ctrl-C reaches all processes of a terminal, and a supervisor among them may forward it. Both
+/// signals arrive together, and count as one.
 const ONE_WISH: Duration = Duration::from_millis(200);
 
-/// What signals have asked for.
+/// The shutdown that signals have requested.
 #[derive(Clone, Debug, Default)]
 pub struct Signals {
-    /// Cancelled by the first signal: the member is to end.
+    /// Cancelled by the first signal: shut down gracefully.
     pub stop: CancellationToken,
-    /// Cancelled by the second one: it is to end without waiting for anybody.
+    /// Cancelled by the second signal: shut down without waiting.
     pub hurry: CancellationToken,
     first: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Signals {
-    /// Listens to both signals as long as the current runtime lives.
+    /// Handles both signals for the lifetime of the current runtime.
     ///
     /// # Errors
-    /// The system doesn't tell of signals.
+    /// The signal handlers can't be installed.
     pub fn listen() -> Result<Self, BootError> {
         let signals = Self::default();
         for kind in [SignalKind::terminate(), SignalKind::interrupt()] {

@@ -1,17 +1,18 @@
-//! Finds out which member this is: from its data dir, or else from the flags and from
-//! what its peers say.
+//! Member bootstrap: determines this member's identity from its data dir, or else from the flags
+//! and its peers.
 //!
 //! | data dir | `--initial-cluster-state` | peers are asked | then |
 //! |---|---|---|---|
 //! | has an identity | ignored | no | restart |
-//! | empty | new | does one know this id as started? | refuse if so, else identity from the flags |
-//! | empty | new | does a running cluster wait for our URLs? | identity from it |
-//! | empty | existing | who are the members? | identity from the one with our URLs |
-//! | holds an etcd's database | | no | it was taken over before this (`backup::takeover`) |
-//! | holds an etcd's log alone | | no | refuse, touch nothing |
+//! | empty | new | has this id already started? | reject if so, else identity from the flags |
+//! | empty | new | was a member with our URLs added? | identity from that cluster |
+//! | empty | existing | for the member list | identity of the member with our URLs |
+//! | holds an etcd database | | no | it was taken over before this (`backup::takeover`) |
+//! | holds only an etcd WAL | | no | reject, change nothing |
 //!
-//! With the state `new` all peers are asked. The flags may also name somebody who says who the
-//! members are (`discovery`). `--force-new-cluster` (`alone.rs`) needs an identity and data.
+//! With the state `new` all peers are queried. The flags may also name a discovery service that
+//! lists the members (`discovery`). `--force-new-cluster` (`force_new_cluster.rs`) needs an
+//! identity and data.
 
 pub use super::claim::Claim;
 use super::claim::same_urls;
@@ -28,13 +29,13 @@ use rusd_transport::Dialer;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long one peer may take to tell a founding member who the members are (etcd's
-/// BootstrapTimeout at its default election timeout).
+/// Timeout per peer for the member list at bootstrap (etcd's BootstrapTimeout at its default
+/// election timeout).
 const ASK_NEW: Duration = Duration::from_secs(1);
-/// How long one peer may take to tell a joining member who the members are.
+/// Timeout per peer for the member list when joining.
 const ASK_EXISTING: Duration = Duration::from_secs(10);
 
-/// Finds out who this member is. The answer is on disk when this returns.
+/// Determines this member's identity. It is on disk when this returns.
 pub async fn identify(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
     let directory = member_dir(config);
     check_data_dir(config)?;
@@ -79,40 +80,40 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<Stored, Bootst
     Ok(stored)
 }
 
-/// Finds out who a member with an empty data dir is. Nothing is written.
+/// Determines the identity of a member with an empty data dir. Writes nothing.
 ///
 /// # Errors
-/// The flags contradict each other, or what the other members say.
+/// The flags contradict each other, or the other members' responses.
 pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
-    if config.join_existing { join(config, dialer).await } else { found(config, dialer).await }
+    if config.join_existing { join(config, dialer).await } else { new_cluster(config, dialer).await }
 }
 
-/// Asks the other founders whether this member may found the cluster with them. This must be asked
-/// as long as the member was never initialized. Returns who it is instead if a running cluster
-/// keeps a place for it: somebody has replaced the member, and its flags still say that the
-/// cluster is new.
+/// Checks with the other initial members whether this member may bootstrap the cluster. Must be
+/// called at every start until the member is initialized. Returns another identity if a running
+/// cluster has reserved one for it: an operator has replaced the member, and its flags still say
+/// `new`.
 ///
 /// # Errors
-/// A peer knows this member as started. It was wiped then, and has forgotten what it promised.
+/// A peer lists this member as started. Then it was wiped, and has lost its votes and entries.
 pub async fn look_for_cluster(dialer: &Dialer, stored: &Stored, token: &str) -> Result<Option<Stored>, BootstrapError> {
     let others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
     let urls: Vec<String> = others.flat_map(|founder| founder.peer_urls.clone()).collect();
-    // Founders that start together don't answer each other yet, so the wait must be short. A peer
-    // that is too far away for it rejects this member at its first ping.
+    // Initial members that start together don't respond to each other yet, so the timeout must be
+    // short. A peer that is too distant for it rejects this member at its first ping.
     let remotes = remote::all(dialer, &urls, ASK_NEW).await;
     let Some((cluster, id)) = place_of(stored, token, &remotes)? else { return Ok(None) };
     tracing::info!(
         local_member_id = %format_args!("{id:x}"),
         cluster_id = %format_args!("{:x}", cluster.cluster_id),
-        "a running cluster waits for a member with these peer URLs: this one joins it, although --initial-cluster-state is new"
+        "a running cluster has an unstarted member with these peer URLs: joining it, although --initial-cluster-state is new"
     );
     Ok(Some(seated(dialer, cluster, id).await?))
 }
 
-/// Returns the place that a running cluster keeps for this member: one that was added with
-/// its URLs, and has never started. A founder's place is none, for founders have names
-/// before they start. If the members that were asked are of different clusters, nobody knows
-/// which one is meant.
+/// Returns the id that a running cluster has reserved for this member: one that was added with its
+/// URLs, and has never started. An initial member doesn't qualify, since those have names before
+/// they start. If the peers belong to different clusters, the choice is ambiguous and there is
+/// none.
 fn place_of<'r>(stored: &Stored, token: &str, remotes: &'r [Remote]) -> Result<Option<(&'r Remote, u64)>, BootstrapError> {
     let has_started = |member: &RemoteMember| !member.client_urls.is_empty();
     let own = stored.founders.iter().find(|founder| founder.id == stored.member_id).map_or(&[][..], |own| &own.peer_urls);
@@ -122,11 +123,11 @@ fn place_of<'r>(stored: &Stored, token: &str, remotes: &'r [Remote]) -> Result<O
     let running = || remotes.iter().filter(|remote| remote.members.iter().any(has_started));
     let place = running().find_map(|remote| Some((remote, remote.members.iter().find(is_kept)?.id)));
     let place = place.filter(|(cluster, _)| running().all(|remote| remote.cluster_id == cluster.cluster_id));
-    // Who lags behind may still know the member that was replaced.
+    // A lagging peer may still list the member that was replaced.
     let id = place.map_or(stored.member_id, |(_, id)| id);
-    // The id follows from the URLs that a member was founded with. After a change of these to TLS,
-    // only the URLs tell that it is the same member. They mean nothing if that cluster has another
-    // token: then somebody founds a new cluster in the place of the old one, member by member.
+    // The id derives from a member's URLs at bootstrap. After these were changed to TLS, only the
+    // URLs show that it is the same member. They mean nothing if that cluster has another token:
+    // then an operator is bootstrapping a new cluster over the old one, member by member.
     let has_our_token = token == DEFAULT_TOKEN
         || running().any(|remote| remote.cluster_id == stored.cluster_id)
         || running().flat_map(|remote| &remote.members).any(|member| was_founded_with(member, token));
@@ -137,17 +138,17 @@ fn place_of<'r>(stored: &Stored, token: &str, remotes: &'r [Remote]) -> Result<O
     }
 }
 
-/// The default of `--initial-cluster-token`. Who leaves it says nothing of another cluster.
+/// The default of `--initial-cluster-token`. It gives no evidence of a different cluster.
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
-/// Whether a member's id follows from this token and its URLs, as they are or as they were before
-/// the cluster moved to TLS. It doesn't for members that were added later.
+/// Whether a member's id derives from this token and its URLs, either current or from before the
+/// cluster moved to TLS. False for members that were added later.
 fn was_founded_with(member: &RemoteMember, token: &str) -> bool {
     let plain: Vec<String> = member.peer_urls.iter().map(|url| url.replacen("https://", "http://", 1)).collect();
     [&member.peer_urls, &plain].into_iter().any(|urls| super::member_id(urls, token, None) == member.id)
 }
 
-async fn found(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
+async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
     Claim::of(config).verify()?;
     let mut stored = member_of(config, &config.initial_cluster)?;
     if let Discovery::Registry(registry) = &config.discovery {
@@ -165,7 +166,7 @@ fn member_of(config: &Config, cluster: &[(String, Vec<String>)]) -> Result<Store
     stored.ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))
 }
 
-/// Meets the other founders in the registry.
+/// Registers with the discovery service, and waits for the other initial members.
 async fn meet(config: &Config, registry: &Registry, id: u64) -> Result<Stored, BootstrapError> {
     tracing::info!("Bootstrapping cluster using v3 discovery.");
     let failed = |error: RegistryError| {
@@ -176,19 +177,18 @@ async fn meet(config: &Config, registry: &Registry, id: u64) -> Result<Stored, B
     if urls::has_duplicate_url(&cluster) {
         return Err(BootstrapError::DuplicateEntry(urls::cluster_text(&cluster)));
     }
-    // Who shares a name is one member with the URLs of all to whoever reads the entries. An
-    // etcd panics later.
+    // Entries that share a name are parsed as one member with all their URLs. etcd panics later.
     match member_of(config, &cluster)? {
         stored if stored.member_id == id => Ok(stored),
         _ => Err(BootstrapError::SharedName { name: config.name.clone(), cluster: urls::cluster_text(&cluster) }),
     }
 }
 
-/// Asks one peer after the other who this member is. etcd believes the first one that answers. But
-/// a peer that lags behind may not know this member yet, or may know its URL as that of another
-/// member that was removed since. So a refusal because of a peer's list of members counts only if
-/// no other peer accepts this member. If one list says that this member has started already, no
-/// other list with the same id overrules it.
+/// Queries the peers in turn for this member's identity. etcd trusts the first response. But a
+/// lagging peer may not list this member yet, or may list its URL under a member that was since
+/// removed. So a mismatch with a peer's member list counts only if no other peer accepts this
+/// member. If one list shows that this member has already started, no other list with the same id
+/// overrides that.
 async fn join(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
     let claim = Claim::of(config);
     claim.check_local()?;
@@ -214,7 +214,7 @@ async fn join(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError
     Err(refusal.unwrap_or(BootstrapError::NoPeerAnswers))
 }
 
-/// Returns who this member is, as one member of the cluster sees it.
+/// Returns this member's identity according to one peer.
 async fn admitted(config: &Config, dialer: &Dialer, remote: Remote) -> Result<Stored, BootstrapError> {
     let id = our_id(config, &remote)?;
     let joining = seated(dialer, &remote, id).await?;
@@ -225,7 +225,7 @@ async fn admitted(config: &Config, dialer: &Dialer, remote: Remote) -> Result<St
     if started { Err(BootstrapError::AlreadyBootstrapped(id)) } else { Ok(joining) }
 }
 
-/// Returns who a member is that joins a running cluster under this id.
+/// Returns the identity of a member that joins a running cluster under this id.
 async fn seated(dialer: &Dialer, remote: &Remote, id: u64) -> Result<Stored, BootstrapError> {
     check_compatible(dialer, remote, id).await?;
     let known = |member: &RemoteMember| Founder { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() };
@@ -250,9 +250,9 @@ fn our_id(config: &Config, remote: &Remote) -> Result<u64, BootstrapError> {
     ours.ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))
 }
 
-/// Checks that the peers are rusds with a protocol that this one speaks, and that the cluster
-/// version is ours or one minor version older. While a cluster is being downgraded only members of
-/// the version before may join, as with etcd: the others would hold it up.
+/// Checks that the peers run rusd with a compatible protocol, and that the cluster version is ours
+/// or one minor version older. During a downgrade only members of the target version may join, as
+/// in etcd: others would block it.
 async fn check_compatible(dialer: &Dialer, remote: &Remote, id: u64) -> Result<(), BootstrapError> {
     let (oldest, newest) = remote.protocol.ok_or(BootstrapError::NotRusd)?;
     let (our_oldest, our_newest) = rusd_network::protocol();
@@ -271,13 +271,12 @@ async fn check_compatible(dialer: &Dialer, remote: &Remote, id: u64) -> Result<(
         false => found <= (major, minor) && found >= (major, minor - 1),
     };
     if is_downgrading && !fits {
-        tracing::warn!("the cluster is being downgraded, so nobody of this version can join; `etcdctl downgrade cancel` ends that");
+        tracing::warn!("cannot join: the cluster is being downgraded from this version; `etcdctl downgrade cancel` cancels the downgrade");
     }
     if fits { Ok(()) } else { Err(BootstrapError::Incompatible) }
 }
 
-/// Waits until the cluster version is decided. A cluster that has just begun needs a
-/// moment for that.
+/// Waits until the cluster version is decided, which takes a moment in a new cluster.
 async fn decided_version(dialer: &Dialer, urls: &[String]) -> (u64, u64) {
     loop {
         if let Some(version) = remote::cluster_version(dialer, urls, ASK_EXISTING).await {
@@ -355,7 +354,7 @@ mod tests {
         assert!(error.contains("belongs to member"), "{error}");
     }
 
-    /// Its vote could do harm, unless it goes on alone.
+    /// Its vote could lose data, unless it is the only member.
     #[tokio::test]
     async fn a_member_that_was_set_back_starts_only_to_go_on_alone() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -422,22 +421,22 @@ mod tests {
             |remotes: &[Remote]| place_of(&stored, "t", remotes).map(|place| place.map(|(_, id)| id)).map_err(|error| error.to_string());
         let kept = || remote(9, &[(1, 0, true), (2, 1, true), (7, 2, false)]);
         assert_eq!(place(&[kept(), kept()]), Ok(Some(7)));
-        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true)]), kept()]), Ok(Some(7)), "who lags behind doesn't know it yet");
+        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true)]), kept()]), Ok(Some(7)), "a lagging peer doesn't list it yet");
         assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true), (old, 2, true)]), kept()]), Ok(Some(7)), "nor that it was removed");
         assert_eq!(place(&[kept(), remote(8, &[(3, 1, true)])]), Ok(None), "b belongs to another cluster");
         assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true)])]), Ok(None), "it was only removed");
-        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true), (7, 2, true)])]), Ok(None), "another token: somebody begins anew");
+        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true), (7, 2, true)])]), Ok(None), "another token: a new cluster");
         let replaced = remote(stored.cluster_id, &[(1, 0, true), (2, 1, true), (7, 2, true)]);
         assert_eq!(place(&[replaced]), Err(bootstrapped(7)), "all were replaced since, but the cluster is the same");
         let founder = crate::identity::member_id(&[urls[0].to_owned()], "t", None);
         assert_eq!(place(&[remote(9, &[(founder, 0, true), (7, 2, true)])]), Err(bootstrapped(7)), "its URLs were others once");
         assert_eq!(place(&[]), Ok(None));
-        // A cluster that is being founded with the same flags, or with another token.
+        // A cluster that is being bootstrapped with the same flags, or with another token.
         assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, false), (old, 2, false)])]), Ok(None));
         let mut founded = kept();
         founded.members[2].name = "c".into();
         assert_eq!(place(&[founded]), Ok(None));
-        assert_eq!(place(&[remote(9, &[(1, 0, false), (2, 1, false), (7, 2, false)])]), Ok(None), "nobody serves yet");
+        assert_eq!(place(&[remote(9, &[(1, 0, false), (2, 1, false), (7, 2, false)])]), Ok(None), "no member serves yet");
         for (id, lists) in
             [(old, vec![remote(9, &[(1, 0, true), (old, 2, true)])]), (7, vec![kept(), remote(9, &[(1, 0, true), (7, 2, true)])])]
         {
@@ -446,7 +445,7 @@ mod tests {
         }
     }
 
-    /// Answers as a member that knows these members: (id, peer URL, started).
+    /// A mock peer that lists these members: (id, peer URL, started).
     async fn peer(listener: tokio::net::TcpListener, members: Vec<(u64, String, bool)>) {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let record = |(id, url, started): &(u64, String, bool)| serde_json::json!({ "id": id, "peerURLs": [url], "clientURLs": if *started { vec!["http://127.0.0.1:1"] } else { vec![] } });
@@ -462,7 +461,7 @@ mod tests {
         }
     }
 
-    /// Joins as `c` with two peers that answer so.
+    /// Joins as `c`, with two peers that respond with these lists.
     async fn joined(lists: [&[(u64, usize, bool)]; 2]) -> Result<u64, String> {
         let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
         let mut urls: Vec<String> = listeners.iter().map(|it| format!("http://{}", it.local_addr().expect("bound"))).collect();

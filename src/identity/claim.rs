@@ -1,11 +1,11 @@
-//! What flags say of a new cluster, held against each other in etcd's order and words.
+//! Validation of the `--initial-cluster` flags, with etcd's order of checks and messages.
 
 use super::refusal::BootstrapError;
 use crate::config::{Config, urls};
 use std::collections::BTreeSet;
 use std::net::ToSocketAddrs;
 
-/// What flags say of a new cluster, and of this member's place in it.
+/// The flags that describe a new cluster and this member in it.
 pub struct Claim<'a> {
     /// `--name`.
     pub name: &'a str,
@@ -20,7 +20,7 @@ impl<'a> Claim<'a> {
         Self { name: &config.name, advertised: &config.advertise_peer_urls, cluster: &config.initial_cluster }
     }
 
-    /// Refuses flags that contradict each other, in etcd's order and words.
+    /// Rejects contradictory flags, with etcd's order of checks and messages.
     pub fn verify(&self) -> Result<(), BootstrapError> {
         self.check_local()?;
         self.check_advertised()?;
@@ -42,7 +42,8 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// What we advertise must be what the others expect of us, as text or after resolution.
+    /// The advertised URLs must match ours in `--initial-cluster`, literally or after DNS
+    /// resolution.
     fn check_advertised(&self) -> Result<(), BootstrapError> {
         let advertised = self.advertised;
         let cluster: Vec<String> = self.cluster.iter().filter(|(name, _)| name == self.name).flat_map(|(_, urls)| urls.clone()).collect();
@@ -64,8 +65,8 @@ impl<'a> Claim<'a> {
     }
 }
 
-/// Tells the first difference as etcd does. Go prints a list of texts quoted, with
-/// blanks between them.
+/// Describes the first difference as etcd does. Go prints a string slice quoted and separated by
+/// spaces.
 fn difference(advertised: &[String], cluster: &[String]) -> String {
     if advertised.len() != cluster.len() {
         let list = |urls: &[String]| urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ");

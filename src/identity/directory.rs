@@ -1,4 +1,4 @@
-//! Whether a member may use its data dir, and the marks that keep it from starting there.
+//! Data dir checks, and the marker files that keep a member from starting.
 
 use super::Stored;
 use super::etcd_markers::{self, WAL_MARKER};
@@ -10,79 +10,79 @@ use std::path::{Path, PathBuf};
 
 pub(super) const REMOVED: &str = "REMOVED";
 
-/// The file that marks the directory of a member that has lost what it had acknowledged.
+/// Marker file of a member that has lost acknowledged entries.
 pub(super) const SET_BACK: &str = "SET-BACK";
 
-/// The file that says that `--force-new-cluster` was carried out, and stands there still.
+/// Marker file: `--force-new-cluster` was applied, and the flag hasn't been removed since.
 const FORCED: &str = "FORCED";
 
-/// Marks the directory as that of a member that was removed, so that the next start needs no
-/// peer to find out.
+/// Marks the member as removed, so that the next start knows without contacting a peer.
 pub fn mark_removed(member_dir: &Path) {
-    mark(&member_dir.join(REMOVED), "this member was removed from the cluster for ever\n");
+    mark(&member_dir.join(REMOVED), "this member was permanently removed from the cluster\n");
 }
 
-/// Marks the directory as that of a member that has lost what it had acknowledged. The leader that
-/// can tell may be gone at the next start, and then the vote of this member could do harm. Returns
-/// whether the mark is on disk.
+/// Marks the member as having lost acknowledged entries. The leader that detected this may be gone
+/// at the next start, and then this member's vote could lose data. Returns whether the marker is on
+/// disk.
 pub fn mark_set_back(member_dir: &Path, id: u64) -> bool {
     let text = format!(
-        "{}.\nWith --force-new-cluster this member starts nevertheless, alone and with what it has. Without this file it starts and votes.\n",
+        "{}.\nWith --force-new-cluster this member still starts, as a single-member cluster with the data it has. Without this file it starts and votes.\n",
         set_back(id)
     );
     mark(&member_dir.join(SET_BACK), &text)
 }
 
-/// Whether a directory has that mark.
+/// Whether the directory has the rollback marker.
 pub fn is_set_back(member_dir: &Path) -> bool {
     member_dir.join(SET_BACK).exists()
 }
 
-/// Removes that mark: the member goes on alone, so nobody else can lose anything by its vote.
+/// Removes the rollback marker: in a single-member cluster the vote endangers no other member's
+/// data.
 pub fn clear_set_back(member_dir: &Path) {
     let path = member_dir.join(SET_BACK);
     if let Err(error) = std::fs::remove_file(&path)
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "this file can't be removed, and will keep the member from starting");
+        tracing::warn!(path = %path.display(), %error, "failed to remove this marker file; it will keep the member from starting");
     }
 }
 
-/// Notes that `--force-new-cluster` was carried out, until the first start without the flag.
+/// Records that `--force-new-cluster` was applied, until the first start without the flag.
 pub fn mark_forced(member_dir: &Path) {
-    let text = "--force-new-cluster was carried out here, and isn't again until this member was started without it.\n";
+    let text = "--force-new-cluster was applied here, and is ignored until this member has been started without it.\n";
     let marked = write_synced(&member_dir.join(FORCED), text.as_bytes()).and_then(|()| sync_directory(member_dir));
     if let Err(error) = marked {
-        tracing::warn!(%error, "it can't be noted that --force-new-cluster was carried out; take the flag out before other members are added");
+        tracing::warn!(%error, "failed to record that --force-new-cluster was applied; remove the flag before other members are added");
     }
 }
 
-/// Whether the flag has stood there since it was carried out.
+/// Whether the flag was applied, and hasn't been removed since.
 pub fn was_forced(member_dir: &Path) -> bool {
     member_dir.join(FORCED).exists()
 }
 
-/// Forgets that: the flag was taken out, and counts the next time.
+/// Removes that marker: the flag was removed, so it takes effect the next time.
 pub(super) fn clear_forced(member_dir: &Path) {
-    // As a rule there is nothing.
+    // Usually there is none.
     let _ = std::fs::remove_file(member_dir.join(FORCED));
 }
 
 fn mark(path: &Path, text: &str) -> bool {
     let marked = write_synced(path, text.as_bytes()).and_then(|()| sync_directory(path.parent().unwrap_or(Path::new("."))));
     if let Err(error) = marked {
-        tracing::warn!(path = %path.display(), %error, "the data dir wasn't marked; peers will tell at the next start");
+        tracing::warn!(path = %path.display(), %error, "failed to write the marker file; the next start depends on peers to reject this member");
         return false;
     }
     true
 }
 
-/// Returns the directory below the data dir that holds everything of rusd's.
+/// Returns the subdirectory of the data dir that holds all of rusd's files.
 pub fn member_dir(config: &Config) -> PathBuf {
     config.data_dir.join("member")
 }
 
-/// Refuses what an etcd has left, as far as it can't be taken over. It is left as it is.
+/// Rejects etcd data that couldn't be taken over, and leaves it unchanged.
 pub(super) fn refuse_foreign(config: &Config) -> Result<(), BootstrapError> {
     let member = member_dir(config);
     let wal = config.wal_dir.iter().cloned().chain([member.join("wal")]);
@@ -92,8 +92,8 @@ pub(super) fn refuse_foreign(config: &Config) -> Result<(), BootstrapError> {
     Ok(())
 }
 
-/// Refuses a directory that can't be used, or that one of etcd's former proxies has used.
-/// A usable one gets the markers that it lacks.
+/// Rejects a directory that is unusable or belonged to an etcd v2 proxy. Adds missing etcd markers
+/// to a usable one.
 pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
     if config.data_dir.join("proxy").is_dir() {
         return Err(BootstrapError::Proxy(config.data_dir.clone()));
@@ -107,12 +107,12 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
     }
 }
 
-/// Fails if the directory can't be written to. That is tried with a file, as in etcd, because modes
-/// don't tell of a read-only file system.
+/// Fails if the directory isn't writable. It writes a file, as etcd does, because permissions don't
+/// reveal a read-only file system.
 fn refuse_unwritable(directory: &Path) -> Result<(), BootstrapError> {
     let path = directory.join(".touch");
     let tried = std::fs::write(&path, b"").and_then(|()| std::fs::remove_file(&path));
-    // XFS and btrfs refuse even an empty file when they are full. A store has a reserve for that.
+    // A full XFS or btrfs rejects even an empty file. The store has a reserve for that.
     let tried = tried.or_else(|error| if error.kind() == std::io::ErrorKind::StorageFull { Ok(()) } else { Err(error) });
     tried.map_err(|error| BootstrapError::Unwritable { path, error })
 }
@@ -124,11 +124,11 @@ fn holds_wal(directory: &Path) -> bool {
         .any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"))
 }
 
-/// Refuses the data dir of another member. Flags are ignored at a restart, but when they name
-/// *another* founder with its URLs, the directory is the wrong one.
+/// Rejects another member's data dir. Flags are ignored at a restart, but if they match the name
+/// and URLs of *another* initial member, the directory is the wrong one.
 ///
 /// # Errors
-/// They do.
+/// The flags match another initial member.
 pub fn refuse_another(config: &Config, directory: &Path, stored: &Stored) -> Result<(), BootstrapError> {
     let mut others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
     if !others.any(|other| other.name == config.name && other.peer_urls == config.advertise_peer_urls) {

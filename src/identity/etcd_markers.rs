@@ -1,13 +1,14 @@
-//! Two entries of the member directory that are there for etcd, and for tools that expect etcd.
+//! Compatibility markers: two entries of the member directory for etcd, and for tools that expect
+//! etcd.
 //!
 //! | entry | purpose |
 //! |---|---|
 //! | `snap`, a file | etcd needs a directory there, so it exits instead of serving an empty store |
 //! | `wal/rusd.wal` | start scripts and k3s delete a member without a WAL, or restore over it |
 //!
-//! There is no `snap/db`: every release takes a directory with that file for etcd's, and tools
-//! would copy it as a backup. Neither etcd nor rusd takes `rusd.wal` for a segment of etcd's WAL,
-//! whose names are numbers.
+//! There is no `snap/db`: every release treats a directory with that file as etcd's, and tools
+//! would copy it as a backup. Neither etcd nor rusd mistakes `rusd.wal` for a segment of etcd's
+//! WAL, whose names are numbers.
 
 use super::{IdentityError, keep_etcd_out, make_directory, synced};
 use rusd_storage::engine::write_synced;

@@ -1,11 +1,10 @@
-//! Member and cluster ids. They follow etcd's SHA-1 rule and are stored at the first start. After
-//! that the stored ids count, not the flags.
+//! Member identity: the member and cluster ids. They follow etcd's SHA-1 rule and are stored at the
+//! first start. After that the stored ids apply, not the flags.
 //!
-//! The file is written before anything else of a member, and only as a whole: a temporary file is
-//! synced, then gets its name, and the directory is synced. So a crash leaves a directory without
-//! the file (nothing was promised yet) or with all of it. It never replaces one that is there. The
-//! file also keeps the founders of the cluster, because a crash may fall between this file and
-//! Raft's first entry.
+//! The identity file is a member's first file, and is written atomically: a temporary file is
+//! synced and renamed, then the directory is synced. So a crash leaves either no file (nothing was
+//! acknowledged yet) or a complete one. It never overwrites an existing one. The file also has the
+//! initial members, because a crash may occur between this file and Raft's first entry.
 
 pub mod bootstrap;
 mod claim;
@@ -31,7 +30,7 @@ use std::path::{Path, PathBuf};
 const FILE: &str = "identity.json";
 const FORMAT: u32 = 1;
 
-/// Who this member is.
+/// This member's ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Member id.
@@ -42,7 +41,7 @@ pub struct Identity {
     pub data_dir_id: u64,
 }
 
-/// A member that the cluster begins with, or that this member found when it joined.
+/// A member at the cluster's bootstrap, or at the time when this member joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
     /// Member id.
@@ -66,47 +65,47 @@ pub struct Stored {
     pub data_dir_id: u64,
     /// Whether the member joins a running cluster; it is never initialized then.
     pub joins: bool,
-    /// The first members of a new cluster. If this member joins a running one, these are the
-    /// members that were there then.
+    /// The initial members of a new cluster or, if this member joined a running one, the members at
+    /// that time.
     pub founders: Vec<Founder>,
-    /// Whether the peers were asked during this start if they know the member as started.
+    /// Whether this process has checked with the peers that the member never started before.
     #[serde(skip)]
     pub peers_were_asked: bool,
-    /// Whom the peers' certificates must be for during this start, if not for the
-    /// hosts in their URLs.
+    /// The server name to verify peer certificates against during this run, instead of the hosts in
+    /// their URLs.
     #[serde(skip)]
     pub peers_server_name: Option<String>,
 }
 
-/// The identity file: its content, and a checksum over the content's text.
+/// The identity file: its content, and a checksum of the serialized content.
 #[derive(Serialize, Deserialize)]
 struct Sealed {
     identity: Stored,
     sha1: String,
 }
 
-/// Why there is no identity.
+/// Why the identity can't be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The system failed.
+    /// An I/O error.
     #[error("{action} {}: {}{}", path.display(), system_text(.error), advice(.error))]
     Io {
-        /// What was tried.
+        /// The failed operation.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         error: io::Error,
     },
-    /// The directory for the file can't be made.
+    /// The directory for the file can't be created.
     #[error("cannot access data directory: mkdir {}: {}{}", path.display(), system_text(.error), advice(.error))]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         error: io::Error,
     },
-    /// The file isn't what was written.
+    /// The file is corrupt.
     #[error("{} is damaged: {detail}. {REPLACE}", path.display())]
     Damaged {
         /// The file.
@@ -141,8 +140,7 @@ pub fn member_id(peer_urls: &[String], token: &str, added_unix_secs: Option<u64>
     first_eight(hash)
 }
 
-/// Returns a cluster's id. It is made in the same way of the sorted member ids, 8 bytes
-/// each, big-endian.
+/// Returns a cluster's id: the same hash over the sorted member ids, 8 bytes each, big-endian.
 pub fn cluster_id(members: &[u64]) -> u64 {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
@@ -157,7 +155,7 @@ fn first_eight(hash: Sha1) -> u64 {
 }
 
 impl Stored {
-    /// A member of a new cluster made of `cluster`; `None` if `name` isn't in it.
+    /// The identity of a member of the new cluster `cluster`; `None` if `name` isn't in it.
     pub fn of_new_cluster(name: &str, cluster: &[(String, Vec<String>)], token: &str) -> Option<Self> {
         let founder = |(name, urls): &(String, Vec<String>)| Founder {
             id: member_id(urls, token, None),
@@ -171,7 +169,8 @@ impl Stored {
         Some(Self { joins: false, ..Self::of_running_cluster(member_id, cluster_id, founders) })
     }
 
-    /// A member that was added to a running cluster under this id; `known` are the members now.
+    /// The identity of a member that was added to a running cluster under this id; `known` are the
+    /// current members.
     pub fn of_running_cluster(member_id: u64, cluster_id: u64, known: Vec<Founder>) -> Self {
         Self {
             format: FORMAT,
@@ -196,7 +195,7 @@ fn random_id() -> u64 {
     rand::rng().next_u64().max(1)
 }
 
-/// Whether a directory has an identity, so that it holds a whole member.
+/// Whether a directory has an identity file, and so holds a complete member.
 pub fn is_there(member_dir: &Path) -> bool {
     member_dir.join(FILE).exists()
 }
@@ -219,14 +218,14 @@ pub fn load(member_dir: &Path) -> Result<Option<Stored>, IdentityError> {
     let sealed: Sealed = serde_json::from_value(value).map_err(|error| damaged(error.to_string()))?;
     let sum = checksum(&sealed.identity);
     if sum != sealed.sha1 {
-        return Err(damaged(format!("its checksum is {sum}, it says {}", sealed.sha1)));
+        return Err(damaged(format!("checksum mismatch: computed {sum}, stored {}", sealed.sha1)));
     }
     Ok(Some(sealed.identity))
 }
 
-/// Tells an empty directory from one that has lost the file. The file is written first and never
-/// removed, so a store without it has lost it. With a new identity the member would have
-/// forgotten its promises.
+/// Distinguishes an empty directory from one that has lost the file. The file is written first and
+/// never removed, so a store without it is damaged. With a new identity the member would disown its
+/// votes and acknowledgements.
 fn none_or_lost(member_dir: &Path, path: PathBuf) -> Result<Option<Stored>, IdentityError> {
     match ["FORMAT", "CURRENT"].iter().find(|name| member_dir.join(name).exists()) {
         Some(name) => Err(IdentityError::Damaged { path, detail: format!("it is missing, but {name} is there") }),
@@ -234,15 +233,15 @@ fn none_or_lost(member_dir: &Path, path: PathBuf) -> Result<Option<Stored>, Iden
     }
 }
 
-/// Saves who the member of a new data dir is. Two servers may be started on it at the same moment.
+/// Locks a new data dir and saves its identity. Two servers may be started on it at the same time.
 pub fn found(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
     make_directory(member_dir)?;
     let _alone = lock(member_dir)?;
     save(member_dir, stored)
 }
 
-/// Writes the file durably, directories included, for who has locked the directory. One that is
-/// there stays, and this call fails.
+/// Writes the file and its directories durably. The caller must hold the directory lock. Fails if
+/// the file exists.
 pub fn save(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
     make_directory(member_dir)?;
     let (path, partial) = (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
@@ -261,8 +260,8 @@ pub fn save(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
     synced(member_dir)
 }
 
-/// Writes another identity in the place of the one that is there, as a whole. A member may get one
-/// only as long as it has promised nothing to anybody.
+/// Atomically replaces the identity. Allowed only while the member has neither voted nor
+/// acknowledged anything.
 pub fn replace(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
     let (path, partial) = (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
     let text =
@@ -272,16 +271,14 @@ pub fn replace(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> 
     synced(member_dir)
 }
 
-/// An etcd that is started on a rusd's data dir by mistake would begin a cluster of its own beside
-/// ours. It keeps its database in `member/snap`, and ends if it can't make that directory: where a
-/// file has the name of one of the two.
+/// Keeps an etcd that is started on this data dir by mistake from bootstrapping a second cluster.
+/// etcd keeps its database in `member/snap`, and exits if a file has the name of either directory.
 pub fn keep_etcd_out(path: &Path) -> Result<(), IdentityError> {
     let text = "This directory belongs to a rusd. This file keeps an etcd from starting here by mistake.\n";
     fs::write(path, text).map_err(|error| IdentityError::Io { action: "write", path: path.into(), error })
 }
 
-/// Makes the directory and what is missing above it, with mode 0700. Each is made
-/// durable in its parent.
+/// Creates the directory and missing parents with mode 0700, and syncs each one's parent.
 fn make_directory(directory: &Path) -> Result<(), IdentityError> {
     let mut missing = Vec::new();
     let mut at = Some(directory);

@@ -1,6 +1,5 @@
-//! Asks running members who they are, before this one is a member itself. They answer
-//! `GET /members` and `GET /version` over plain HTTP on their peer ports. What only their clients
-//! may ask goes through [`channel`].
+//! HTTP client for the peer ports: fetches `GET /members` and `GET /version` from running members,
+//! before this one is a member itself. Client RPCs go through [`channel`].
 
 use crate::config::urls;
 use crate::names::major_minor;
@@ -14,7 +13,7 @@ use serde::Deserialize;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
-/// A larger answer can't be a list of members.
+/// A larger response can't be a member list.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A running cluster as one of its members sees it.
@@ -24,7 +23,7 @@ pub struct Remote {
     pub cluster_id: u64,
     /// The cluster's members.
     pub members: Vec<RemoteMember>,
-    /// Oldest and newest peer protocol of the member that was asked; `None` if it isn't a rusd.
+    /// Oldest and newest peer protocol of the queried member; `None` if it doesn't run rusd.
     pub protocol: Option<(u32, u32)>,
 }
 
@@ -42,32 +41,32 @@ pub struct RemoteMember {
     /// Its client URLs; empty before the member has started for the first time.
     #[serde(rename = "clientURLs", default)]
     pub client_urls: Vec<String>,
-    /// Whether it has no vote, and isn't to get one by itself.
+    /// Whether it is a learner. A pending voter is not.
     #[serde(rename = "isLearner", default)]
     pub is_learner: bool,
 }
 
-/// The header that tells the peer protocol: `OLDEST-NEWEST`.
+/// Header with the peer protocol versions: `OLDEST-NEWEST`.
 pub const PROTOCOL_HEADER: &str = "X-Rusd-Protocol";
 
-/// The header that tells what the flags say of elections: `HEARTBEAT-TIMEOUT` in ms. All members
-/// should have the same.
+/// Header with the election flags: `HEARTBEAT-TIMEOUT` in ms. They should be equal on all members.
 pub const TIMING_HEADER: &str = "X-Rusd-Timing";
 
-/// Returns the value of the first of these headers for a member of this release. `oldest_reader` is
-/// the oldest protocol that can read the cluster's log.
+/// Returns this release's value of [`PROTOCOL_HEADER`]. `oldest_reader` is the oldest protocol that
+/// can read the cluster's log.
 pub fn protocol_header(oldest_reader: u32) -> String {
     let (oldest, newest) = rusd_network::protocol();
     format!("{}-{newest}", oldest.max(oldest_reader))
 }
 
-/// The cluster version as a running member tells it.
+/// The cluster version that a running member reports.
 #[derive(Clone, Debug, Deserialize)]
 struct Versions {
     etcdcluster: String,
 }
 
-/// Asks one URL after the other, each for at most `timeout`; the first answer counts, as with etcd.
+/// Queries the URLs in turn, each for at most `timeout`, and returns the first response, as etcd
+/// does.
 pub async fn first(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Option<Remote> {
     for url in peer_urls {
         if let Some(remote) = in_time(url, timeout, members(dialer, url)).await {
@@ -77,13 +76,13 @@ pub async fn first(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> 
     None
 }
 
-/// Whether a question to these URLs gets no answer at all within `timeout`, not even an error.
+/// Whether requests to all these URLs time out, without even an error.
 pub async fn says_nothing(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
     let asked = peer_urls.iter().map(|url| tokio::time::timeout(timeout, members(dialer, url)));
     futures::future::join_all(asked).await.iter().all(Result::is_err)
 }
 
-/// Asks all URLs at once. Returns the answers that come within `timeout`.
+/// Queries all URLs concurrently. Returns the responses that arrive within `timeout`.
 pub async fn all(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Vec<Remote> {
     let asked = peer_urls.iter().map(|url| in_time(url, timeout, members(dialer, url)));
     futures::future::join_all(asked).await.into_iter().flatten().collect()
@@ -110,7 +109,7 @@ pub async fn is_downgrading(dialer: &Dialer, peer_urls: &[String], timeout: Dura
     false
 }
 
-/// Returns the text of a page, from the first of these URLs that has it.
+/// Returns the body of `GET path`, from the first of these URLs that serves it.
 pub async fn page(dialer: &Dialer, urls: &[String], path: &str, timeout: Duration) -> Option<Bytes> {
     for url in urls {
         if let Some(page) = in_time(url, timeout, get(dialer, url, path)).await {
@@ -120,8 +119,8 @@ pub async fn page(dialer: &Dialer, urls: &[String], path: &str, timeout: Duratio
     None
 }
 
-/// Returns a channel for gRPC to the first of these URLs that takes a connection. It connects when
-/// it is used; each URL may take `patience`.
+/// Returns a lazy gRPC channel to the first of these URLs that accepts a connection.
+/// `connect_timeout` applies to each URL.
 pub fn channel(endpoint: &Endpoint, dialer: Dialer, urls: Vec<String>, patience: Duration) -> Channel {
     let dialer = dialer.for_clients().with_patience(patience);
     let limit = patience.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
@@ -134,9 +133,8 @@ pub fn channel(endpoint: &Endpoint, dialer: Dialer, urls: Vec<String>, patience:
     }))
 }
 
-/// Returns the URLs of endpoints as users write them, also as `10.0.0.1:2379`. Whether TLS is
-/// spoken, the first one decides for all, as with etcd's clients; if it doesn't say so,
-/// `has_tls` does.
+/// Converts endpoints as users write them, such as `10.0.0.1:2379`, to URLs. The first one's scheme
+/// decides on TLS for all, as in etcd's client; without one, `has_tls` does.
 pub fn urls_of(endpoints: &[String], has_tls: bool) -> Vec<String> {
     let has_tls = match endpoints.first().map_or("", |first| parts(first).0) {
         "https" | "unixs" => true,
@@ -161,13 +159,13 @@ fn parts(endpoint: &str) -> (&str, &str) {
 async fn in_time<T>(url: &str, timeout: Duration, ask: impl Future<Output = Result<T, AskError>>) -> Option<T> {
     match tokio::time::timeout(timeout, ask).await {
         Ok(Ok(answer)) => return Some(answer),
-        Ok(Err(error)) => tracing::debug!(url, %error, "a peer didn't answer"),
-        Err(_) => tracing::debug!(url, "a peer didn't answer in time"),
+        Ok(Err(error)) => tracing::debug!(url, %error, "HTTP request to a peer failed"),
+        Err(_) => tracing::debug!(url, "HTTP request to a peer timed out"),
     }
     None
 }
 
-/// Why a peer gave no answer, or none that a member gives.
+/// Why a peer gave no response, or an invalid one.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum AskError {
@@ -181,7 +179,7 @@ pub enum AskError {
     Body(Box<dyn std::error::Error + Send + Sync>),
     #[error("status {0}")]
     Status(http::StatusCode),
-    #[error("no cluster id in the answer")]
+    #[error("no cluster id in the response")]
     NoClusterId,
     #[error("neither true nor false")]
     NoAnswer,
@@ -189,10 +187,10 @@ pub enum AskError {
     Json(#[from] serde_json::Error),
 }
 
-/// Asks one URL, for as long as it takes.
+/// Fetches the member list from one URL, without a timeout.
 ///
 /// # Errors
-/// Nobody answers there, or somebody who is no member.
+/// There is no response, or it doesn't come from a member.
 pub async fn members(dialer: &Dialer, url: &str) -> Result<Remote, AskError> {
     let response = get(dialer, url, "/members").await?;
     let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
@@ -217,14 +215,14 @@ async fn downgrade(dialer: &Dialer, url: &str) -> Result<bool, AskError> {
     }
 }
 
-/// Returns the innermost cause. hyper's own sentence only says that there was an error.
+/// Returns the root cause. hyper's own message is generic.
 fn innermost(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), innermost)
 }
 
 async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<http::Response<Bytes>, AskError> {
     let address = urls::parse(url)?;
-    // A socket file has no host, but HTTP needs one.
+    // A Unix socket has no host, but HTTP needs one.
     let host = Some(address.url.authority()).filter(|host| !host.is_empty()).unwrap_or("localhost").to_owned();
     let (dialer, urls) = (dialer.clone(), [address.text]);
     let connector = tower::service_fn(move |_: Uri| {
@@ -278,7 +276,7 @@ mod tests {
             peer("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]").await,
             peer(good).await,
         ];
-        let remote = first(&Dialer::default(), &urls, Duration::from_secs(5)).await.expect("one answers");
+        let remote = first(&Dialer::default(), &urls, Duration::from_secs(5)).await.expect("one responds");
         assert_eq!((remote.cluster_id, remote.members[0].id), (0xcdf8_1819_4e3a_8c32, 0x8e9e_05c5_2164_694d));
         assert!(remote.members[0].client_urls.is_empty() && !remote.members[0].is_learner);
         assert_eq!((remote.members[0].name.as_str(), remote.protocol), ("default", None));

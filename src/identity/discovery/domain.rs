@@ -1,4 +1,5 @@
-//! The SRV records of a domain name the members of a new cluster (`--discovery-srv`).
+//! DNS discovery (`--discovery-srv`): the SRV records of a domain list the members of a new
+//! cluster.
 //!
 //! ```text
 //! _etcd-server-ssl._tcp.DOMAIN   0 0 2380 a.DOMAIN.   ->  NAME=https://a.DOMAIN:2380
@@ -6,9 +7,9 @@
 //! _etcd-server._tcp.DOMAIN       the same for http
 //! ```
 //!
-//! If an address is ours, it has our name. Others get numbers until they tell their names.
+//! A record with our address gets our name. The others get numbers until they publish their names.
 //!
-//! Words and order are etcd's: members of both kinds must come to the same cluster.
+//! Messages and order are etcd's: rusd and etcd must derive the same cluster.
 
 use crate::config::{Config, Domain, urls};
 use rusd_transport::dns::{self, LookupError};
@@ -17,18 +18,18 @@ use std::net::SocketAddr;
 
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-server-ssl"), ("http", "etcd-server")];
 
-/// The cluster that the records name.
+/// The cluster that the records list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovered {
     /// Each name with its sorted peer URLs.
     pub cluster: urls::Cluster,
-    /// Whom the members' certificates are for, if not for their hosts. Who names no CA trusts
-    /// whoever this machine trusts, and then a host of a forged record could have a good
-    /// certificate, too.
+    /// The server name to verify peer certificates against, instead of their hosts. Without a
+    /// configured CA the system's trust store applies, and the host of a forged record could have a
+    /// valid certificate too.
     pub server_name: Option<String>,
 }
 
-/// Why the records name no cluster that this member belongs to.
+/// Why the records list no cluster with this member.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum DomainError {
@@ -38,7 +39,7 @@ pub enum DomainError {
     NotUs(String),
 }
 
-/// Why the records of one service name nobody.
+/// Why the records of one service list no members.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ServiceError {
@@ -62,7 +63,7 @@ fn lines(errors: &[ServiceError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// Asks for the members.
+/// Looks up the members.
 ///
 /// # Errors
 /// There are none, or this one isn't among them.
@@ -105,8 +106,8 @@ pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, Dom
     Ok(Discovered { cluster, server_name: (is_secure && names_no_ca).then(|| domain.name.clone()) })
 }
 
-/// Returns `NAME=URL` for each record of a service. One that can't be used is left out,
-/// unless all are.
+/// Returns `NAME=URL` for each record of a service. Unusable records are skipped; it fails if all
+/// are.
 async fn of_service(config: &Config, domain: &str, scheme: &str, service: &str) -> Result<Vec<String>, ServiceError> {
     let ours = our_addresses(config).await?;
     let failed = |error| ServiceError::Records { service: service.into(), error };
@@ -135,7 +136,7 @@ async fn of_service(config: &Config, domain: &str, scheme: &str, service: &str) 
     }
 }
 
-/// Returns our peer URLs by their addresses. Socket files have none.
+/// Returns our peer URLs by address. Unix sockets have none.
 async fn our_addresses(config: &Config) -> Result<HashMap<SocketAddr, &str>, LookupError> {
     let mut ours = HashMap::new();
     for text in &config.advertise_peer_urls {

@@ -1,13 +1,13 @@
-//! Finds the members of a new cluster that `--initial-cluster` doesn't name: in the SRV records of
-//! a domain, or in a registry that another cluster keeps. Only a member's first start asks; then
-//! its data dir knows.
+//! Cluster discovery: finds the initial members without `--initial-cluster`, in DNS SRV records or
+//! in a discovery service (a registry in another cluster). It runs only at a member's first start;
+//! afterwards the data dir has the result.
 //!
 //! | | `--discovery-srv` | `--discovery-endpoints` |
 //! |---|---|---|
-//! | who names the members | whoever writes the zone | each itself |
-//! | their ids are made with | `--initial-cluster-token` | `--discovery-token` |
+//! | the members are listed by | the DNS zone | each member itself |
+//! | their ids derive from | `--initial-cluster-token` | `--discovery-token` |
 //! | so ids are those of | the same `--initial-cluster` | the same, with that token |
-//! | a member that joins later | asks again | is refused, as in etcd |
+//! | a member that joins later | looks them up again | is rejected, as in etcd |
 
 pub mod domain;
 pub mod registry;

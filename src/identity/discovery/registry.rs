@@ -1,14 +1,14 @@
-//! The members of a new cluster enter themselves in a registry that another cluster keeps
-//! (`--discovery-token`, `--discovery-endpoints`).
+//! etcd's v3 discovery protocol (`--discovery-token`, `--discovery-endpoints`): the members of a
+//! new cluster register in a registry that another cluster stores.
 //!
-//! | key below `/_etcd/registry/TOKEN/` | value | who writes it |
+//! | key below `/_etcd/registry/TOKEN/` | value | written by |
 //! |---|---|---|
-//! | `_config/size` | how many members found the cluster | who wants the cluster, before all else |
+//! | `_config/size` | the number of initial members | the operator, beforehand |
 //! | `members/ID` | `NAME=URL,...`, its peer URLs | the member with this id |
 //!
-//! The first members count, as many as the size says, in the order in which they came. The
-//! registry's format is etcd's, so either may keep the registry of the other, and each sees the
-//! other's entries. Whoever keeps it is trusted: it says who the members are.
+//! The first `size` members to register form the cluster. The format is etcd's, so either can host
+//! the registry for the other, and each sees the other's entries. The registry is trusted: it
+//! decides who the members are.
 
 use super::service::{Service, ServiceError};
 use crate::config::{Registry, urls};
@@ -17,7 +17,7 @@ use tonic::Status;
 
 const ROOT: &str = "/_etcd/registry";
 
-/// Why the registry leads to no cluster; the texts are etcd's.
+/// Why discovery failed; the messages are etcd's.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum RegistryError {
@@ -33,11 +33,11 @@ pub enum RegistryError {
     BadUrl,
 }
 
-/// Enters this member, and returns the cluster once all its members are there. Before that this
-/// waits, for ever if need be.
+/// Registers this member, and returns the cluster once all its members have registered. Waits
+/// indefinitely.
 ///
 /// # Errors
-/// The registry doesn't know the token, has enough members without this one, or can't be asked.
+/// The registry doesn't know the token, is full without this member, or can't be used.
 pub async fn join(settings: &Registry, id: u64, ours: &str) -> Result<urls::Cluster, RegistryError> {
     let root = root(&settings.token);
     let mut entrance = Entrance { service: Service::new(settings).await?, own: format!("{root}/members/{id:x}"), root };
@@ -54,8 +54,8 @@ pub async fn join(settings: &Registry, id: u64, ours: &str) -> Result<urls::Clus
     }
 }
 
-/// Returns the key below which a cluster has its entries. A token may have slashes, of which etcd
-/// keeps those that mean something.
+/// Returns the key prefix of a cluster. A token may contain slashes; the path is cleaned as in
+/// etcd.
 fn root(token: &str) -> String {
     let mut parts: Vec<&str> = ROOT.split('/').skip(1).collect();
     for part in token.split('/') {
@@ -68,21 +68,21 @@ fn root(token: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// A member's place in the registry.
+/// One member's registration.
 struct Entrance<'a> {
     service: Service<'a>,
     root: String,
     own: String,
 }
 
-/// What the registry says.
+/// The contents of the registry.
 struct Found {
     size: usize,
     members: Vec<Registered>,
     revision: i64,
 }
 
-/// A member that has entered itself.
+/// A member that has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Registered {
     since: i64,
@@ -91,7 +91,7 @@ struct Registered {
 }
 
 impl Entrance<'_> {
-    /// Returns the cluster as `--initial-cluster` would have it.
+    /// Returns the cluster in the format of `--initial-cluster`.
     async fn join(&mut self, ours: &str) -> Result<String, RegistryError> {
         self.size_and_members().await?;
         self.service.write(&self.own, ours).await;
@@ -100,14 +100,14 @@ impl Entrance<'_> {
         while members.len() < size {
             let ended = self.wait(size, &mut members, revision).await;
             let Err(status) = ended else { break };
-            // What has come meanwhile may be compacted, so all is read again.
+            // The missed events may be compacted, so read everything again.
             self.service.failed("waiting for peers", &status).await;
             (members, revision) = self.members().await;
         }
         cluster(&members, size)
     }
 
-    /// Reads the size and the members. That the cluster is full without this one is an error.
+    /// Reads the size and the members. Fails if the cluster is full without this member.
     async fn size_and_members(&mut self) -> Result<Found, RegistryError> {
         let answer = self.service.read(&format!("{}/_config/size", self.root), "").await;
         let size = size(&answer.kvs.first().ok_or(RegistryError::NoSize)?.value).ok_or(RegistryError::BadSize)?;
@@ -129,13 +129,13 @@ impl Entrance<'_> {
         (format!("{}/members", self.root), format!("{}/membert", self.root))
     }
 
-    /// Adds those who come after a revision, until there are enough.
+    /// Adds the members that register after `revision`, until there are enough.
     async fn wait(&self, size: usize, members: &mut Vec<Registered>, revision: i64) -> Result<(), Status> {
         let (first, end) = self.range();
         let mut answers = self.service.watch(&first, &end, revision.saturating_add(1)).await?;
         tracing::info!(clusterSize = size, found_peers = members.len(), "waiting for peers from discovery service");
         while members.len() < size {
-            let answer = answers.message().await?.ok_or_else(|| Status::unavailable("the watch has ended"))?;
+            let answer = answers.message().await?.ok_or_else(|| Status::unavailable("the watch stream was closed"))?;
             if answer.canceled {
                 return Err(Status::unavailable(answer.cancel_reason));
             }
@@ -146,7 +146,7 @@ impl Entrance<'_> {
     }
 }
 
-/// Adds an entry in its place, if it is one.
+/// Inserts an entry in registration order, if it is valid.
 fn add(members: &mut Vec<Registered>, kv: &KeyValue) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     let member = Registered { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };

@@ -1,6 +1,5 @@
-//! The cluster that keeps the registry, as one of its clients. Its endpoints are tried in turn, and
-//! questions are repeated until they are answered, with etcd's pauses: the registry may start later
-//! than those who need it.
+//! gRPC client of the discovery service. It fails over between endpoints and retries indefinitely
+//! with etcd's backoff, since the service may start later than the members that need it.
 
 use crate::config::{self, ConfigError, Registry};
 use crate::identity::remote;
@@ -17,18 +16,18 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// Pause between two endpoints that aren't there, as in etcd's client.
+/// Delay before the next endpoint is tried, as in etcd's client.
 const NEXT: Duration = Duration::from_millis(25);
-/// The longest pause after a question without an answer is 2 s to the power of this.
+/// The maximum backoff in seconds is 2 to the power of this.
 const DOUBLINGS_MAX: u32 = 8;
-/// grpc-go doesn't ask more often, and etcd ends connections on which it is asked too often.
+/// grpc-go's minimum. etcd closes connections that ping too often.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
-/// What etcd's client says when time is up.
+/// The timeout message of etcd's client.
 const LATE: &str = "context deadline exceeded";
-/// What a cluster without users answers to who wants to log in. Everybody may do everything there.
+/// The error for a login to a cluster without authentication, where no token is needed.
 const NO_USERS: &str = "etcdserver: authentication is not enabled";
 
-/// Why there is no way to the registry, however often it is tried.
+/// Permanent errors, which a retry can't fix.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ServiceError {
@@ -42,18 +41,18 @@ pub enum ServiceError {
     Login(String),
 }
 
-/// A way to the registry.
+/// A client of the discovery service.
 pub struct Service<'a> {
     settings: &'a Registry,
     dialer: Dialer,
     /// The endpoint that is tried next comes first.
     urls: Vec<String>,
     client: Client,
-    /// How many questions in a row had no answer.
+    /// Number of consecutive failed requests.
     failures: u32,
 }
 
-/// Stubs over one connection, and what proves who we are.
+/// One connection, and the auth token.
 #[derive(Clone)]
 struct Client {
     channel: Channel,
@@ -71,7 +70,7 @@ impl Client {
 }
 
 impl<'a> Service<'a> {
-    /// Reads certificates, and logs in if there is a user.
+    /// Reads the certificates, and logs in if a user is configured.
     pub async fn new(settings: &'a Registry) -> Result<Self, ServiceError> {
         let has_tls = !settings.insecure_transport
             || settings.trusts_anybody
@@ -89,7 +88,7 @@ impl<'a> Service<'a> {
         Ok(service)
     }
 
-    /// Gets a token, if there is a user.
+    /// Gets an auth token, if a user is configured.
     async fn log_in(&mut self) -> Result<(), ServiceError> {
         let Some(login) = &self.settings.login else { return Ok(()) };
         let request = pb::AuthenticateRequest { name: login.name.clone(), password: login.password.clone() };
@@ -104,13 +103,13 @@ impl<'a> Service<'a> {
         Ok(())
     }
 
-    /// Asks, and turns to the next endpoint when one isn't there.
+    /// Sends a request, failing over to the next endpoint when one is unavailable.
     async fn ask<T>(&mut self, limit: Duration, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> Result<T, Status> {
         let answered = async {
             loop {
                 match call(&self.client).await {
                     Err(status) if status.code() == Code::Unavailable => {
-                        tracing::debug!(endpoint = self.urls[0], %status, "an endpoint of the discovery service isn't there");
+                        tracing::debug!(endpoint = self.urls[0], %status, "discovery service endpoint unavailable");
                         tokio::time::sleep(NEXT).await;
                         self.turn();
                     }
@@ -121,13 +120,13 @@ impl<'a> Service<'a> {
         tokio::time::timeout(limit, answered).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(LATE)))
     }
 
-    /// Goes on with the next endpoint.
+    /// Switches to the next endpoint.
     fn turn(&mut self) {
         self.urls.rotate_left(1);
         self.client.channel = channel(self.settings, &self.dialer, &self.urls);
     }
 
-    /// Asks until there is an answer. `what` is missing meanwhile.
+    /// Retries until the request succeeds. `what` names it in the log.
     async fn insist<T>(&mut self, what: &str, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> T {
         loop {
             match self.ask(self.settings.request_timeout, &call).await {
@@ -140,8 +139,7 @@ impl<'a> Service<'a> {
         }
     }
 
-    /// Waits before the next try, each time twice as long, and logs in again: a token
-    /// doesn't live for ever.
+    /// Waits with exponential backoff, and logs in again, since tokens expire.
     pub async fn failed(&mut self, what: &str, status: &Status) {
         self.failures = (self.failures + 1).min(DOUBLINGS_MAX);
         let backoff = Duration::from_secs(1 << self.failures);
@@ -162,7 +160,7 @@ impl<'a> Service<'a> {
         .await
     }
 
-    /// Writes a key. To do so twice does no harm here.
+    /// Writes a key. A duplicate write is harmless here.
     pub async fn write(&mut self, key: &str, value: &str) {
         let request = pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
         self.insist("register member itself", async |client| {
@@ -176,20 +174,20 @@ impl<'a> Service<'a> {
         let create =
             pb::WatchCreateRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), start_revision, ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The watch ends with the requests, so they never do.
+        // The watch closes with the request stream, so that stays open.
         let requests = futures::StreamExt::chain(futures::stream::iter([create]), futures::stream::pending());
         let request = self.client.request(requests);
         WatchClient::new(self.client.channel.clone()).watch(request).await.map(Response::into_inner)
     }
 }
 
-/// Zero means that there is no limit.
+/// Zero means no timeout.
 fn limit(timeout: Duration) -> Duration {
     if timeout.is_zero() { Duration::MAX } else { timeout }
 }
 
 fn text(token: &str) -> Result<MetadataValue<Ascii>, ServiceError> {
-    MetadataValue::try_from(token).map_err(|_| ServiceError::Login("the token isn't text".into()))
+    MetadataValue::try_from(token).map_err(|_| ServiceError::Login("the auth token is not ASCII".into()))
 }
 
 fn dialer(settings: &Registry, has_tls: bool) -> Result<Dialer, ServiceError> {
