@@ -75,7 +75,7 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<Stored, Bootst
         }
         _ => begin(config, dialer).await?,
     };
-    identity::found(&directory, &stored)?;
+    identity::create(&directory, &stored)?;
     warn_of_loose_mode(&config.data_dir);
     Ok(stored)
 }

@@ -44,7 +44,7 @@ pub fn clear_set_back(member_dir: &Path) {
     if let Err(error) = std::fs::remove_file(&path)
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "failed to remove this marker file; it will keep the member from starting");
+        tracing::warn!(path = %path.display(), %error, "failed to delete the marker file; it will keep the member from starting");
     }
 }
 

@@ -234,7 +234,7 @@ fn none_or_lost(member_dir: &Path, path: PathBuf) -> Result<Option<Stored>, Iden
 }
 
 /// Locks a new data dir and saves its identity. Two servers may be started on it at the same time.
-pub fn found(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
+pub fn create(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
     make_directory(member_dir)?;
     let _alone = lock(member_dir)?;
     save(member_dir, stored)

@@ -1,16 +1,15 @@
-//! A connection that gathers what is written until the other tasks of its thread have
-//! had their turn.
+//! Write coalescing (corking): buffers a connection's small writes until the other tasks of its
+//! thread have run.
 //!
-//! HTTP/2 flushes after every answer. When one fdatasync, or one read from a socket, wakes a dozen
-//! requests of a connection, the connection would run after each of them and pay for a system call,
-//! a packet and a wake-up of the other side each time. So the first flush of little only asks to be
-//! run again, behind what is runnable now; the second one writes. Where that gathers nothing,
-//! because the client makes one call at a time, it is soon tried only now and then: a turn of the
-//! scheduler costs microseconds.
+//! HTTP/2 flushes after every response. When one fdatasync or one socket read wakes a dozen
+//! requests of a connection, the connection would run after each of them, and pay for a system
+//! call, a packet and a wake-up of the peer each time. So the first flush of a small buffer only
+//! yields to the runnable tasks; the second one writes. If that coalesces nothing, because the
+//! client sends one request at a time, yielding backs off: a scheduler turn costs microseconds.
 //!
-//! One thing is held back for longer. Clients that measure their network send a ping along with
-//! nearly every call, grpc-go among them. The answer to the ping would be a packet of its own, and
-//! half of all that are sent. So it waits for the answer to the call, and both go out together.
+//! Ping acknowledgements (pongs) are delayed longer. Clients that estimate their bandwidth, such as
+//! grpc-go, send a ping with nearly every request. The pongs would be separate packets, half of all
+//! that are sent. So a pong waits for the response, and both go out together.
 
 use std::io;
 use std::pin::Pin;
@@ -19,41 +18,41 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// Once this many bytes are gathered, waiting gains nothing.
+/// Beyond this many buffered bytes, waiting gains nothing.
 const ENOUGH_BYTES: usize = 16 << 10;
-/// Larger pieces are written directly, without being copied.
+/// Larger writes go directly to the socket, without a copy.
 const PIECE_BYTES_MAX: usize = 4 << 10;
-/// After this many turns in a row that have gathered nothing, the next one comes 64 flushes later.
+/// After this many useless yields in a row, the next one comes 64 flushes later.
 const USELESS_MAX: u32 = 6;
-/// How HTTP/2's answer to a ping begins: its length, type and flag.
+/// The start of an HTTP/2 PING ACK frame: its length, type and flag.
 const PONG_BEGIN: [u8; 5] = [0, 0, 8, 6, 1];
-/// The whole answer to a ping.
+/// The size of that frame.
 const PONG_BYTES: usize = 17;
-/// How long a pong waits for an answer. Most calls take less, and clients that ask whether the
-/// other side lives wait for seconds.
+/// How long a pong waits for a response. Most requests take less, and keep-alive timeouts are
+/// seconds.
 const PONG_DELAY: Duration = Duration::from_millis(100);
-/// Who sends more than this at once has made a call. A ping comes with up to two updates of windows
-/// otherwise, which are 43 bytes.
+/// A larger read contains a request. Otherwise a ping comes with at most two window updates, 43
+/// bytes in all.
 const NO_CALL_BYTES_MAX: usize = 48;
 
-/// A connection that gathers small writes.
+/// A connection that coalesces small writes.
 #[derive(Debug)]
 pub struct Cork<I> {
     io: I,
     gathered: Vec<u8>,
     written: usize,
-    /// How much was gathered when the first flush asked to be run again.
+    /// The buffer's length when the first flush yielded.
     waited: Option<usize>,
-    /// How many turns in a row have gathered nothing.
+    /// Number of consecutive yields that coalesced nothing.
     useless: u32,
-    /// How many more flushes write at once.
+    /// Number of upcoming flushes that write without yielding.
     hasty: u32,
-    /// Whether a call has come since the last answer.
+    /// Whether a request has arrived since the last response.
     is_asked: bool,
-    /// When the pong that is held back must go.
+    /// The deadline of the delayed pong.
     pong_until: Option<Instant>,
-    /// Runs the connection again when a pong must go. It is set anew only after it has run out, so
-    /// that busy connections needn't set it for each call.
+    /// Wakes the connection when a pong is due. It is reset only after it has fired, so that busy
+    /// connections needn't reset it for each request.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -77,12 +76,12 @@ impl<I: AsyncWrite + Unpin> Cork<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// Whether a flush is to wait until the other tasks have had their turn.
+    /// Whether this flush should yield to the other tasks first.
     fn takes_turn(&mut self) -> bool {
         if let Some(before) = self.waited {
             self.useless = if self.gathered.len() > before { 0 } else { (self.useless + 1).min(USELESS_MAX) };
-            // The turns are an odd number of flushes apart: whoever always flushes twice for an
-            // answer must not meet them with the same one for ever.
+            // Yields are an odd number of flushes apart, so that with two flushes per response they
+            // don't always hit the same one.
             self.hasty = if self.useless == 0 { 0 } else { 1 << self.useless };
             return false;
         }
@@ -94,7 +93,7 @@ impl<I: AsyncWrite + Unpin> Cork<I> {
         true
     }
 
-    /// Whether there is nothing to write but a pong that can wait for an answer.
+    /// Whether the buffer holds only a pong that can wait for a response.
     fn holds_pong(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.is_asked || self.written > 0 || self.gathered.len() != PONG_BYTES || !self.gathered.starts_with(&PONG_BEGIN) {
             return false;
@@ -170,15 +169,15 @@ mod tests {
     async fn what_is_little_waits_one_turn_and_no_longer() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
         let mut cork = Cork::new(near);
-        assert_eq!(cork.write(b"one").await.expect("it gathers"), 3);
-        assert!(futures::poll!(pin!(cork.flush())).is_pending(), "the first flush only asks for a turn");
-        assert_eq!(cork.write(b"two").await.expect("it gathers"), 3);
+        assert_eq!(cork.write(b"one").await.expect("it buffers"), 3);
+        assert!(futures::poll!(pin!(cork.flush())).is_pending(), "the first flush only yields");
+        assert_eq!(cork.write(b"two").await.expect("it buffers"), 3);
         assert!(futures::poll!(pin!(cork.flush())).is_ready());
         assert_eq!(received(&mut far, 6).await, b"onetwo");
-        // It begins anew, but less and less often if that gathers nothing.
+        // It yields again, but backs off while that coalesces nothing.
         let mut turns = Vec::new();
         for number in 0..200 {
-            cork.write_all(b"three").await.expect("it gathers");
+            cork.write_all(b"three").await.expect("it buffers");
             if futures::poll!(pin!(unconstrained(cork.flush()))).is_pending() {
                 turns.push(number);
                 cork.flush().await.expect("the far end lives");
@@ -187,9 +186,9 @@ mod tests {
         }
         assert_eq!(turns, [0, 3, 8, 17, 34, 67, 132, 197]);
         for _ in 0..140 {
-            cork.write_all(b"four").await.expect("it gathers");
+            cork.write_all(b"four").await.expect("it buffers");
             let turn = futures::poll!(pin!(unconstrained(cork.flush()))).is_pending();
-            cork.write_all(b"five").await.expect("it gathers");
+            cork.write_all(b"five").await.expect("it buffers");
             cork.flush().await.expect("the far end lives");
             assert_eq!(received(&mut far, 8).await, b"fourfive");
             turns.extend(turn.then_some(0));
@@ -205,24 +204,24 @@ mod tests {
         let (begin, mut call) = (Instant::now(), [0; 100]);
         far.write_all(&call).await.expect("the near end lives");
         cork.read_exact(&mut call).await.expect("the far end lives");
-        cork.write_all(PONG).await.expect("it gathers");
+        cork.write_all(PONG).await.expect("it buffers");
         cork.flush().await.expect("it is held back");
         assert!(futures::poll!(pin!(far.read_u8())).is_pending());
-        cork.write_all(b"answer").await.expect("it gathers");
+        cork.write_all(b"answer").await.expect("it buffers");
         cork.flush().await.expect("the far end lives");
         assert_eq!(received(&mut far, PONG.len() + 6).await, [PONG, b"answer"].concat());
         assert_eq!(begin.elapsed(), Duration::ZERO);
 
-        // Nobody has asked anything since.
-        cork.write_all(PONG).await.expect("it gathers");
+        // No request has arrived since.
+        cork.write_all(PONG).await.expect("it buffers");
         cork.flush().await.expect("the far end lives");
         assert_eq!(received(&mut far, PONG.len()).await, PONG);
         assert_eq!(begin.elapsed(), Duration::ZERO);
 
-        // The call takes long. Whoever drives the connection is woken, and flushes again.
+        // The request is slow. The connection's task is woken, and flushes again.
         far.write_all(&call).await.expect("the near end lives");
         cork.read_exact(&mut call).await.expect("the far end lives");
-        cork.write_all(PONG).await.expect("it gathers");
+        cork.write_all(PONG).await.expect("it buffers");
         let mut polls = 0;
         let driven = std::future::poll_fn(|cx| {
             polls += 1;
@@ -239,7 +238,7 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(1 << 20);
         let mut cork = Cork::new(near);
         let large = vec![7; PIECE_BYTES_MAX + 1];
-        cork.write_all(b"head").await.expect("it gathers");
+        cork.write_all(b"head").await.expect("it buffers");
         cork.write_all(&large).await.expect("the far end lives");
         assert_eq!(received(&mut far, 4 + large.len()).await, [&b"head"[..], &large].concat(), "without a flush");
         cork.shutdown().await.expect("the far end lives");

@@ -1,4 +1,5 @@
-//! Connects to another member, whose URLs are tried one after the other.
+//! Outbound connections: dials a member's URLs in order, over TCP or a Unix socket, with TLS where
+//! the scheme asks for it.
 
 use crate::dns;
 use crate::stream::{Address, Socket, Stream, UNBUFFERED};
@@ -11,11 +12,10 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
-/// How long one URL may take if others are left to try, unless [`Dialer::with_patience`] sets
-/// another time. The URL may lead to a firewall that swallows packets.
+/// Default connect timeout per URL while others are left to try; see
+/// [`Dialer::with_connect_timeout`]. A firewall may silently drop the packets.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How much one system call reads from a TLS connection. Members send each other a lot,
-/// snapshots above all.
+/// Read buffer size of a TLS connection. Peer traffic is heavy, snapshots above all.
 const READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// Connects to members. Cheap to clone.
@@ -28,39 +28,37 @@ pub struct Dialer {
     is_client: bool,
 }
 
-/// TLS for dialers without settings of their own. It trusts whom this machine trusts.
+/// TLS for dialers without their own settings. It uses the system's trust store.
 static SYSTEM: LazyLock<Option<Connector>> = LazyLock::new(|| Connector::new(&Settings::default()).ok());
 
 impl Dialer {
-    /// Uses these settings for TLS. The default dialer trusts whom this machine trusts.
+    /// Uses these TLS settings. The default dialer uses the system's trust store.
     pub fn new(tls: Arc<Connector>) -> Self {
         Self { tls: Some(tls), ..Self::default() }
     }
 
-    /// The settings for TLS, if it has some of its own.
+    /// The dialer's own TLS settings, if any.
     pub fn tls(&self) -> Option<&Arc<Connector>> {
         self.tls.as_ref()
     }
 
-    /// Sets how long each URL may take if others are left to try.
+    /// Sets the connect timeout per URL while others are left to try.
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience: Some(patience), ..self }
     }
 
-    /// Makes connections come from this address of the machine. With `None` the kernel chooses it.
+    /// Sets the source address of connections. With `None` the kernel chooses it.
     pub fn from_address(self, from: Option<IpAddr>) -> Self {
         Self { from, ..self }
     }
 
-    /// Demands certificates for this name, whatever host a URL names. With `None` it is the
-    /// host that counts.
+    /// Verifies certificates against this name instead of the URL's host, unless it is `None`.
     pub fn expecting(self, server_name: Option<&str>) -> Self {
         Self { server_name: server_name.map(Into::into), ..self }
     }
 
-    /// Connects as clients do that speak gRPC. In a handshake they say so, for otherwise an
-    /// etcd expects HTTP/1.1 on its client ports, and over a socket file they speak TLS if its
-    /// scheme is `unixs`.
+    /// Connects like a gRPC client: offers `h2` by ALPN, since etcd's client ports otherwise expect
+    /// HTTP/1.1, and uses TLS on `unixs` sockets.
     pub fn for_clients(self) -> Self {
         Self { is_client: true, ..self }
     }
@@ -68,7 +66,7 @@ impl Dialer {
     /// Connects to the first of these URLs that accepts a connection. Only `https://` gets TLS.
     ///
     /// # Errors
-    /// The error is that of the last URL that leads anywhere.
+    /// Returns the error of the last valid URL.
     pub async fn dial(&self, urls: &[String]) -> io::Result<Stream> {
         let is_secret = |url: &str| self.is_client && url.starts_with("unixs:");
         let targets: Vec<Target> =
@@ -77,7 +75,7 @@ impl Dialer {
         for (left, target) in (0..targets.len()).rev().zip(targets) {
             let connecting = self.connect(target);
             let outcome = match left {
-                // The last URL has no limit here, because the caller has one for the whole call.
+                // The last URL has no timeout here, because the caller has one for the whole call.
                 0 => connecting.await,
                 _ => tokio::time::timeout(self.patience.unwrap_or(PATIENCE), connecting)
                     .await
@@ -103,7 +101,7 @@ impl Dialer {
                 (Socket::Tcp(stream), address, host)
             }
             Place::Unix(path) => {
-                // etcd's clients take the file's name for that of the server.
+                // etcd's clients use the file name as the server name.
                 let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
                 (Socket::Unix(UnixStream::connect(path).await?), Address::Unix, name)
             }
@@ -139,9 +137,8 @@ async fn connect_from(from: IpAddr, host: &str, port: u16) -> io::Result<TcpStre
     Err(last)
 }
 
-/// Whether every address of these URLs refuses a connection within `timeout`: the host is
-/// there, and nobody listens. Anything else, a name that isn't found or an answer that doesn't
-/// come, is no proof.
+/// Whether every address of these URLs refuses a connection within `timeout`: the host is up, and
+/// the port is closed. Anything else, such as a failed lookup or a timeout, is no proof.
 pub async fn port_is_closed(urls: &[String], timeout: Duration) -> bool {
     let closed = |url: &String| {
         let place = target(url).map(|target| target.place);
@@ -160,8 +157,8 @@ pub async fn port_is_closed(urls: &[String], timeout: Duration) -> bool {
     !urls.is_empty() && futures::future::join_all(urls.iter().map(closed)).await.into_iter().all(|closed| closed)
 }
 
-/// Whether one of these URLs accepts a connection within `timeout`. That says nothing of whether
-/// anybody answers.
+/// Whether one of these URLs accepts a connection within `timeout`. The process may still be
+/// unresponsive.
 pub async fn port_is_open(urls: &[String], timeout: Duration) -> bool {
     let open = |url: &String| {
         let place = target(url).map(|target| target.place);
@@ -215,7 +212,7 @@ mod tests {
         drop(open);
         assert!(port_is_closed(&urls, wait).await);
         assert_eq!(dialer.dial(&urls).await.err().map(|error| error.kind()), Some(io::ErrorKind::ConnectionRefused));
-        let error = dialer.dial(&["https://127.0.0.1:1".into()]).await.expect_err("nobody listens");
+        let error = dialer.dial(&["https://127.0.0.1:1".into()]).await.expect_err("the port is closed");
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
@@ -228,8 +225,8 @@ mod tests {
         assert_eq!((dialled.is_ok(), accepted.expect("a connection").1.ip()), (true, from));
     }
 
-    /// A server that accepts and then says nothing, as one behind a broken load balancer does,
-    /// costs its share of the time and no more.
+    /// A server that accepts and never responds, like one behind a broken load balancer, costs only
+    /// its own connect timeout.
     #[tokio::test(start_paused = true)]
     async fn a_url_that_leads_into_silence_is_left() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -237,6 +234,6 @@ mod tests {
         let address = |listener: &tokio::net::TcpListener| listener.local_addr().expect("it is bound");
         let urls = [format!("https://{}", address(&silent)), format!("http://{}", address(&open))];
         let connector = Connector::new(&crate::tls::Settings::default()).expect("nothing has to be read");
-        assert!(!Dialer::new(Arc::new(connector)).dial(&urls).await.expect("the second one answers").is_tls());
+        assert!(!Dialer::new(Arc::new(connector)).dial(&urls).await.expect("the second one responds").is_tls());
     }
 }

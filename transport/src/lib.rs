@@ -1,15 +1,14 @@
-//! Connections: the ports that a member listens on, the way to other members, and TLS on both.
+//! The transport layer: listeners, outbound connections, and TLS on both.
 //!
 //! ```text
-//! Port (bound) -> Listening -> Arrival (a connection nobody has looked at)
+//! Port (bound) -> Listener -> AcceptedConnection (nothing read yet)
 //!   -> open: TLS, if the port has it -> Stream
-//! Dialer: URLs of a member -> TCP or a socket file -> TLS, if the URL says so -> Stream
-//! dns: the domain of a service -> its servers, for those who have no URLs
+//! Dialer: URLs of a member -> TCP or a Unix socket -> TLS, if the scheme says so -> Stream
+//! dns: the domain of a service -> its servers (SRV records)
 //! ```
 //!
-//! Whoever uses a [`Stream`] doesn't see what carries it. Nothing here knows HTTP, gRPC,
-//! clients or members; only the numbers of [`limits`] are about them, for all who speak HTTP
-//! look them up here.
+//! A [`Stream`] hides the underlying socket and TLS. Nothing here knows HTTP, gRPC, clients or
+//! members, except the constants of [`limits`], which all HTTP code shares.
 
 mod cork;
 mod dial;

@@ -1,72 +1,70 @@
-//! All limits of HTTP that can end a connection or a call, each with its reason. They hold for the
-//! ports of clients and peers and for both sides of the gRPC proxy.
+//! HTTP/2 flow control windows, and all HTTP limits that can close a connection or fail a request.
+//! They apply to the client and peer ports and to both sides of the gRPC proxy.
 //!
-//! The libraries below us (h2, hyper, tonic) end a connection at limits of their own, with all
-//! watches on it. Those were made for browsers and web pages. Here one connection carries the calls
-//! of a whole kube-apiserver, or of all clients behind a proxy, and Go's servers, for which these
-//! clients were written, have no such limits. So whatever an honest client can reach is set here;
-//! floods stay bounded by what a connection may have unread, and by their own clients' windows.
+//! h2, hyper and tonic close a connection, with all its watches, at limits that were designed for
+//! browsers. Here one connection carries all requests of a kube-apiserver, or of all clients behind
+//! a proxy, and Go's servers, for which these clients were written, have no such limits. So every
+//! limit that a legitimate client can reach is set here. Floods stay bounded by the unread data
+//! that a connection may have, and by their own clients' windows.
 //!
-//! | limit of h2 | its end | how honest clients stay below it |
+//! | limit of h2 | its error | how legitimate clients stay below it |
 //! |---|---|---|
-//! | small frames of data, unread | `too_many_data_frames` | half of [`CONNECTION_WINDOW_BYTES`] |
-//! | frames without data | `too_many_data_frames` | `src/http/legible.rs` takes them out |
-//! | frames for answered calls | `too_many_internal_resets` | none: [`ERRORS_MAX`] |
-//! | calls given up before a look | `too_many_resets` | [`GIVEN_UP_MAX`] |
-//! | continuations of metadata | `too_many_continuations` | follows from [`HEADER_BYTES_MAX`] |
-//! | metadata of four times the limit | `header_list_way_too_large` | [`HEADER_BYTES_MAX`] |
-//! | calls at once | the call is refused | `--max-concurrent-streams`, [`CALLS_MAX`] for others |
-//! | pings | `too_many_pings` | they are counted as etcd does it, in `src/http/pings.rs` |
+//! | small unread DATA frames | `too_many_data_frames` | half of [`CONNECTION_WINDOW_BYTES`] |
+//! | empty DATA frames | `too_many_data_frames` | `src/http/legible.rs` removes them |
+//! | frames for closed streams | `too_many_internal_resets` | no limit: [`MAX_ERROR_RESETS`] |
+//! | streams reset before accept | `too_many_resets` | [`MAX_PENDING_RESET_STREAMS`] |
+//! | CONTINUATION frames | `too_many_continuations` | follows from [`MAX_HEADER_BYTES`] |
+//! | metadata of four times the limit | `header_list_way_too_large` | [`MAX_HEADER_BYTES`] |
+//! | concurrent streams | stream refused | `--max-concurrent-streams`, [`MAX_CONCURRENT_STREAMS`] |
+//! | pings | `too_many_pings` | they are counted as in etcd, in `src/http/pings.rs` |
 //!
-//! Streams read ahead, so that few frames of data lie unread. Metadata that are a bit too large
-//! cost only their call.
+//! Streams read ahead, so that few DATA frames stay unread. Metadata that are slightly too large
+//! fail only their request.
 
-/// What may be under way on one stream from a client: the largest request at once.
+/// Flow control window of a client's stream: the largest request at once.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
-/// What may be under way on one connection. Messages are read at once, so this much is unread only
-/// if a stream stands still. h2 takes half of it as the most that frames of less than 256 bytes may
-/// cost, each what it lacks to 256. A keep-alive of a lease has eight bytes: so many of them as fit
-/// into a whole stream, 131,072, cost less than this half.
+/// Flow control window of a connection. Messages are read at once, so this much is unread only if a
+/// stream is stalled. h2 uses half of it as the budget for frames under 256 bytes, each of which
+/// costs its difference to 256. A lease keep-alive has eight bytes: the 131,072 that fit into a
+/// stream window stay within that budget.
 pub const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
-/// What may be under way on one stream between members: log entries and snapshots come in
-/// messages of megabytes.
+/// Flow control window of a peer stream: log entries and snapshots come in messages of several MiB.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 
-/// How much of an answer of a member may be under way to the proxy.
+/// Flow control window of a response stream from a member to the proxy.
 pub const PROXY_STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
-/// All calls of a proxy share its connections to the members, so those of clients that don't read
-/// mustn't use up what one takes in.
+/// All requests of a proxy share its connections to the members, so clients that don't read must
+/// not exhaust the connection window.
 pub const PROXY_CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 
-/// The largest HTTP/2 frame that a peer may send. Peers send a lot at once: log entries,
-/// snapshots. In frames of 16 KiB, HTTP/2's default, each frame would cost a system call and a
-/// turn of the connection.
+/// The largest HTTP/2 frame that a peer may send. Log entries and snapshots are bulk data, and at
+/// HTTP/2's default of 16 KiB each frame would cost a system call and a scheduler turn.
 pub const PEER_FRAME_BYTES_MAX: u32 = 64 << 10;
 
-/// How large the metadata of a call, or the head of a request, may be, as in Go's HTTP server.
-/// hyper's default of 16 KiB is too little for some tokens.
+/// Maximum size of a request's metadata or headers, as in Go's HTTP server. hyper's default of 16
+/// KiB is too small for some tokens.
 pub const HEADER_BYTES_MAX: u32 = 1 << 20;
 
-/// How many fields the head of an HTTP/1 request may have. Go counts bytes alone; hyper needs a
-/// number, and makes room for so many at each request.
+/// Maximum number of header fields in an HTTP/1 request. Go counts only bytes; hyper needs a
+/// number, and allocates that many for each request.
 pub const HEADER_FIELDS_MAX: usize = 2000;
 
-/// How large the metadata of an answer may be, as in grpc-go. An answer may hold what
-/// somebody has sent.
+/// Maximum size of a response's metadata, as in grpc-go. A response may echo what a client has
+/// sent.
 pub const ANSWER_HEADER_BYTES_MAX: u32 = 16 << 20;
 
-/// How many calls may be given up by their client before they were looked at. A client may give up
-/// all its calls at once, and a proxy sends those of many clients over one connection. Each takes
-/// about a kilobyte until it is looked at.
+/// Maximum number of streams that the client has reset before they were accepted. A client may
+/// cancel all its requests at once, and a proxy sends those of many clients over one connection.
+/// Each uses about 1 KiB until it is accepted.
 pub const GIVEN_UP_MAX: usize = 20_000;
 
-/// How many errors a connection may have in its whole life: as many as it likes. Each request that
-/// is refused before it has arrived, and each answer to a call that was given up, counts as one, so
-/// any number would be reached after some weeks.
+/// Maximum number of error resets in a connection's lifetime: unlimited. Each request that is
+/// rejected before it has fully arrived, and each response to a cancelled request, counts as one,
+/// so any limit would be reached after some weeks.
 pub const ERRORS_MAX: Option<usize> = None;
 
-/// How many calls a peer may make at once on a connection, or a client of pages alone. Others wait.
+/// Maximum number of concurrent requests on a peer connection or an HTTP-only one. Others wait.
 pub const CALLS_MAX: u32 = 250;

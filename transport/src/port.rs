@@ -1,9 +1,9 @@
-//! A port is bound before anything else is done and served later; clients that connect in between
-//! wait in the kernel's queue.
+//! Inbound connections: bind, accept and TLS handshake. A port is bound first and served later;
+//! clients that connect in between wait in the kernel's backlog.
 //!
-//! A connection is accepted by one task per port, and everything that may take long (the TLS
-//! handshake, names to look up) is done by [`Arrival::open`] in a task of the connection itself, so
-//! that one that stalls keeps nobody waiting.
+//! One task per port accepts connections. Everything slow (the TLS handshake, DNS lookups) is done
+//! by [`AcceptedConnection::open`] in the connection's own task, so that a stalled connection
+//! blocks no other.
 
 use crate::stream::{Address, Buffered, Refused, Socket, Stream, UNBUFFERED};
 use crate::target::socket_file;
@@ -21,24 +21,24 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
 use url::Url;
 
-/// How many connections the kernel may hold for a port that isn't served yet.
+/// Size of the listen backlog, where connections wait until the port is served.
 const BACKLOG: i32 = 4096;
-/// Pause between two TCP probes of a silent connection, as in Go.
+/// Interval between TCP keep-alive probes of an idle connection, as in Go.
 const PROBE: Duration = Duration::from_secs(15);
-/// A connection that takes no data for this long is dead, or its client has stopped reading, so the
-/// kernel ends it, unless [`Listening::with_patience`] sets another time.
+/// A connection that accepts no data for this long is dead, or its client has stopped reading, so
+/// the kernel closes it. [`Listener::with_user_timeout`] overrides this.
 const STUCK: Duration = Duration::from_secs(20);
-/// Pause after the kernel had no connection to give, for want of files or memory.
+/// Delay after `accept` has failed for lack of file descriptors or memory.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a TLS handshake and the check of addresses may take together, as in etcd.
+/// Total timeout of a TLS handshake and the address check, as in etcd.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The size of the largest TLS record with all that surrounds it, so that one system call reads it.
-/// rustls itself asks for 4 KiB at a time.
+/// The size of the largest TLS record with its overhead, so that one system call reads it. rustls
+/// itself reads 4 KiB at a time.
 const RECORD_BYTES: usize = 17 << 10;
 /// The first byte of a TLS connection (a record of type handshake).
 const HANDSHAKE: u8 = 0x16;
 
-/// A bound port or socket file.
+/// A bound TCP port or Unix socket.
 #[derive(Debug)]
 pub struct Port {
     listener: Bound,
@@ -65,11 +65,11 @@ impl fmt::Display for Port {
 }
 
 impl Port {
-    /// Binds the address or socket file that a URL names, for plain connections. With `reuse_port`
-    /// another process may listen there, too.
+    /// Binds the address or Unix socket of a URL, for plaintext connections. With `reuse_port`
+    /// another process may listen there too.
     ///
     /// # Errors
-    /// The name isn't found, or the kernel refuses to bind the port.
+    /// The name doesn't resolve, or `bind` fails.
     pub fn bind(url: &Url, reuse_port: bool) -> io::Result<Self> {
         let listener = match file_of(url) {
             Some(path) => Bound::Unix(bind_unix(&path)?),
@@ -78,26 +78,26 @@ impl Port {
         Ok(Self { listener, plain: true, acceptor: None })
     }
 
-    /// Adds TLS to the port. With `plain` it takes plain connections as well, which the first
-    /// byte tells apart.
+    /// Adds TLS to the port. With `plain` it accepts plaintext as well; the first byte
+    /// distinguishes them.
     pub fn with_tls(self, acceptor: Arc<Acceptor>, plain: bool) -> Self {
         Self { plain, acceptor: Some(acceptor), ..self }
     }
 
-    /// Whether anybody can speak to it without TLS.
+    /// Whether it accepts connections without TLS.
     pub fn takes_plain(&self) -> bool {
         self.plain
     }
 
-    /// Whether it speaks TLS.
+    /// Whether it accepts TLS.
     pub fn takes_tls(&self) -> bool {
         self.acceptor.is_some()
     }
 
-    /// Begins to take connections, on the current runtime.
+    /// Starts accepting connections, on the current runtime.
     ///
     /// # Errors
-    /// The runtime can't watch the port.
+    /// The port can't be registered with the runtime.
     pub fn listen(self) -> io::Result<Listening> {
         let listener = match self.listener {
             Bound::Tcp(port) => Served::Tcp(tokio::net::TcpListener::from_std(port)?),
@@ -107,8 +107,8 @@ impl Port {
     }
 }
 
-/// Returns the socket file that a URL names, if it names one. The path is all that follows the
-/// slashes, even if it looks like a host.
+/// Returns the path of a Unix socket URL. It is all that follows the slashes, even if it looks like
+/// a host.
 fn file_of(url: &Url) -> Option<PathBuf> {
     matches!(url.scheme(), "unix" | "unixs").then(|| {
         let text = url.as_str().split_once(':').map_or("", |(_, rest)| rest);
@@ -116,14 +116,14 @@ fn file_of(url: &Url) -> Option<PathBuf> {
     })
 }
 
-/// Binds a socket file. A file that an earlier process left behind is removed, as in etcd. It stays
-/// if it isn't a socket, or if somebody listens there: a member that is started twice would take it
-/// from the one that runs.
+/// Binds a Unix socket. A stale socket file is removed, as in etcd. The file stays if it isn't a
+/// socket, or if a process listens on it: a member that is started twice would take it from the
+/// running one.
 fn bind_unix(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     if std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
         match std::os::unix::net::UnixStream::connect(path) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(path)?,
-            // The bind below fails then, and tells why.
+            // The bind below then fails with the reason.
             Err(_) | Ok(_) => {}
         }
     }
@@ -171,14 +171,14 @@ enum Served {
 }
 
 impl Listening {
-    /// Sets how long a connection may take no data before the kernel ends it. etcd's keep-alive
-    /// timeout means this, too.
+    /// Sets how long a connection may accept no data before the kernel closes it. etcd's keep-alive
+    /// timeout sets this too.
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
-    /// Returns the next connection. Failures of single connections are ignored. While the kernel
-    /// has none to give, this waits.
+    /// Returns the next connection. Errors of single connections are ignored; others are retried
+    /// after a delay.
     pub async fn accept(&self) -> Arrival {
         loop {
             let accepted = match &self.listener {
@@ -189,7 +189,7 @@ impl Listening {
                 Ok((socket, address)) => return Arrival { socket, address, plain: self.plain, acceptor: self.acceptor.clone() },
                 Err(error) if is_of_one_connection(&error) => {}
                 Err(error) => {
-                    tracing::error!(%error, "no connection can be accepted at the moment");
+                    tracing::error!(%error, "failed to accept a connection; retrying");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -202,8 +202,8 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
-/// Small writes aren't delayed, and the connection doesn't outlive a client that went away
-/// without a word.
+/// Disables Nagle's algorithm, and enables keep-alive so that the connection doesn't outlive a
+/// vanished client.
 fn prepared(stream: TcpStream, patience: Duration) -> Socket {
     let socket = SockRef::from(&stream);
     let probes = TcpKeepalive::new().with_time(PROBE).with_interval(PROBE);
@@ -212,12 +212,12 @@ fn prepared(stream: TcpStream, patience: Duration) -> Socket {
         .and_then(|()| socket.set_tcp_keepalive(&probes))
         .and_then(|()| socket.set_tcp_user_timeout(Some(patience)));
     if let Err(error) = set {
-        tracing::debug!(%error, "a connection keeps the system's settings");
+        tracing::debug!(%error, "failed to set socket options");
     }
     Socket::Tcp(stream)
 }
 
-/// A connection from which nothing was read.
+/// An accepted connection from which nothing was read yet.
 #[derive(Debug)]
 pub struct Arrival {
     socket: Socket,
@@ -227,10 +227,10 @@ pub struct Arrival {
 }
 
 impl Arrival {
-    /// Opens the connection, after a TLS handshake if the port asks for one.
+    /// Opens the connection, after a TLS handshake if the port requires one.
     ///
     /// # Errors
-    /// The connection is refused, or the other side went away.
+    /// The connection is rejected, or the client has disconnected.
     pub async fn open(self) -> Result<Stream, Refused> {
         let Some(acceptor) = self.acceptor else {
             return Ok(Stream::plain(BufReader::with_capacity(UNBUFFERED, self.socket), self.address));
@@ -241,8 +241,8 @@ impl Arrival {
     }
 }
 
-/// Looks at the first byte, which says whether TLS is spoken. A plain client of a TLS port is let
-/// go without an answer, as in etcd, because an alert would look like a strange answer to it.
+/// Peeks at the first byte to detect TLS. A plaintext client of a TLS port is disconnected without
+/// a response, as in etcd, because a TLS alert would look like a garbled response to it.
 async fn open(mut socket: Buffered, address: Address, acceptor: &Acceptor, plain: bool) -> Result<Stream, Refused> {
     match socket.fill_buf().await.map(|bytes| bytes.first().copied()) {
         Ok(Some(HANDSHAKE)) => acceptor.accept(socket, address).await,
@@ -269,7 +269,7 @@ mod tests {
         drop(bind("s").expect("it binds"));
         let port = bind("s").expect("it binds again");
         assert_eq!(port.to_string(), directory.path().join("s").display().to_string());
-        assert_eq!(bind("s").expect_err("somebody listens").kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(bind("s").expect_err("it is in use").kind(), io::ErrorKind::AddrInUse);
         drop(port);
         bind("a b").expect("it binds");
         assert!(directory.path().join("a b").exists());
@@ -286,7 +286,7 @@ mod tests {
             let listening = port.listen().expect("a runtime");
             let mut client = crate::Dialer::default().dial(&[near]).await.expect("it listens");
             client.write_all(b"hello").await.expect("it is open");
-            let mut stream = listening.accept().await.open().await.expect("nothing is asked for");
+            let mut stream = listening.accept().await.open().await.expect("no handshake is needed");
             let mut read = [0; 5];
             stream.read_exact(&mut read).await.expect("it was written");
             assert_eq!((&read, stream.is_tls(), stream.remote().certificate.is_none()), (b"hello", false, true));

@@ -1,4 +1,4 @@
-//! One type for all connections, so that servers and clients needn't know what carries them.
+//! A connection type that abstracts over TCP and Unix sockets, with or without TLS.
 
 use crate::tls::Certificate;
 use crate::words;
@@ -14,14 +14,14 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
-/// A socket as the kernel gives it.
+/// A raw socket.
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
-/// A socket that can be looked into before it is read.
+/// A socket that supports peeking.
 pub(crate) type Buffered = BufReader<Socket>;
 
 /// The buffer size for plain connections. A read of at least this size goes directly to the socket,
@@ -39,13 +39,13 @@ enum Carrier {
     Tls(Box<TlsStream<Buffered>>),
 }
 
-/// The other side of a connection.
+/// The remote side of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remote {
-    /// The address of the other side.
+    /// The remote address.
     pub address: Address,
-    /// The certificate that the other side has shown and that was verified. There is none on a
-    /// plain connection, or where none is asked for.
+    /// The verified certificate that the remote side presented. `None` on a plaintext connection,
+    /// or where none is requested.
     pub certificate: Option<Arc<Certificate>>,
 }
 
@@ -54,32 +54,31 @@ pub struct Remote {
 pub enum Address {
     /// Over TCP.
     Tcp(SocketAddr),
-    /// Over a socket file, whose other end has no name.
+    /// Over a Unix socket, whose other end has no name.
     Unix,
 }
 
 impl From<Address> for Remote {
-    /// The other side before it has shown a certificate.
+    /// The remote side before it has presented a certificate.
     fn from(address: Address) -> Self {
         Self { address, certificate: None }
     }
 }
 
-/// Why a connection wasn't let in.
+/// Why a connection was rejected.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct Refused {
-    /// The other side, with its certificate if the handshake got that far.
+    /// The remote side, with its certificate if the handshake got that far.
     pub remote: Remote,
-    /// The host name that the client asked for.
+    /// The host name that the client requested (SNI).
     pub server_name: String,
-    /// The reason in the words of Go's TLS, which runbooks search for.
+    /// The error message of Go's TLS, which runbooks search for.
     pub error: String,
-    /// The reason in a sentence for whoever looks after the client; empty if the words above say it
-    /// all.
+    /// An explanation for the client's operator; empty if `error` is enough.
     pub why: String,
-    /// Whether the other side just went away. Port scanners and health checks of load balancers do
-    /// that all the time.
+    /// Whether the remote side just disconnected, as port scanners and load balancer health checks
+    /// do all the time.
     pub hung_up: bool,
 }
 
@@ -108,7 +107,7 @@ impl Stream {
         Self { carrier: Carrier::Tls(Box::new(stream)), remote }
     }
 
-    /// The other side.
+    /// The remote side.
     pub fn remote(&self) -> &Remote {
         &self.remote
     }
@@ -124,16 +123,16 @@ impl Stream {
         }
     }
 
-    /// The address at this end of the connection; `None` for a socket file.
+    /// The local address; `None` for a Unix socket.
     pub fn local_address(&self) -> Option<SocketAddr> {
         self.tcp()?.local_addr().ok()
     }
 
-    /// Makes the kernel end the connection when the other host acknowledges nothing for `timeout`.
-    /// A slow connection goes on.
+    /// Sets `TCP_USER_TIMEOUT`: the kernel closes the connection when the remote host acknowledges
+    /// nothing for `timeout`. A slow connection stays open.
     pub fn fail_when_stalled(&self, timeout: Duration) {
         if let Some(Err(error)) = self.tcp().map(|stream| SockRef::from(stream).set_tcp_user_timeout(Some(timeout))) {
-            tracing::debug!(%error, "a connection keeps the system's settings");
+            tracing::debug!(%error, "failed to set socket options");
         }
     }
 
@@ -155,7 +154,7 @@ impl hyper_util::client::legacy::connect::Connection for Stream {
     }
 }
 
-/// Calls the same method on whatever carries the stream.
+/// Calls the same method on the plaintext or the TLS stream.
 macro_rules! carried {
     ($self:expr, $io:ident => $call:expr) => {
         match &mut $self.get_mut().carrier {
@@ -173,7 +172,7 @@ macro_rules! carried {
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        // In TLS 1.3 a client learns only from a read that the server has refused it.
+        // In TLS 1.3 a client learns only from a read that the server has rejected it.
         carried!(self, io => io.poll_read(cx, buffer)).map_err(words::in_gos_words)
     }
 }

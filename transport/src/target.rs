@@ -1,39 +1,39 @@
-//! Finds out where a URL leads.
+//! Parses a URL into a dial target: host and port or a Unix socket, and whether it uses TLS.
 
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// A place to connect to.
+/// An address to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// Host and port.
     Tcp(String, u16),
-    /// A socket file; a relative path is one in the working directory.
+    /// A Unix socket; a relative path is relative to the working directory.
     Unix(PathBuf),
 }
 
-/// A place, and whether TLS is spoken there.
+/// A destination, and whether it uses TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub place: Place,
     pub tls: bool,
 }
 
-/// Returns the file that a `unix` URL names, given what follows its slashes. Ports are bound with
-/// this function, too, so that both sides mean the same file.
+/// Returns the path of a `unix` URL, given what follows its slashes. Binding uses this function
+/// too, so that both sides agree on the path.
 pub fn socket_file(text: &str) -> PathBuf {
     let bytes: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
     std::ffi::OsString::from_vec(bytes).into()
 }
 
-/// Returns the target of a URL; `None` if it leads nowhere.
+/// Returns the target of a URL; `None` if it is invalid.
 pub(crate) fn target(url: &str) -> Option<Target> {
-    // Members speak plainly over socket files, as in etcd, whether the scheme is `unix` or `unixs`.
+    // Peers use plaintext on Unix sockets, as in etcd, whether the scheme is `unix` or `unixs`.
     if let Some(path) = url.strip_prefix("unix:").or_else(|| url.strip_prefix("unixs:")) {
         return Some(Target { place: Place::Unix(socket_file(path.strip_prefix("//").unwrap_or(path))), tls: false });
     }
-    // A stricter reader of URLs would refuse hosts that etcd's members have, such as
-    // those with a zone.
+    // A stricter URL parser would reject hosts that etcd accepts, such as IPv6 addresses with a
+    // zone.
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let tls = scheme.eq_ignore_ascii_case("https");
     let authority = rest.split(['/', '?', '#']).next()?.rsplit('@').next()?;

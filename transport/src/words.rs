@@ -1,22 +1,21 @@
-//! Go's words for what goes wrong with TLS. Runbooks, alerts and etcd's own tests
-//! search logs for them.
+//! Go-compatible TLS error messages. Runbooks, alerts and etcd's own tests search logs for them.
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use std::io;
 
-/// A plain client has called a TLS port.
+/// A plaintext client connected to a TLS port.
 pub(crate) const NO_TLS: &str = "tls: first record does not look like a TLS handshake";
-/// A trusted CA has signed the certificate, but its owner isn't allowed.
+/// A trusted CA has signed the certificate, but it isn't on the allow list.
 pub(crate) const NOT_ALLOWED: &str = "client certificate authentication failed";
 
-/// Converts a system's error to Go's text: `No such file or directory (os error 2)` becomes
-/// `no such file or directory`.
+/// Converts an OS error to Go's message: `No such file or directory (os error 2)` becomes `no such
+/// file or directory`.
 pub(crate) fn system(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_lowercase()
 }
 
-/// Translates an error of rustls into Go's words.
+/// Translates a rustls error to Go's message.
 pub(crate) fn of(error: &Error) -> String {
     match error {
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alerted(*alert)),
@@ -26,13 +25,13 @@ pub(crate) fn of(error: &Error) -> String {
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
             "tls: no cipher suite supported by both client and server".into()
         }
-        Error::PeerIncompatible(reason) => format!("tls: the other side can't be spoken with: {reason:?}"),
+        Error::PeerIncompatible(reason) => format!("tls: incompatible peer: {reason:?}"),
         Error::NoApplicationProtocol => "tls: client requested unsupported application protocols".into(),
         other => format!("tls: {other}"),
     }
 }
 
-/// Returns the same error, in Go's words if it came from TLS.
+/// Returns the same error, with Go's message if it came from TLS.
 pub(crate) fn in_gos_words(error: io::Error) -> io::Error {
     match error.get_ref().is_some_and(|inner| inner.is::<Error>()) {
         true => io::Error::new(error.kind(), of_io(&error)),
@@ -40,8 +39,7 @@ pub(crate) fn in_gos_words(error: io::Error) -> io::Error {
     }
 }
 
-/// Describes what went wrong on a connection: a failure of TLS in Go's words, or the
-/// system's error.
+/// Describes a connection error: Go's message for a TLS failure, or the OS error.
 pub(crate) fn of_io(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(tls) => of(tls),
@@ -57,13 +55,13 @@ fn refused(error: &CertificateError) -> String {
         CertificateError::BadSignature => "tls: invalid signature by the certificate's key".into(),
         CertificateError::Revoked => "transport: certificate revoked".into(),
         CertificateError::NotValidForName => NOT_ALLOWED.into(),
-        // `verify.rs` puts its own text there.
+        // `verify.rs` puts its own message there.
         CertificateError::NotValidForNameContext { presented, .. } => presented.concat(),
         other => format!("x509: {other}"),
     }
 }
 
-/// Go's texts of alerts.
+/// Go's messages for TLS alerts.
 fn alerted(alert: AlertDescription) -> String {
     let text = match alert {
         AlertDescription::UnexpectedMessage => "unexpected message",

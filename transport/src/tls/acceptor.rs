@@ -1,4 +1,4 @@
-//! The server's side of a handshake.
+//! The server side of the TLS handshake, with optional client certificate verification (mTLS).
 
 use super::in_use::InUse;
 use super::pair::Shown;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
-/// Lets clients in by TLS. All connections of a port share it.
+/// Accepts TLS connections. All connections of a port share it.
 #[derive(Debug)]
 pub struct Acceptor {
     config: Arc<ServerConfig>,
@@ -27,10 +27,10 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Reads all files once, so that a mistake is reported at the start.
+    /// Reads all files once, so that a mistake is reported at startup.
     ///
     /// # Errors
-    /// Something in the settings, or in the files, can't be used.
+    /// The settings or the files are unusable.
     pub fn new(settings: &Settings) -> Result<Self, TlsError> {
         let provider = settings.suites.provider();
         draw_early(provider.secure_random);
@@ -38,8 +38,8 @@ impl Acceptor {
         let shown = Arc::new(Shown::new(files, &provider)?);
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(settings.versions))?;
         let verifier = match settings.asks_for_certificates() {
-            // Without a file Go trusts the CAs of the machine, among them all that vouch for
-            // strangers on the internet.
+            // Without a file Go uses the system's trust store, which would admit any holder of a
+            // public CA's certificate.
             true if settings.trusted_ca.is_none() => return Err(TlsError::NobodyToTrust),
             true => Some(Verifier::new(settings, &provider)?),
             false => None,
@@ -50,22 +50,21 @@ impl Acceptor {
         };
         let mut config = builder.with_cert_resolver(shown.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        // A resumed session isn't verified again, so a client that was revoked meanwhile
-        // would be let in.
+        // A resumed session isn't verified again, so a client that was revoked meanwhile would be
+        // accepted.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         Ok(Self { config: Arc::new(config), shown, verifier, check_addresses: settings.check_addresses })
     }
 
-    /// Returns when the certificate that is shown at the moment expires.
+    /// Returns when the current server certificate expires.
     pub fn certificate_ends(&self) -> Option<SystemTime> {
         let pair = self.shown.0.get();
         let secs = u64::try_from(pair.leaf.as_ref()?.valid_secs.1).unwrap_or(0);
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(secs))
     }
 
-    /// Returns the certificates that are shown to clients, and those of the CAs that vouch for
-    /// clients.
+    /// Returns the server's certificates, and the CAs that are trusted for clients.
     pub fn in_use(&self) -> Vec<InUse> {
         self.shown.in_use().into_iter().chain(self.verifier.iter().flat_map(|verifier| verifier.in_use())).collect()
     }
@@ -92,7 +91,7 @@ impl Acceptor {
         Ok(Stream::tls(TlsStream::Server(stream), remote))
     }
 
-    /// Says why a handshake has failed.
+    /// Explains a failed handshake.
     fn refused(&self, address: Address, error: &io::Error, refused: Option<refusal::Refused>) -> Refused {
         let (certificate, why) = match refused {
             Some(refused) => (Some(refused.certificate), refused.why),
@@ -106,17 +105,17 @@ impl Acceptor {
     }
 }
 
-/// The seed of the first random number is made of the jitter of clocks, which takes a tenth of a
-/// second or more. So it is made before a client waits for it.
+/// The random number generator is seeded from CPU jitter, which takes 100 ms or more. So do that
+/// before a client waits for it.
 fn draw_early(random: &'static dyn SecureRandom) {
     static DRAWN: Once = Once::new();
     DRAWN.call_once(|| {
-        // Without the thread, or with an error, the first handshake draws it.
+        // If the thread or the call fails, the first handshake seeds it.
         let _ = std::thread::Builder::new().name("seed".into()).spawn(move || random.fill(&mut [0]));
     });
 }
 
-/// Whether the connection just ended, without a mistake of anybody.
+/// Whether the connection was just closed, without a protocol error.
 fn hung_up(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)

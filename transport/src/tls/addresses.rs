@@ -1,9 +1,9 @@
-//! Checks whether a certificate fits the address that its owner comes from.
+//! SAN verification of a client certificate against the connection's source address.
 //!
-//! etcd asks this of members, so that a stolen certificate is of no use elsewhere. It is enough if
-//! the certificate names the address. Otherwise its host names count: the remote address must have
-//! one of them as its name, or one of them must resolve to it. All are looked up at once, and the
-//! first that fits is enough. The time limit is that of the handshake.
+//! etcd requires this of peers, so that a stolen certificate is useless elsewhere. An IP SAN with
+//! the address is enough. Otherwise the DNS SANs count: the address's reverse lookup must give one
+//! of them, or one of them must resolve to it. All lookups run concurrently, and the first match is
+//! enough. The handshake's timeout applies.
 
 use super::x509::Certificate;
 use crate::dns;
@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::net::IpAddr;
 
-/// Checks the certificate of a connection that comes from `from`. The error is in Go's words.
+/// Checks the certificate of a connection from `from`. The error message is Go's.
 pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(), String> {
     let from = from.to_canonical();
     let Certificate { hosts, addresses, .. } = certificate;
@@ -33,8 +33,7 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
     let has_such_a_name = async { dns::names(from).await.iter().any(|name| fits_name(hosts, name)) };
     let names = hosts.iter().filter(|host| !host.starts_with("*."));
     let mut answers: FuturesUnordered<_> = names.map(leads_here).chain([is_called_so.boxed(), has_such_a_name.boxed()]).collect();
-    // A name server that doesn't answer for one name must not keep a member out that
-    // another name lets in.
+    // One hanging lookup must not keep out a member that another name admits.
     while let Some(fits) = answers.next().await {
         if fits {
             return Ok(());
@@ -43,7 +42,7 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
     Err(format!("tls: \"{from}\" does not match any of DNSNames {hosts:?}"))
 }
 
-/// Whether the name is one of the hosts. A wildcard stands for any number of labels here, as in
+/// Whether the name matches one of the hosts. Here a wildcard matches any number of labels, as in
 /// etcd and unlike elsewhere.
 fn fits_name(hosts: &[String], name: &str) -> bool {
     hosts.iter().any(|host| match host.strip_prefix('*') {

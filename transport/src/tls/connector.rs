@@ -1,4 +1,4 @@
-//! The client's side of a handshake, with which members call each other.
+//! The client side of the TLS handshake, used for connections to peers.
 
 use super::acceptor::versions;
 use super::in_use::InUse;
@@ -29,11 +29,11 @@ impl std::fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// Reads all files once, so that a mistake is reported at the start. The client shows
-    /// `client_pair`, or the server's pair if there is no other.
+    /// Reads all files once, so that a mistake is reported at startup. The client presents
+    /// `client_pair`, or else the server's pair.
     ///
     /// # Errors
-    /// Something in the settings, or in the files, can't be used.
+    /// The settings or the files are unusable.
     pub fn new(settings: &Settings) -> Result<Self, TlsError> {
         let provider = settings.suites.provider();
         let verifier = Verifier::new(settings, &provider)?;
@@ -48,21 +48,20 @@ impl Connector {
             None => builder.with_no_client_auth(),
         };
         // A server doesn't verify a resumed session again, so a client that was revoked meanwhile
-        // would be let in.
+        // would be accepted.
         config.resumption = Resumption::disabled();
         Ok(Self { tls: TlsConnector::from(Arc::new(config)), shown, verifier })
     }
 
-    /// Returns the certificates that are shown to servers, and those of the CAs that vouch for
-    /// servers.
+    /// Returns the client's certificates, and the CAs that are trusted for servers.
     pub fn in_use(&self) -> Vec<InUse> {
         self.shown.iter().flat_map(|shown| shown.in_use()).chain(self.verifier.in_use()).collect()
     }
 
-    /// Does the handshake with a server whose certificate is for `host`. With `grpc` it says that
-    /// HTTP/2 will be spoken.
+    /// Performs the handshake with a server whose certificate is for `host`. With `grpc` it offers
+    /// `h2` by ALPN.
     pub(crate) async fn connect(&self, socket: Buffered, address: Address, host: &str, grpc: bool) -> io::Result<Stream> {
-        // A dot at the end says that a name is complete. Certificates have none.
+        // A fully qualified name ends with a dot. Names in certificates don't.
         let host = host.strip_suffix('.').unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let protocols = if grpc { vec![b"h2".to_vec()] } else { Vec::new() };

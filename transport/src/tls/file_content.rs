@@ -1,26 +1,26 @@
-//! Says what a file holds that was to hold a certificate, a key or a revocation list: in Go's
-//! words, and in words that end the search.
+//! Diagnostics for a file that should hold a certificate, a key or a CRL: Go's error message, plus
+//! what the file actually is and how to convert it.
 
 use super::pem;
 use std::path::Path;
 
-/// What is in a file instead of what was wanted.
+/// What a file contains instead of what was expected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileContent {
     labels: Vec<String>,
-    /// What the file is, as far as its blocks don't say it.
+    /// A description for when the PEM labels don't give one.
     otherwise: String,
 }
 
 impl FileContent {
-    /// Looks into a file.
+    /// Inspects a file.
     pub fn of(file: &[u8]) -> Self {
         let (blocks, broken) = pem::read(file);
         let otherwise = broken.into_iter().next().unwrap_or_else(|| if blocks.is_empty() { of_bytes(file).into() } else { String::new() });
         Self { labels: blocks.into_iter().map(|block| block.label).collect(), otherwise }
     }
 
-    /// Says in Go's words that a certificate, key or CA is missing.
+    /// Go's message for a missing certificate, key or CA.
     pub(super) fn missing(&self, what: &str) -> String {
         match (what, &self.labels[..]) {
             (_, []) => format!("failed to find any PEM data in {what} input"),
@@ -35,25 +35,25 @@ impl FileContent {
         }
     }
 
-    /// Says what the file at `path` is instead of `what` was wanted, and how that is made of it.
+    /// Describes what the file at `path` is instead of `what`, and how to convert it.
     pub(super) fn describe(&self, what: &str, path: &Path) -> String {
         format!("{}: {}", path.display(), self.kind(what).replace("FILE", &path.display().to_string()))
     }
 
-    /// Says the same without the file's name.
+    /// The same without the file's name.
     pub(super) fn kind(&self, what: &str) -> String {
         let Some(label) = self.labels.first() else { return self.otherwise.clone() };
         let known = match label.as_str() {
-            "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "it is a request, not a certificate: a CA answers it with one",
+            "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "it is a request, not a certificate: have a CA sign it",
             "X509 CRL" if what == "revocation list" => "its content is damaged",
             "X509 CRL" => "it is a revocation list",
             "PKCS7" | "CMS" => "it is PKCS#7: `openssl pkcs7 -print_certs -in FILE -out NEW` writes its certificates",
-            "OPENSSH PRIVATE KEY" => "it is a key for SSH, and no certificate has such a one",
+            "OPENSSH PRIVATE KEY" => "it is a key for SSH, which no certificate uses",
             "EC PARAMETERS" | "DH PARAMETERS" => "it has only the parameters of a key",
             "PUBLIC KEY" | "RSA PUBLIC KEY" | "EC PUBLIC KEY" => "it is a public key",
             "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => "it is a certificate",
             "DSA PRIVATE KEY" => "it is a key for DSA, which TLS doesn't use any more",
-            _ if label.ends_with("PRIVATE KEY") && what == "key" => "its content is no key for RSA, ECDSA or Ed25519",
+            _ if label.ends_with("PRIVATE KEY") && what == "key" => "its content is not an RSA, ECDSA or Ed25519 key",
             _ if label.ends_with("PRIVATE KEY") => "it is a private key",
             _ if !self.otherwise.is_empty() => return self.otherwise.clone(),
             other => return format!("it holds {other}"),
@@ -62,27 +62,27 @@ impl FileContent {
     }
 }
 
-/// The identifiers 1.2.840.113549.1.7.1 and 2, by which files of PKCS#12 and PKCS#7 begin.
+/// The OIDs 1.2.840.113549.1.7.1 and 2, which identify PKCS#12 and PKCS#7 files.
 const DATA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 1];
 const SIGNED: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2];
-/// Either is among the first bytes.
+/// Either OID is within this many bytes of the start.
 const HEAD_BYTES: usize = 64;
 
-/// Says what a file without blocks is.
+/// Describes a file without PEM blocks.
 fn of_bytes(file: &[u8]) -> &'static str {
     let head = &file[..file.len().min(HEAD_BYTES)];
     let has = |id: &[u8]| head.windows(id.len()).any(|bytes| bytes == id);
     match file.trim_ascii() {
         [] => "it is empty",
         [0xfe, 0xed, 0xfe, 0xed, ..] => {
-            "it is a keystore of Java: `keytool -importkeystore` makes PKCS#12 of it, and openssl makes PEM of that"
+            "it is a Java keystore: `keytool -importkeystore` converts it to PKCS#12, and openssl converts that to PEM"
         }
         [0x30, ..] if has(DATA) => "it is PKCS#12: `openssl pkcs12 -nodes -in FILE -out NEW` writes its certificate and key as PEM",
         [0x30, ..] if has(SIGNED) => {
             "it is PKCS#7: `openssl pkcs7 -inform DER -print_certs -in FILE -out NEW` writes its certificates as PEM"
         }
         [b's', b's', b'h', b'-', ..] => "it is a public key for SSH",
-        [b'M', b'I', b'I', ..] => "it has the letters of PEM, but not the lines -----BEGIN ...----- and -----END ...----- around them",
+        [b'M', b'I', b'I', ..] => "it has the base64 of PEM, but not the lines -----BEGIN ...----- and -----END ...----- around it",
         text if text.windows(6).any(|word| word == b"BEGIN ") => {
             "none of its lines begins with -----BEGIN and ends with -----, five dashes each"
         }
@@ -107,7 +107,7 @@ mod tests {
             (block("SOMETHING"), "it holds SOMETHING"),
             (b"-----BEGIN CERTIFICATE-----\nMAMC".to_vec(), "a block CERTIFICATE has no end"),
             (b"----BEGIN CERTIFICATE----\nMAMCAQU=\n".to_vec(), "five dashes"),
-            (b"MIIBMAMCAQU=\n".to_vec(), "letters of PEM"),
+            (b"MIIBMAMCAQU=\n".to_vec(), "base64 of PEM"),
             (b" \n".to_vec(), "is empty"),
             (pkcs12, "openssl pkcs12 -nodes -in a.pem"),
             (b"hello".to_vec(), "no line -----BEGIN"),

@@ -1,8 +1,7 @@
-//! Reads files that may be replaced at any time, because certificates are renewed
-//! while members run.
+//! Hot reload of TLS files, because certificates are renewed while members run.
 //!
-//! Nobody watches the files. Each use asks the kernel whether they are still the same, which takes
-//! a microsecond and also finds what watching misses: Kubernetes swaps a symbolic link above them.
+//! There is no file watcher. Each use calls `stat`, which takes a microsecond and also detects what
+//! a watcher misses: Kubernetes swaps a symbolic link above the files.
 
 use super::settings::TlsError;
 use parking_lot::RwLock;
@@ -15,7 +14,7 @@ type Identity = Option<[i64; 7]>;
 
 type Read<T> = Box<dyn Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync>;
 
-/// The content of some files, parsed anew when one of them has changed.
+/// The parsed content of some files, reloaded when one of them has changed.
 pub(super) struct Watched<T> {
     paths: Vec<PathBuf>,
     read: Read<T>,
@@ -33,8 +32,8 @@ impl<T> Watched<T> {
         Ok(Self { paths, read: Box::new(read), known: RwLock::new((identities, content)) })
     }
 
-    /// Reads the files for the first time. If that fails, `otherwise` counts until
-    /// they can be read.
+    /// Reads the files for the first time. If that fails, `fallback` is used until they can be
+    /// read.
     pub fn new_or(paths: Vec<PathBuf>, read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static, otherwise: T) -> Self {
         let identities = identities(&paths);
         let content = read(&paths).unwrap_or_else(|error| {
@@ -44,13 +43,13 @@ impl<T> Watched<T> {
         Self { paths, read: Box::new(read), known: RwLock::new((identities, Arc::new(content))) }
     }
 
-    /// Where the files are.
+    /// The paths of the files.
     pub fn paths(&self) -> &[PathBuf] {
         &self.paths
     }
 
-    /// Returns the parsed content. If the files were replaced by something unusable, or only one of
-    /// two was replaced so far, the earlier content still counts.
+    /// Returns the parsed content. If the new files are unusable, or only one of two was replaced
+    /// so far, the previous content stays in use.
     pub fn get(&self) -> Arc<T> {
         let now = identities(&self.paths);
         let known = self.known.read();
@@ -64,7 +63,7 @@ impl<T> Watched<T> {
             Ok(content) => *known = (now, Arc::new(content)),
             Err(error) => {
                 tracing::warn!(%error, files = ?self.paths, "these files have changed and can't be used; what they held before still counts");
-                // So that the warning comes only once.
+                // Warn only once.
                 known.0 = now;
             }
         }
@@ -87,7 +86,7 @@ fn identities(paths: &[PathBuf]) -> Vec<Identity> {
     paths.iter().map(identity).collect()
 }
 
-/// Reads a file whole.
+/// Reads a whole file.
 pub(super) fn content(path: &std::path::Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(path).map_err(|error| TlsError::Open { path: path.to_owned(), error })
 }

@@ -1,5 +1,5 @@
-//! `--auto-tls` and `--peer-auto-tls`: a member makes its own certificate and key, and keeps them
-//! in its data dir. They encrypt, but prove nothing.
+//! Self-signed certificates for `--auto-tls` and `--peer-auto-tls`, kept in the data dir. They
+//! provide encryption, but no authentication.
 
 use super::settings::PairFiles;
 use rcgen::{
@@ -11,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use time::{Duration, OffsetDateTime};
 
-/// Why there is no pair.
+/// Why the certificate and key can't be generated.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum GenerateError {
@@ -23,11 +23,11 @@ pub enum GenerateError {
     Write { path: std::path::PathBuf, error: io::Error },
 }
 
-/// Returns the pair in `directory`, and makes it at the first start. The files are named as etcd's,
-/// so a data dir that etcd had keeps its pair.
+/// Returns the pair in `directory`, generating it at the first start. The file names are etcd's, so
+/// a data dir from etcd keeps its pair.
 ///
 /// # Errors
-/// The pair can't be made, or can't be stored.
+/// The pair can't be generated or stored.
 pub fn generate(directory: &Path, hosts: &[String], valid_years: u64) -> Result<PairFiles, GenerateError> {
     let files = PairFiles { certificate: directory.join("cert.pem"), key: directory.join("key.pem") };
     if valid_years == 0 {

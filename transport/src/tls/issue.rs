@@ -1,7 +1,7 @@
-//! A CA of one's own, and certificates for members and their clients.
+//! A private CA that issues certificates for members and their clients.
 //!
-//! Each new certificate is first verified by the rules of this module, which are Go's. So nobody
-//! gets one that an etcd, or a rusd, refuses.
+//! Each new certificate is first verified by this module's rules, which are Go's. So none is issued
+//! that etcd or rusd would reject.
 
 use super::file_content::FileContent;
 use super::files::content;
@@ -16,15 +16,15 @@ use rcgen::{
 use std::path::{Path, PathBuf};
 use time::{Duration, OffsetDateTime};
 
-/// A certificate begins so long before it is made, since clocks differ.
+/// How far a certificate is backdated, to allow for clock skew.
 const BEFORE: Duration = Duration::hours(1);
-/// The address in certificates of clients. Nobody comes from there, so nobody gets in as a member
-/// with one, as could be done with a certificate that names no host at all.
+/// The IP SAN of client certificates. No connection has this source address, so they can't be used
+/// as peer certificates, as one without any SAN could.
 const NOWHERE: &str = "0.0.0.0";
-/// Nothing ends later than in so many days, which is before the year 9999.
+/// Maximum validity, which keeps the expiry before the year 9999.
 const DAYS_MAX: u32 = 1_000_000;
 
-/// Why there is no certificate.
+/// Why a certificate can't be issued.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum IssueError {
@@ -34,7 +34,7 @@ pub enum IssueError {
     Certificate(#[from] rcgen::Error),
     #[error("{} is the key of none of the certificates in {}", key.display(), certificate.display())]
     OtherKey { certificate: PathBuf, key: PathBuf },
-    #[error("the name of the CA in {} is written in a way that can't be repeated here; sign with the program that made it", .0.display())]
+    #[error("the name of the CA in {} uses an unsupported encoding; sign with the tool that created it", .0.display())]
     Name(PathBuf),
     #[error("members wouldn't accept what this CA signs: {0}")]
     Refused(String),
@@ -46,23 +46,23 @@ impl From<Refusal> for IssueError {
     }
 }
 
-/// Whose certificate it is.
+/// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The common name.
     pub name: String,
-    /// Host names and addresses of a server. Who has none is a client only.
+    /// Host names and addresses of a server. Empty for a client-only certificate.
     pub hosts: Vec<String>,
 }
 
 impl Owner {
-    /// The owner of a certificate.
+    /// The subject of a certificate.
     pub fn of(certificate: &Certificate) -> Self {
         let addresses = certificate.addresses.iter().map(ToString::to_string).filter(|address| address != NOWHERE);
         Self { name: certificate.common_name.clone(), hosts: certificate.hosts.iter().cloned().chain(addresses).collect() }
     }
 
-    /// Whether both are for the same, in whatever order their hosts are named.
+    /// Whether both have the same name and hosts, in any order.
     pub fn is_like(&self, other: &Self) -> bool {
         let sorted = |owner: &Self| {
             let mut hosts: Vec<String> = owner.hosts.iter().map(|host| host.to_lowercase()).collect();
@@ -77,10 +77,10 @@ impl Owner {
 pub struct PrivateKey(KeyPair);
 
 impl PrivateKey {
-    /// Makes a key of the kind that all programs know.
+    /// Generates an ECDSA P-256 key, which all clients support.
     ///
     /// # Errors
-    /// There is no randomness.
+    /// The random number generator fails.
     pub fn new() -> Result<Self, IssueError> {
         Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?))
     }
@@ -108,31 +108,30 @@ impl PrivateKey {
     }
 }
 
-/// Who signs.
+/// A CA's certificate and signing key.
 pub struct Authority {
     certificate: Certificate,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// Makes the certificate of a new CA for so many days, as PEM.
+    /// Creates the PEM certificate of a new CA, valid for `days`.
     ///
     /// # Errors
-    /// It can't be signed.
-    pub fn found(key: &PrivateKey, days: u32) -> Result<String, IssueError> {
+    /// Signing fails.
+    pub fn create(key: &PrivateKey, days: u32) -> Result<String, IssueError> {
         let mut params = dated(CertificateParams::default(), days);
-        // Each has a name of its own, so that two can stand in one file while one replaces the
-        // other.
+        // Each CA has a unique name, so that two can share a file during a rotation.
         params.distinguished_name.push(DnType::CommonName, format!("rusd CA {:08x}", rand::random::<u32>()));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(params.self_signed(&key.0)?.pem())
     }
 
-    /// Reads a CA. Its certificate may stand among others.
+    /// Reads a CA. The file may hold other certificates too.
     ///
     /// # Errors
-    /// The files can't be read, or don't belong together.
+    /// The files can't be read, or don't match.
     pub fn open(files: &PairFiles) -> Result<Self, IssueError> {
         let PrivateKey(key) = PrivateKey::open(&files.key)?;
         let all = Certificate::all_of_file(&files.certificate)?;
@@ -153,10 +152,10 @@ impl Authority {
         &self.certificate
     }
 
-    /// Makes a certificate for so many days, but not for longer than that of the CA, as PEM.
+    /// Issues a PEM certificate that is valid for `days`, but not beyond the CA's expiry.
     ///
     /// # Errors
-    /// A host has no possible name, or members wouldn't accept the certificate.
+    /// A host name is invalid, or members wouldn't accept the certificate.
     pub fn issue(&self, owner: &Owner, key: &PrivateKey, days: u32) -> Result<String, IssueError> {
         let hosts = if owner.hosts.is_empty() { vec![NOWHERE.to_owned()] } else { owner.hosts.clone() };
         let mut params = dated(CertificateParams::new(hosts)?, days);
@@ -164,7 +163,7 @@ impl Authority {
         params.not_after = params.not_after.min(last);
         params.distinguished_name.push(DnType::CommonName, owner.name.clone());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // Members are both ends of the connections between them.
+        // Members are both server and client on peer connections.
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if !owner.hosts.is_empty() {
             params.extended_key_usages.insert(0, ExtendedKeyUsagePurpose::ServerAuth);
@@ -175,27 +174,27 @@ impl Authority {
         let (roots, now_secs) = (Roots::new([self.certificate.clone()]), OffsetDateTime::now_utc().unix_timestamp());
         verify(&read, &[], &roots, None, now_secs)?;
         for host in &owner.hosts {
-            // A star stands for any name.
+            // A wildcard matches any name.
             verify(&read, &[], &roots, Some(&host.replacen('*', "any", 1)), now_secs)?;
         }
         Ok(made.pem())
     }
 }
 
-/// A certificate without a name that begins now.
+/// Parameters for a certificate that is valid from now, without a name.
 fn dated(mut params: CertificateParams, days: u32) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
     params.distinguished_name = DistinguishedName::new();
     params.not_before = now - BEFORE;
     params.not_after = now + Duration::days(days.min(DAYS_MAX).into());
-    // A renewed certificate has the key of the one before, and the number would follow from that.
+    // A renewed certificate keeps its key, from which the default serial number would be derived.
     let mut serial = rand::random::<[u8; 16]>();
     serial[0] = (serial[0] & 0x7f) | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     params
 }
 
-/// Repeats the name of a CA to the letter, for verifiers compare bytes.
+/// Reproduces the CA's name exactly, because verifiers compare bytes.
 fn name(certificate: &Certificate) -> Option<DistinguishedName> {
     let mut name = DistinguishedName::new();
     for (kind, tag, text) in certificate.subject_parts()? {

@@ -1,27 +1,27 @@
-//! TLS as etcd has it: the same flags, files and refusals, over rustls.
+//! etcd-compatible TLS and mTLS over rustls: the same flags, files and rejections.
 //!
 //! | | etcd (Go's TLS) | here |
 //! |---|---|---|
-//! | certificate and key | read for each handshake | read again when they have changed |
-//! | CA bundle, revocation list | read once, read each time | read again when they have changed |
-//! | a pair that was replaced half | the handshake fails | the last good pair serves on |
-//! | resumed sessions | never | never: a revoked client would come back in |
+//! | certificate and key | read for each handshake | reloaded when they change |
+//! | CA bundle, revocation list | read once, read each time | reloaded when they change |
+//! | a half-replaced pair | the handshake fails | the last good pair stays in use |
+//! | session resumption | never | never: a revoked client could reconnect |
 //!
 //! | file | what |
 //! |---|---|
-//! | `settings.rs` | what the flags say of one side |
-//! | `acceptor.rs`, `connector.rs` | handshakes of servers and clients |
-//! | `x509/` | certificates and their chains, by Go's rules |
-//! | `trust.rs`, `verify.rs` | whom a CA file vouches for, and who else is kept out |
-//! | `refusal.rs` | why a client wasn't let in, for people |
-//! | `in_use.rs` | which certificates must be renewed in time |
-//! | `addresses.rs` | whether a member's certificate fits the address it comes from |
-//! | `files.rs`, `pem.rs`, `pair.rs` | files, and what is in them |
-//! | `file_content.rs` | what is in them instead |
+//! | `settings.rs` | the TLS flags of one side, clients or peers |
+//! | `acceptor.rs`, `connector.rs` | server and client handshakes |
+//! | `x509/` | certificate parsing and path validation, by Go's rules |
+//! | `trust.rs`, `verify.rs` | trusted CAs; revocation and allow lists |
+//! | `rejection.rs` | explanations of rejected handshakes, for operators |
+//! | `in_use.rs` | the certificates to monitor for expiry |
+//! | `addresses.rs` | a peer's SANs against its source address |
+//! | `files.rs`, `pem.rs`, `pair.rs` | reloading and parsing the files |
+//! | `file_content.rs` | diagnostics for files with the wrong content |
 //! | `generate.rs` | `--auto-tls` |
-//! | `issue.rs` | a CA of one's own, and what it signs |
-//! | `short_rsa.rs` | RSA keys that aws-lc refuses |
-//! | `suites.rs` | Go's names of cipher suites (its other words: `../words.rs`) |
+//! | `issue.rs` | a private CA that issues certificates |
+//! | `short_rsa.rs` | RSA keys that aws-lc rejects |
+//! | `suites.rs` | Go's cipher suite names (its error messages: `../go_errors.rs`) |
 
 mod acceptor;
 mod addresses;

@@ -1,4 +1,4 @@
-//! A certificate with its chain, and its key.
+//! Loads a certificate chain and its private key, and provides them to rustls.
 
 use super::file_content::FileContent;
 use super::files::{Watched, content};
@@ -13,15 +13,15 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The certificate and key that one side shows the other.
+/// The certificate and key that one side presents to the other.
 pub(super) struct Pair {
     key: Arc<CertifiedKey>,
-    /// The fields of the leaf certificate; `None` if they can't be read.
+    /// The parsed leaf certificate; `None` if it is malformed.
     pub leaf: Option<Certificate>,
 }
 
 impl Pair {
-    /// The certificates that can be read, the leaf first.
+    /// The certificates that can be parsed, leaf first.
     pub fn chain(&self) -> Vec<Certificate> {
         self.key.cert.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
     }
@@ -31,7 +31,7 @@ impl Certificate {
     /// Reads the first certificate in a PEM file.
     ///
     /// # Errors
-    /// The file can't be read, or has no certificate that can.
+    /// The file can't be read, or has no valid certificate.
     pub fn of_file(path: &Path) -> Result<Self, TlsError> {
         let file = content(path)?;
         let first = pem::certificates(&file).into_iter().next();
@@ -39,7 +39,7 @@ impl Certificate {
         Self::parse(&first).map_err(|error| TlsError::Malformed { path: path.to_owned(), detail: error.to_string() })
     }
 
-    /// Reads all certificates in a PEM file, but for those that can't be read.
+    /// Reads all certificates in a PEM file, skipping malformed ones.
     ///
     /// # Errors
     /// The file can't be read.
@@ -48,7 +48,7 @@ impl Certificate {
     }
 }
 
-/// Shows whatever pair the files hold at the moment of a handshake.
+/// Presents the pair that the files hold at the time of each handshake.
 #[derive(Debug)]
 pub(super) struct Shown(pub Watched<Pair>);
 
@@ -56,7 +56,7 @@ impl Shown {
     /// Reads the files.
     ///
     /// # Errors
-    /// They hold no pair that can be shown.
+    /// They hold no usable pair.
     pub fn new(files: &PairFiles, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let provider = provider.clone();
         let read = move |paths: &[PathBuf]| read(paths, &provider);
@@ -91,7 +91,7 @@ fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<Pair, TlsError> 
             false => TlsError::NoPem { what: "certificate", path: certificate.clone(), found: FileContent::of(&file) },
         });
     };
-    // One that can't be read may be shown all the same. Whoever is to verify it decides.
+    // A certificate that can't be parsed is still presented. The verifier decides.
     let leaf = Certificate::parse(first).ok();
     let private = private_key(key, provider)?;
     if let (Some(leaf), Some(public)) = (&leaf, private.public_key())
@@ -102,8 +102,7 @@ fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<Pair, TlsError> 
     Ok(Pair { key: Arc::new(CertifiedKey::new(chain.into_iter().map(Into::into).collect(), private)), leaf })
 }
 
-/// Reads a private key. The label says how it is encoded, and is often wrong, so all ways are
-/// tried, as Go does it.
+/// Reads a private key. The PEM label often names the wrong encoding, so all are tried, as in Go.
 fn private_key(path: &Path, provider: &CryptoProvider) -> Result<Arc<dyn SigningKey>, TlsError> {
     let (path, file) = (path.to_owned(), content(path)?);
     let Some(block) = pem::private_key(&file) else { return Err(TlsError::NoPem { what: "key", path, found: FileContent::of(&file) }) };
@@ -123,7 +122,7 @@ mod tests {
     use crate::tls::suites::Suites;
     use crate::tls::x509::tests::answers;
 
-    /// Go finds nothing in these, and everybody else sees a certificate.
+    /// Go finds no certificate in these, but other tools do.
     const LIKE_OTHERS: [&str; 6] = [
         "certificate with old Macs' line ends",
         "certificate with a byte order mark",
@@ -165,7 +164,7 @@ mod tests {
                 path
             });
             let (read, go) = (read(&paths, &provider), answer["error"].as_str());
-            // A certificate that can't be read may be shown: those who verify it decide.
+            // A certificate that can't be parsed may be presented: the verifier decides.
             let is_odd = go.is_some_and(|error| error.starts_with("x509: "));
             let only_looks_different = LIKE_OTHERS.iter().any(|name| answer["sample"] == *name);
             assert_eq!(read.is_ok(), go.is_none() || is_odd || only_looks_different, "{answer}\n{:?}", read.err());

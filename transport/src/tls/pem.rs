@@ -1,17 +1,17 @@
-//! PEM files as people save them: what Go finds there, because etcd has used it, and what only
-//! looks different.
+//! Lenient PEM parser: accepts all that Go does, for compatibility with etcd, and files that differ
+//! only in formatting.
 //!
 //! | in the file | Go | here |
 //! |---|---|---|
-//! | text around the blocks, Windows' line ends, blanks behind lines | taken | taken |
-//! | a byte order mark, UTF-16, blanks before lines | not found | taken |
-//! | old Macs' line ends, `\n` in letters, a block in one line | not found | taken |
-//! | the bytes without PEM (`.der`, `.cer`) | not found | taken by who asks with [`der()`] |
+//! | text around the blocks, CRLF, trailing whitespace | accepted | accepted |
+//! | a byte order mark, UTF-16, leading whitespace | not found | accepted |
+//! | CR line ends, a literal `\n`, a block in one line | not found | accepted |
+//! | raw DER (`.der`, `.cer`) | not found | accepted through [`der()`] |
 //! | another character before `-----BEGIN` | not found | not found |
 //!
-//! A character before a block may mean that somebody has taken it out with it.
+//! A character before a block may mean that it was commented out.
 //!
-//! What can't be taken is named by `file_content.rs`.
+//! `file_content.rs` diagnoses the files that aren't accepted.
 
 use super::x509::{Certificate, Key};
 use base64::Engine;
@@ -19,7 +19,7 @@ use base64::alphabet::STANDARD;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use std::borrow::Cow;
 
-/// Go doesn't look at the bits that are left over in the last letter.
+/// Go ignores the trailing bits of the last base64 character.
 const LETTERS: GeneralPurpose = GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
 const BEGIN: &str = "-----BEGIN ";
@@ -29,11 +29,11 @@ const DASHES: &str = "-----";
 /// One block of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// What the block says that it is: `CERTIFICATE`.
+    /// The block's type, such as `CERTIFICATE`.
     pub label: String,
     /// Lines such as `Proc-Type: 4,ENCRYPTED` before the content.
     pub headers: Vec<String>,
-    /// What it holds.
+    /// The decoded content.
     pub content: Vec<u8>,
 }
 
@@ -53,8 +53,8 @@ impl Block {
         matches!(self.label.as_str(), "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE")
     }
 
-    /// Returns the content without what openssl writes behind a `TRUSTED CERTIFICATE`: for what it
-    /// is trusted. That is no part of it.
+    /// Returns the content without the trust settings that openssl appends to a `TRUSTED
+    /// CERTIFICATE`. They aren't part of the certificate.
     pub(super) fn into_certificate(self) -> Vec<u8> {
         match super::x509::first(&self.content).filter(|_| self.label == "TRUSTED CERTIFICATE") {
             Some(first) => first.to_vec(),
@@ -63,8 +63,8 @@ impl Block {
     }
 }
 
-/// Returns all blocks of a file. They begin with a line of their own; whatever is around them, and
-/// broken blocks, are skipped.
+/// Returns all blocks of a file. Each begins on its own line; surrounding text and broken blocks
+/// are skipped.
 pub fn blocks(file: &[u8]) -> Vec<Block> {
     read(file).0
 }
@@ -107,14 +107,14 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
     (blocks, broken)
 }
 
-/// Blanks of all sorts, quotation marks, and marks that nobody sees: text that was copied from a
-/// page or a variable, or saved by an editor, has them.
+/// Whitespace, quotes and invisible characters, as found in text that was copied from a web page or
+/// a variable, or saved by an editor.
 fn is_blank(letter: char) -> bool {
     letter.is_whitespace() || matches!(letter, '"' | '\'' | '\u{feff}' | '\u{200b}'..='\u{200d}' | '\u{2060}' | '\0')
 }
 
-/// Returns what the file says. Windows saves some files in UTF-16, and who copies a file from JSON
-/// or a variable gets `\n` in two letters.
+/// Decodes the file to a string. Windows saves some files in UTF-16, and a file copied from JSON or
+/// a variable has a literal `\n`.
 fn text(file: &[u8]) -> Cow<'_, str> {
     let wide = |pair: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = file[2..].as_chunks::<2>().0.iter().map(|two| pair(*two)).collect();
@@ -128,8 +128,8 @@ fn text(file: &[u8]) -> Cow<'_, str> {
     if text.contains("-----\\") { text.replace("\\r", "").replace("\\n", "\n").into() } else { text }
 }
 
-/// Returns the bytes of a file that holds them without PEM, as Windows saves certificates: one
-/// sequence of DER, and nothing else.
+/// Returns the content of a raw DER file, as Windows saves certificates: one SEQUENCE and nothing
+/// else.
 pub fn der(file: &[u8]) -> Option<&[u8]> {
     super::x509::first(file).filter(|first| first.len() == file.len())
 }
@@ -143,16 +143,15 @@ pub fn certificates(file: &[u8]) -> Vec<Vec<u8>> {
     }
 }
 
-/// Returns the first private key. What its label says of its encoding is often wrong, so nobody
-/// should rely on it.
+/// Returns the first private key. Its label often names the wrong encoding, so don't rely on it.
 pub fn private_key(file: &[u8]) -> Option<Block> {
     let found = blocks(file).into_iter().find(Block::is_private_key);
     let alone = |der: &[u8]| Block { label: "PRIVATE KEY".into(), headers: Vec::new(), content: der.to_vec() };
     found.or_else(|| der(file).filter(|der| Certificate::parse(der).is_err()).map(alone))
 }
 
-/// Returns a public key, which may stand alone or in a certificate. As with private keys,
-/// labels don't count.
+/// Returns a public key, either bare or from a certificate. As with private keys, labels are
+/// ignored.
 pub fn public_key(file: &[u8]) -> Option<Key> {
     let first = blocks(file).into_iter().next()?.content;
     Certificate::parse(&first).map_or_else(|_| Key::alone(&first), |certificate| Some(certificate.key))

@@ -1,5 +1,5 @@
-//! Says why a client wasn't let in, to whoever looks after it. `words.rs` has Go's words for
-//! programs; here are whose certificate it was and what is wrong with it.
+//! Explains to an operator why a client's handshake was rejected: whose certificate it was and what
+//! is wrong with it. `go_errors.rs` has Go's error messages, which tools match on.
 
 use super::settings::Allowed;
 use super::x509::{Certificate, Refusal};
@@ -12,25 +12,25 @@ use std::sync::Arc;
 use std::task::Poll;
 
 thread_local! {
-    /// The client that this thread has refused last. rustls keeps nothing of a certificate that
-    /// isn't accepted, and its errors have no room for one. But it gives a handshake up in the same
-    /// poll in which it has asked for the verdict.
+    /// The certificate that this thread rejected last. rustls discards a rejected certificate, and
+    /// its errors can't carry one. But it aborts the handshake in the same poll in which it calls
+    /// the verifier.
     static REFUSED: Cell<Option<Refused>> = const { Cell::new(None) };
 }
 
-/// A client's certificate that wasn't accepted.
+/// A rejected client certificate.
 pub(super) struct Refused {
     pub certificate: Arc<Certificate>,
-    /// A sentence; empty if the error says it all.
+    /// Empty if the error is enough.
     pub why: String,
 }
 
-/// Remembers whom this thread refuses, for [`shake`].
+/// Records the certificate that this thread rejects, for [`run_handshake`].
 pub(super) fn note(certificate: Certificate, why: String) {
     REFUSED.set(Some(Refused { certificate: Arc::new(certificate), why }));
 }
 
-/// Does a handshake. If a certificate is refused in it, that comes with the error.
+/// Drives a handshake. If it rejects a certificate, that is returned with the error.
 pub(super) async fn shake<T>(handshake: impl Future<Output = io::Result<T>>) -> Result<T, (io::Error, Option<Refused>)> {
     let mut handshake = pin!(handshake);
     std::future::poll_fn(|cx| {
@@ -44,7 +44,7 @@ pub(super) async fn shake<T>(handshake: impl Future<Output = io::Result<T>>) -> 
     .await
 }
 
-/// Why the way to a trusted CA doesn't count.
+/// Why path validation failed.
 pub(super) fn of_chain(refusal: &Refusal, leaf: &Certificate, trusted: &[PathBuf], now_secs: i64) -> String {
     match refusal {
         Refusal::UnknownAuthority => format!("no CA {} has signed the client's certificate", among(trusted.first())),
@@ -67,19 +67,19 @@ pub(super) fn of_list(list: &[PathBuf], is_readable: bool) -> String {
     }
 }
 
-/// Why the owner of a good certificate isn't let in.
+/// Why a valid certificate isn't allowed.
 pub(super) fn of_owner(allowed: &Allowed) -> String {
     match allowed {
         Allowed::All => String::new(),
         Allowed::CommonNames(names) => {
-            format!("the client's certificate is good, but only the common name {} is let in", names.join(" or "))
+            format!("the client's certificate is valid, but only the common name {} is allowed", names.join(" or "))
         }
-        Allowed::Hosts(hosts) => format!("the client's certificate is good, but only one for {} is let in", hosts.join(" or ")),
+        Allowed::Hosts(hosts) => format!("the client's certificate is valid, but only one for {} is allowed", hosts.join(" or ")),
     }
 }
 
-/// Why a handshake has failed in which no certificate was refused here. `own` is the certificate
-/// that was shown to the client.
+/// Why a handshake failed in which this side rejected no certificate. `own` is the certificate that
+/// was presented to the client.
 pub(super) fn of_handshake(error: &io::Error, own: Option<&Certificate>, trusted: Option<&PathBuf>, now_secs: i64) -> String {
     use AlertDescription::{BadCertificate, CertificateExpired, CertificateRevoked, CertificateUnknown, UnknownCA, UnsupportedCertificate};
     match (error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()), own) {

@@ -1,4 +1,4 @@
-//! What the flags say of one side, clients or peers.
+//! TLS settings of one side, clients or peers, and the errors of loading them.
 
 use super::file_content::FileContent;
 use super::suites::Suites;
@@ -14,19 +14,19 @@ pub struct PairFiles {
     pub key: PathBuf,
 }
 
-/// Which owners of a certificate from a trusted CA are let in.
+/// The allow list for certificates from a trusted CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {
-    /// Everybody.
+    /// All certificates.
     #[default]
     All,
-    /// Owners whose certificate has one of these common names.
+    /// Certificates with one of these common names.
     CommonNames(Vec<String>),
-    /// Owners whose certificate is valid for one of these hosts.
+    /// Certificates that are valid for one of these hosts.
     Hosts(Vec<String>),
 }
 
-/// Protocol versions that are spoken.
+/// The enabled protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     /// TLS 1.2.
@@ -41,26 +41,26 @@ impl Default for Versions {
     }
 }
 
-/// Everything about TLS on one side.
+/// The TLS settings of one side.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The pair that a server shows. A client shows it, too, if there is no `client_pair`.
+    /// The pair that a server presents. A client presents it too, if there is no `client_pair`.
     pub pair: Option<PairFiles>,
-    /// The pair that a client shows.
+    /// The pair that a client presents.
     pub client_pair: Option<PairFiles>,
-    /// The file with the CAs that vouch for the other side. Without it the system's CAs count.
+    /// The CA file for verifying the other side. Without it the system's trust store is used.
     pub trusted_ca: Option<PathBuf>,
-    /// The file with revoked certificates.
+    /// The certificate revocation list (CRL) file.
     pub revoked: Option<PathBuf>,
-    /// Whether a server lets nobody in without a certificate. A CA file alone means the
-    /// same, as in etcd.
+    /// Whether a server requires a client certificate (mTLS). A CA file alone implies this, as in
+    /// etcd.
     pub client_cert_auth: bool,
-    /// Which owners of a valid certificate are let in.
+    /// Which valid certificates are allowed.
     pub allowed: Allowed,
-    /// Whether a client's certificate must fit the address that it comes from.
+    /// Whether a client's certificate must match its source address.
     pub check_addresses: bool,
-    /// Whether servers aren't verified. This is set if the pair was generated, because pairs that
-    /// other members have generated can't be verified.
+    /// Skips server verification. Set with auto TLS, because other members' self-signed
+    /// certificates can't be verified.
     pub trusts_anybody: bool,
     /// Protocol versions.
     pub versions: Versions,
@@ -69,13 +69,13 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether a server asks for a certificate.
+    /// Whether a server requires a client certificate.
     pub fn asks_for_certificates(&self) -> bool {
         self.client_cert_auth || self.trusted_ca.is_some()
     }
 }
 
-/// Why TLS can't be set up; the texts are Go's where it has one.
+/// Why TLS can't be set up; the messages are Go's where it has one.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum TlsError {
@@ -93,8 +93,7 @@ pub enum TlsError {
     #[error("tls: failed to parse private key ({})", found.describe("key", path))]
     Key { path: PathBuf, found: FileContent },
     #[error(
-        "tls: failed to parse private key ({file} has a passphrase: it is encrypted, and nobody can enter the passphrase here. \
-         `openssl pkey -in {file} -out NEW` writes it without one)", file = path.display()
+        "tls: failed to parse private key ({file} has a passphrase: it is encrypted, and the passphrase can't be entered here. `openssl pkey -in {file} -out NEW` writes it without one)", file = path.display()
     )]
     LockedKey { path: PathBuf },
     #[error("{detail} (a certificate in {})", path.display())]
@@ -103,7 +102,7 @@ pub enum TlsError {
     Revoked { path: PathBuf, detail: String },
     #[error("KeyFile and CertFile must both be present")]
     NoPair,
-    #[error("client certificates are asked for, but there is no CA that could vouch for them: --trusted-ca-file names one")]
+    #[error("client certificates are required, but there is no CA to verify them: set --trusted-ca-file")]
     NobodyToTrust,
     #[error("{0}")]
     Rustls(#[from] rustls::Error),

@@ -1,8 +1,7 @@
-//! RSA keys of 1024 to 2047 bits. Go takes them, so old clusters have them, and aws-lc has
-//! only longer ones.
+//! Fallback for RSA keys of 1024 to 2047 bits. Go accepts them, so old clusters have them, but
+//! aws-lc supports only longer ones.
 //!
-//! Whoever can spend a lot on it may find such a key from its public half.
-//! docs/security.md says so.
+//! A well-funded attacker may factor such a key; see docs/security.md.
 
 use super::x509::{Hash, Key, Scheme};
 use rsa::PrivateKey;
@@ -14,19 +13,19 @@ use rustls::sign::{Signer, SigningKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use std::sync::Arc;
 
-/// A private key that aws-lc refuses.
+/// A private key that aws-lc rejects.
 #[derive(Clone, Debug)]
 pub struct ShortKey {
     secret: Arc<PrivateKey>,
-    /// Its public half.
+    /// The public key.
     pub public: Key,
-    /// The public half as certificates have it.
+    /// The public key as a SubjectPublicKeyInfo.
     info: Vec<u8>,
 }
 
 impl ShortKey {
-    /// Reads a key of PKCS#1 or PKCS#8. `None` if it is none, or has less than 1024 or more
-    /// than 2047 bits.
+    /// Parses a PKCS#1 or PKCS#8 key. `None` if it is invalid, or has fewer than 1024 or more than
+    /// 2047 bits.
     pub fn new(der: &[u8]) -> Option<Self> {
         let secret = PrivateKey::from_pkcs1_der(der).or_else(|_| PrivateKey::from_pkcs8_der(der).map_err(|_| ())).ok()?;
         let open = secret.to_public_key();
@@ -50,7 +49,8 @@ impl ShortKey {
     }
 }
 
-/// How such a key signs handshakes, the best first. SHA-512 with a salt doesn't fit into 1024 bits.
+/// The handshake signature schemes for such a key, best first. PSS with SHA-512 doesn't fit into
+/// 1024 bits.
 const SCHEMES: [(SignatureScheme, Scheme); 4] = [
     (SignatureScheme::RSA_PSS_SHA256, Scheme::RsaPss(Hash::Sha256)),
     (SignatureScheme::RSA_PSS_SHA384, Scheme::RsaPss(Hash::Sha384)),

@@ -1,8 +1,8 @@
-//! `--cipher-suites` by Go's names, which are IANA's.
+//! Cipher suite selection: parses `--cipher-suites` by Go's names, which are IANA's.
 //!
-//! Only suites of TLS 1.2 can be chosen, as in Go: the three of TLS 1.3 are always on. rustls has
-//! none of those with CBC, RC4, 3DES or an RSA key exchange; they are known by name, so that an old
-//! configuration is understood, and offered to nobody.
+//! Only TLS 1.2 suites can be chosen, as in Go: the three of TLS 1.3 are always on. rustls has no
+//! suites with CBC, RC4, 3DES or RSA key exchange. Their names are recognized, so that an old
+//! configuration still parses, but they are never offered.
 
 use rustls::CipherSuite;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -43,15 +43,15 @@ const MISSING: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
 ];
 
-/// The cipher suites to offer; the default is all there are.
+/// The cipher suites to offer; the default is all supported ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Suites {
     chosen: Option<Vec<CipherSuite>>,
-    /// Suites that were asked for by name and don't exist here.
+    /// Requested suites that aren't supported.
     pub missing: Vec<String>,
 }
 
-/// Nobody knows a suite of this name. The text is etcd's.
+/// An unknown suite name. The message is etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unexpected TLS cipher suite {0:?}")]
 pub struct UnknownSuite(pub String);
@@ -79,11 +79,11 @@ impl Suites {
         Ok(suites)
     }
 
-    /// Returns the cryptography for a configuration of rustls.
+    /// Returns the crypto provider for a rustls configuration.
     ///
-    /// The key exchanges are listed here, because rustls' own order puts P-384 first for clients
-    /// without ML-KEM (Go before 1.24, most other languages). That costs them another round trip
-    /// and a slow curve in every handshake. Among these three the client's order decides.
+    /// The key exchange groups are listed here, because rustls' own order puts P-384 first for
+    /// clients without ML-KEM (Go before 1.24, most other languages). That costs them another round
+    /// trip and a slow curve in every handshake. Among these three the client's order decides.
     pub(super) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = aws_lc_rs::default_provider();
         provider.kx_groups = vec![aws_lc_rs::kx_group::X25519MLKEM768, aws_lc_rs::kx_group::X25519, aws_lc_rs::kx_group::SECP256R1];

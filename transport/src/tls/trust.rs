@@ -1,4 +1,4 @@
-//! Reads whom a CA file trusts.
+//! Loads the trust anchors from a CA file or the system's trust store.
 
 use super::file_content::FileContent;
 use super::files::{Watched, content};
@@ -8,14 +8,14 @@ use super::x509::{Certificate, Roots};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Reads the certificates of a PEM file, or without a file those that this machine trusts.
+/// Reads the certificates of a PEM file or, without a file, the system's trust store.
 ///
 /// # Errors
 /// The file can't be read, holds no certificate, or holds a malformed one.
 pub(super) fn roots(file: Option<&Path>) -> Result<Watched<Roots>, TlsError> {
     let read = |paths: &[PathBuf]| match paths.first() {
         Some(path) => chosen(path).map(Roots::new),
-        // Nobody has chosen these one by one, so one that can't be read is no reason to stop.
+        // The operator didn't choose these, so a malformed one is skipped.
         None => Ok(Roots::new(rustls_native_certs::load_native_certs().certs.iter().filter_map(|der| Certificate::parse(der).ok()))),
     };
     Watched::new(file.map(Path::to_owned).into_iter().collect(), read)
@@ -32,14 +32,14 @@ fn chosen(path: &Path) -> Result<Vec<Certificate>, TlsError> {
             Ok(certificate) => {
                 if !certificate.is_valid_at(now_secs) {
                     let common_name = &certificate.common_name;
-                    tracing::warn!(common_name, file = %path.display(), "a CA isn't valid at this time; it vouches for nobody");
+                    tracing::warn!(common_name, file = %path.display(), "a CA isn't valid at this time; certificates that it signed are rejected");
                 }
                 found.push(certificate);
             }
             Err(error) if is_certificate => {
                 return Err(TlsError::Malformed { path: path.to_owned(), detail: error.to_string() });
             }
-            // A key, say, that somebody keeps in the same file.
+            // For example a key in the same file.
             Err(_) => {}
         }
     }
@@ -59,15 +59,15 @@ mod tests {
             std::fs::write(&path, answer["value"]["trusted"].as_str().expect("a text")).expect("it writes");
             let found = chosen(&path).map(|found| found.into_iter().map(|one| one.common_name).collect::<Vec<_>>());
             match (&answer["value"]["found"], found) {
-                // etcd starts with an empty file, and lets nobody in.
+                // etcd starts with an empty file, and rejects all clients.
                 (go, Err(error)) if go.as_array().is_some_and(Vec::is_empty) => {
                     assert!(matches!(error, TlsError::NoPem { .. }), "{answer}")
                 }
-                // Go finds nobody where only a mark or a blank is in the way.
+                // Go finds nothing after a byte order mark or leading whitespace.
                 (go, Ok(found)) if go.as_array().is_some_and(Vec::is_empty) => assert_eq!(found, ["one"], "{answer}"),
                 (go, found) if go.is_array() => assert_eq!(*go, serde_json::json!(found.expect("Go reads it")), "{answer}"),
-                // A key beside the certificates is nobody whom one could trust, so it does no harm.
-                // Nor does what openssl adds to one.
+                // A key beside the certificates is no trust anchor, so it is harmless. So are
+                // openssl's trust settings.
                 (_, found) => {
                     let is_harmless = |name: &str| name.contains("its key") || name.ends_with("what openssl adds");
                     assert!(found.is_err() || answer["sample"].as_str().is_some_and(is_harmless), "{answer}");

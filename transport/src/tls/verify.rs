@@ -1,5 +1,5 @@
-//! Decides who is let in: a trusted CA has signed the certificate, it isn't revoked, and its
-//! owner is allowed.
+//! Certificate verifier for rustls: the certificate must chain to a trusted CA, must not be
+//! revoked, and must pass the allow list.
 
 use super::file_content::FileContent;
 use super::files::{Watched, content};
@@ -24,8 +24,8 @@ use std::sync::Arc;
 pub(super) struct Verifier {
     schemes: Vec<SignatureScheme>,
     roots: Watched<Roots>,
-    /// The serial numbers that are revoked. While the list can't be read, it could hold any, so
-    /// all are refused.
+    /// The revoked serial numbers. While the CRL is unreadable, all certificates are rejected (fail
+    /// closed).
     revoked: Option<Watched<Option<HashSet<Vec<u8>>>>>,
     allowed: Allowed,
     trusts_anybody: bool,
@@ -49,7 +49,8 @@ impl Verifier {
         }))
     }
 
-    /// Checks what the other side has shown. A server is asked for by its `host`.
+    /// Verifies the certificates that the other side presented. `host` is set when that is a
+    /// server.
     fn check(&self, leaf: &[u8], sent: &[CertificateDer<'_>], host: Option<&str>, now: UnixTime) -> Result<(), Error> {
         let leaf = parse(leaf)?;
         let sent = sent.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
@@ -60,12 +61,12 @@ impl Verifier {
         Err(error)
     }
 
-    /// Returns with the error why a client isn't let in.
+    /// Verifies the parsed certificates. An error comes with an explanation for the operator.
     fn judge(&self, leaf: &Certificate, sent: &[Certificate], host: Option<&str>, now_secs: i64) -> Result<(), (Error, String)> {
         verify(leaf, sent, &self.roots.get(), host, now_secs)
             .map_err(|refusal| (refused(&refusal, host.is_some()), refusal::of_chain(&refusal, leaf, self.roots.paths(), now_secs)))?;
-        // A revocation list counts whoever has issued it, and for each certificate that was
-        // sent, as in etcd.
+        // As in etcd, a CRL applies regardless of its issuer, and to every certificate that was
+        // sent.
         if let Some(file) = &self.revoked {
             let list = file.get();
             let is_revoked = |one: &Certificate| (*list).as_ref().is_none_or(|serials| serials.contains(&one.serial));
@@ -82,7 +83,7 @@ impl Verifier {
         if is_allowed { Ok(()) } else { Err((CertificateError::NotValidForName.into(), refusal::of_owner(&self.allowed))) }
     }
 
-    /// The CAs that vouch for the other side, if anybody must.
+    /// The trusted CAs, unless verification is skipped.
     pub fn in_use(&self) -> Vec<InUse> {
         if self.trusts_anybody { Vec::new() } else { in_use::trusted(&self.roots) }
     }
@@ -97,8 +98,8 @@ fn parse(der: &[u8]) -> Result<Certificate, Error> {
     Certificate::parse(der).map_err(|malformed| bad_certificate(malformed.to_string()))
 }
 
-/// Returns the error after which rustls sends the alert that Go sends. A client of Go's has only
-/// one for all that is wrong with a server.
+/// Returns the error that makes rustls send the same alert as Go. A Go client has only one alert
+/// for all server certificate errors.
 fn refused(refusal: &Refusal, is_server: bool) -> Error {
     match refusal {
         Refusal::UnknownAuthority if !is_server => CertificateError::UnknownIssuer.into(),
@@ -107,8 +108,8 @@ fn refused(refusal: &Refusal, is_server: bool) -> Error {
     }
 }
 
-/// rustls derives the alert from the kind of an error. This is the only one that becomes
-/// `bad certificate` and has room for a text.
+/// rustls derives the alert from the error's kind. This is the only kind that becomes `bad
+/// certificate` and can carry a message.
 fn bad_certificate(text: String) -> Error {
     let expected = ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED));
     CertificateError::NotValidForNameContext { expected, presented: vec![text] }.into()
@@ -126,7 +127,7 @@ fn read_revoked(path: &Path) -> Result<HashSet<Vec<u8>>, TlsError> {
     })
 }
 
-/// Checks that the owner of a certificate has signed this handshake. rustls could do it only for
+/// Verifies the handshake signature with the certificate's key. rustls can do that only for
 /// certificates that it would accept itself.
 fn check_handshake(
     message: &[u8],
@@ -141,7 +142,7 @@ fn check_handshake(
     }
 }
 
-/// Returns what a name means in TLS 1.2, where a curve may go with any hash.
+/// Maps a signature scheme in TLS 1.2, where a curve may go with any hash.
 fn scheme12(name: SignatureScheme) -> Option<Scheme> {
     Some(match name {
         SignatureScheme::RSA_PKCS1_SHA256 => Scheme::Rsa(Hash::Sha256),
@@ -151,7 +152,7 @@ fn scheme12(name: SignatureScheme) -> Option<Scheme> {
     })
 }
 
-/// Returns what a name means in TLS 1.3, where PKCS#1 v1.5 is gone.
+/// Maps a signature scheme in TLS 1.3, which has no PKCS#1 v1.5.
 fn scheme13(name: SignatureScheme) -> Option<Scheme> {
     Some(match name {
         SignatureScheme::RSA_PSS_SHA256 => Scheme::RsaPss(Hash::Sha256),
@@ -165,7 +166,7 @@ fn scheme13(name: SignatureScheme) -> Option<Scheme> {
     })
 }
 
-/// Implements the methods that verify signatures. Both traits ask for them, and they are the same
+/// Implements the signature verification methods, which both traits require and which are the same
 /// for both sides.
 macro_rules! verifies_signatures {
     () => {
@@ -192,7 +193,7 @@ macro_rules! verifies_signatures {
 }
 
 impl ClientCertVerifier for Verifier {
-    /// The server gives no hints, so a client shows what it has.
+    /// The server sends no CA hints, so a client presents whatever certificate it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

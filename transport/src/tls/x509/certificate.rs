@@ -1,7 +1,6 @@
-//! What a certificate says (RFC 5280, section 4).
+//! X.509 certificate parser (RFC 5280, section 4).
 //!
-//! What nobody here asks for isn't read: addresses of revocation lists, for example,
-//! may be malformed.
+//! Unused fields aren't parsed: CRL distribution points, for example, may be malformed.
 
 use super::der::{self, BOOLEAN, Fields, INTEGER, OCTETS, SEQUENCE, SET, compound, simple};
 use super::limits::Limits;
@@ -12,55 +11,53 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 use std::ops::Range;
 
-/// Identifiers, as DER has them. Those of extensions begin with 2.5.29.
+/// DER-encoded OIDs. Those of extensions begin with 2.5.29.
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const EXTENSION: [u8; 2] = [0x55, 0x1d];
 /// 1.3.6.1.5.5.7.1.1
 const AUTHORITY_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
 
-/// A certificate that was read, and nothing more: whether to trust it is another question.
+/// A parsed certificate, not yet verified.
 #[derive(Clone, Debug)]
 pub struct Certificate {
     /// The common name of its subject; the last one, as in Go. Empty if there is none.
     pub common_name: String,
-    /// Host names it is valid for.
+    /// Its DNS SANs.
     pub hosts: Vec<String>,
-    /// Addresses it is valid for.
+    /// Its IP SANs.
     pub addresses: Vec<IpAddr>,
-    /// Begin and end of its validity, in seconds since 1970.
+    /// Start and end of its validity, in Unix seconds.
     pub valid_secs: (i64, i64),
     /// The serial number, big-endian and without leading zeros.
     pub(in crate::tls) serial: Vec<u8>,
-    /// The certificate as it came.
+    /// The DER encoding.
     pub(super) whole: Vec<u8>,
-    /// Which part of it its issuer has signed, and how.
+    /// The range of the signed part (TBSCertificate), and the signature.
     pub(super) signed: Range<usize>,
     pub(super) scheme: Option<Scheme>,
     pub(super) signature: Vec<u8>,
     pub(super) issuer: Vec<u8>,
     pub(super) subject: Vec<u8>,
-    /// Its public key, and how that is encoded.
+    /// Its public key, parsed and encoded.
     pub(in crate::tls) key: Key,
     pub(in crate::tls) encoded_key: Vec<u8>,
     pub(super) version: u64,
-    /// Whether it is a CA's, and how many others may stand below it before the last one. `None` if
-    /// it doesn't say.
+    /// Basic constraints, if present: the CA flag and the path length constraint.
     pub(super) authority: Option<(bool, Option<u64>)>,
     /// Whether its key may sign certificates.
     pub(super) may_sign: bool,
-    /// What it may be used for; nothing means everything.
+    /// Extended key usages; empty allows all.
     pub(super) uses: Vec<Vec<u8>>,
     pub(super) key_id: Vec<u8>,
     pub(super) issuer_key_id: Vec<u8>,
-    /// The names beside its subject as they are encoded, and those that are neither
-    /// hosts nor addresses.
+    /// The encoded SAN extension, and the SANs that are neither hosts nor addresses.
     pub(super) names: Option<Vec<u8>>,
     pub(super) emails: Vec<String>,
     pub(super) uris: Vec<String>,
-    /// Which names it may sign.
+    /// Name constraints.
     pub(super) limits: Option<Limits>,
     pub(super) policies: Policies,
-    /// Whether it has something that must be understood, and isn't.
+    /// Whether it has a critical extension that isn't supported.
     pub(super) is_beyond_us: bool,
 }
 
@@ -74,44 +71,43 @@ impl PartialEq for Certificate {
 impl Eq for Certificate {}
 
 impl Certificate {
-    /// Returns whose certificate it is, as `CN=a,O=b`; or, if its subject is empty, for which hosts
-    /// and addresses it is.
+    /// Returns the subject, as `CN=a,O=b`; or the hosts and addresses, if the subject is empty.
     pub fn subject(&self) -> String {
         let hosts = self.hosts.iter().cloned().chain(self.addresses.iter().map(ToString::to_string));
         Some(names::written(&self.subject)).filter(|subject| !subject.is_empty()).unwrap_or_else(|| names::listed(hosts))
     }
 
-    /// Returns who has signed it, as `CN=ca,O=b`.
+    /// Returns the issuer, as `CN=ca,O=b`.
     pub fn issuer(&self) -> String {
         names::written(&self.issuer)
     }
 
-    /// The parts of its subject, as [`names::parts`] has them.
+    /// The attributes of its subject; see [`names::parts`].
     pub(in crate::tls) fn subject_parts(&self) -> Option<Vec<names::Part>> {
         names::parts(&self.subject)
     }
 
-    /// What tells its key from others; empty if it doesn't say.
+    /// The subject key identifier; empty if absent.
     pub(in crate::tls) fn key_id(&self) -> &[u8] {
         &self.key_id
     }
 
-    /// When it begins to be valid, as `2027-01-01T00:00:00Z`.
+    /// The start of its validity, as `2027-01-01T00:00:00Z`.
     pub fn begins(&self) -> String {
         names::date(self.valid_secs.0)
     }
 
-    /// When it ends, as [`Self::begins`].
+    /// Its expiry, formatted like [`Self::not_before`].
     pub fn ends(&self) -> String {
         names::date(self.valid_secs.1)
     }
 
-    /// Whether its owner has signed it.
+    /// Whether its issuer equals its subject.
     pub(in crate::tls) fn is_self_signed(&self) -> bool {
         self.issuer == self.subject
     }
 
-    /// Reads a certificate; the error says what is malformed.
+    /// Parses a certificate; the error names the malformed part.
     pub(in crate::tls) fn parse(whole: &[u8]) -> Result<Self, Malformed> {
         let outer = &mut Fields(whole);
         let parts = &mut outer.inside(SEQUENCE).ok_or(Malformed("malformed certificate"))?;
@@ -171,17 +167,17 @@ impl Certificate {
             policies: Policies::default(),
             is_beyond_us: false,
         };
-        // Versions before 3 have no extensions. What stands there all the same isn't looked at.
+        // Versions before 3 have no extensions. Any that are present are ignored.
         if certificate.version == 3 {
             certificate.read_extensions(*body).ok_or(Malformed("malformed extensions"))??;
         }
         Ok(certificate)
     }
 
-    /// The outer `None` means that the list of extensions can't be read, the error that
-    /// one of them can't.
+    /// The outer `None` means that the list of extensions is malformed, the error that one of them
+    /// is.
     fn read_extensions(&mut self, mut rest: Fields<'_>) -> Option<Result<(), Malformed>> {
-        // Two numbers that tell owners of the same name apart. Nobody uses them.
+        // The issuer and subject unique ids, which are unused.
         rest.optional(simple(1))?;
         rest.optional(simple(2))?;
         let Some(extensions) = rest.optional(compound(3))? else { return Some(Ok(())) };
@@ -211,7 +207,7 @@ impl Certificate {
         }
         match kind {
             14 if !is_critical => self.key_id = value.content(OCTETS)?.to_vec(),
-            // An empty usage allows everything. Signing certificates is the sixth bit.
+            // An empty key usage allows everything. `keyCertSign` is the sixth bit.
             15 => self.may_sign = value.bits().map(|bits| bits.iter().all(|byte| *byte == 0) || bits[0] & 4 != 0)?,
             17 => return self.read_names(value),
             19 => {
@@ -225,7 +221,7 @@ impl Certificate {
                 self.limits = Some(limits);
                 return Some(is_known);
             }
-            // Where revocation lists are. etcd has a file for them.
+            // CRL distribution points. etcd uses a CRL file instead.
             31 => {}
             32 | 33 | 36 | 54 => self.policies.read(kind, value)?,
             35 if !is_critical => self.issuer_key_id = value.inside(SEQUENCE)?.optional(simple(0))?.unwrap_or_default().to_vec(),
@@ -265,7 +261,7 @@ impl Certificate {
     }
 }
 
-/// Reads a name and returns its last common name.
+/// Parses a distinguished name and returns its last common name.
 fn common_name(name: &[u8]) -> Result<String, Malformed> {
     let mut common_name = String::new();
     let mut read = || {

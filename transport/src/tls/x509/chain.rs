@@ -1,19 +1,19 @@
-//! The way from a certificate to one that is trusted (RFC 5280, section 6).
+//! Certification path building and validation (RFC 5280, section 6).
 //!
-//! Whoever sent the certificates may have sent useless ones, in any order. So each that has the
-//! right name is tried as the issuer, those first that are trusted.
+//! The peer may have sent irrelevant certificates, in any order. So every certificate with a
+//! matching name is tried as the issuer, trusted ones first.
 
 use super::{Certificate, policies};
 use std::collections::{HashMap, HashSet};
 
-/// How many issuers are tried for one question, as in Go. Each may cost a signature check.
+/// Maximum number of issuers tried per verification, as in Go. Each may cost a signature check.
 const TRIES_MAX: u32 = 100;
-/// Extended usages: 1.3.6.1.5.5.7.3.1 and 2, and 2.5.29.37.0.
+/// Extended key usages: 1.3.6.1.5.5.7.3.1 and 2, and 2.5.29.37.0.
 const SERVERS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENTS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 const ANYTHING: &[u8] = &[0x55, 0x1d, 37, 0];
 
-/// Why a certificate isn't trusted, in Go's words.
+/// Why a certificate isn't trusted, with Go's messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("x509: certificate signed by unknown authority")]
@@ -38,7 +38,7 @@ pub enum Refusal {
     Host(String),
 }
 
-/// The certificates that are trusted.
+/// The trust anchors.
 #[derive(Debug, Default)]
 pub struct Roots {
     by_subject: HashMap<Vec<u8>, Vec<Certificate>>,
@@ -62,15 +62,15 @@ impl Roots {
     }
 }
 
-/// Checks whether a certificate leads to a trusted one over others that were `sent` with it. With a
-/// host it is a server's, otherwise a client's.
+/// Checks that a certificate chains to a trust anchor through the intermediates that were `sent`
+/// with it. With a host it is verified as a server's, otherwise as a client's.
 pub fn verify(leaf: &Certificate, sent: &[Certificate], roots: &Roots, host: Option<&str>, now_secs: i64) -> Result<(), Refusal> {
     leaf.is_usable(now_secs)?;
     if let Some(host) = host.filter(|host| !leaf.is_for(host)) {
         return Err(Refusal::Host(leaf.is_for_others(host)));
     }
     let usage = if host.is_some() { SERVERS } else { CLIENTS };
-    // Self-signed certificates are used in this way, whether they are a CA's or not.
+    // This is how self-signed certificates are trusted, whether they are CAs or not.
     if roots.listed.contains(&leaf.whole) {
         return judge(&[leaf], usage);
     }
@@ -84,18 +84,18 @@ struct Search<'a> {
     usage: &'static [u8],
     now_secs: i64,
     tries_left: u32,
-    /// Why the first issuer that has signed something didn't count.
+    /// Why the first issuer with a valid signature was rejected.
     refusal: Option<Refusal>,
 }
 
 impl<'a> Search<'a> {
-    /// Whether the chain can be continued up to a root.
+    /// Whether the chain can be extended to a root.
     fn goes_on(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(last) = chain.last().copied() else { return false };
         let trusted = self.roots.by_subject.get(&last.issuer).into_iter().flatten();
         let sent = self.sent.iter().filter(|sent| sent.subject == last.issuer);
         let mut issuers: Vec<(bool, &Certificate)> = trusted.map(|root| (true, root)).chain(sent.map(|sent| (false, sent))).collect();
-        // Of many with the same name the one with the right identifier is tried first.
+        // Among issuers with the same name, try the one with the matching key id first.
         issuers.sort_by_key(|(is_root, issuer)| {
             let is_silent = issuer.key_id.is_empty() || last.issuer_key_id.is_empty();
             (!is_root, issuer.key_id != last.issuer_key_id, !is_silent)
@@ -130,15 +130,15 @@ impl<'a> Search<'a> {
 }
 
 impl Certificate {
-    /// Whether its owner may have signed another certificate, and has.
+    /// Whether it is allowed to sign certificates, and has signed `other`.
     fn has_signed(&self, other: &Self) -> bool {
-        // Only a certificate of version 3 can say that it is a CA's.
+        // Only a version 3 certificate can have basic constraints.
         let is_ca = self.authority.map_or(self.version < 3, |(is_ca, _)| is_ca);
         let signed = &other.whole[other.signed.clone()];
         is_ca && self.may_sign && other.scheme.is_some_and(|scheme| self.key.has_signed(signed, scheme, &other.signature))
     }
 
-    /// Checks what holds for each certificate of a chain.
+    /// The checks that apply to every certificate of a chain.
     fn is_usable(&self, now_secs: i64) -> Result<(), Refusal> {
         match self.is_beyond_us {
             true => Err(Refusal::BeyondUs),
@@ -147,8 +147,8 @@ impl Certificate {
         }
     }
 
-    /// Checks whether it may stand above a chain with so many CAs in it. One that isn't trusted
-    /// itself must say that it is a CA's.
+    /// Checks that it may be the issuer above a chain with `cas` intermediates. Unless it is a
+    /// root, it must have basic constraints.
     fn may_follow(&self, cas: usize, is_root: bool, now_secs: i64) -> Result<(), Refusal> {
         self.is_usable(now_secs)?;
         match self.authority {
@@ -159,13 +159,12 @@ impl Certificate {
     }
 }
 
-/// Two CAs that have signed each other would lead in a circle. They are the same ones if names and
-/// key are the same.
+/// Loop detection for cross-signed CAs. Certificates count as the same if their names and key are.
 fn is_in(issuer: &Certificate, chain: &[&Certificate]) -> bool {
     chain.iter().any(|one| one.subject == issuer.subject && one.encoded_key == issuer.encoded_key && one.names == issuer.names)
 }
 
-/// Checks what holds for a whole chain, whose last certificate is trusted.
+/// The checks that apply to a whole chain, which ends at a trust anchor.
 fn judge(chain: &[&Certificate], usage: &[u8]) -> Result<(), Refusal> {
     let allows =
         |certificate: &&Certificate| certificate.uses.is_empty() || certificate.uses.iter().any(|own| own == usage || own == ANYTHING);

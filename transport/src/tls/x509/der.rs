@@ -1,4 +1,4 @@
-//! Fields of DER (X.690), one after the other.
+//! A minimal sequential DER reader (X.690).
 
 use der::{Decode, Length};
 use std::net::IpAddr;
@@ -14,18 +14,17 @@ pub const LONG_TIME: u8 = 0x18;
 pub const SEQUENCE: u8 = 0x30;
 pub const SET: u8 = 0x31;
 
-/// The tag `[number]` of a simple value.
+/// The context-specific tag `[number]` of a primitive value.
 pub const fn simple(number: u8) -> u8 {
     0x80 | number
 }
 
-/// The tag `[number]` of what has fields itself.
+/// The context-specific tag `[number]` of a constructed value.
 pub const fn compound(number: u8) -> u8 {
     0xa0 | number
 }
 
-/// What is left of a structure. All its methods return `None` for what isn't DER, or isn't
-/// what was asked for.
+/// The unread rest of a structure. All methods return `None` for invalid DER or an unexpected tag.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a>(pub &'a [u8]);
 
@@ -49,7 +48,7 @@ impl<'a> Fields<'a> {
         let (content, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
         let whole = &self.0[..self.0.len() - rest.len()];
         self.0 = rest;
-        // Tags from 31 on take more than one byte. Nothing in a certificate has such a one.
+        // Tags from 31 on take more than one byte. Certificates have none.
         (tag & 0x1f != 0x1f).then_some(Field { tag: *tag, content, whole })
     }
 
@@ -70,29 +69,29 @@ impl<'a> Fields<'a> {
         if self.0.first() == Some(&tag) { self.content(tag).map(Some) } else { Some(None) }
     }
 
-    /// A number without a sign, big-endian and without leading zeros.
+    /// An unsigned INTEGER, big-endian and without leading zeros.
     pub fn number(&mut self) -> Option<&'a [u8]> {
         unsigned(self.content(INTEGER)?)
     }
 
-    /// An object identifier, as it is encoded.
+    /// An encoded object identifier (OID).
     pub fn identifier(&mut self) -> Option<&'a [u8]> {
-        // Numbers below 2^31 in groups of seven bits, as short as can be.
+        // Arcs below 2^31, minimally encoded in groups of seven bits.
         let fits = |number: &[u8]| number[0] != 0x80 && (number.len() < 5 || number.len() == 5 && number[0] < 0x88);
         let found = self.content(IDENTIFIER)?;
         let is_whole = found.last().is_some_and(|last| last & 0x80 == 0);
         (is_whole && found.split_inclusive(|byte| byte & 0x80 == 0).all(fits)).then_some(found)
     }
 
-    /// Bits, the first of them in the highest place of the first byte.
+    /// A BIT STRING, most significant bit first.
     pub fn bits(&mut self) -> Option<&'a [u8]> {
         let (unused, bytes) = self.content(BITS)?.split_first()?;
         let last = bytes.last().copied().unwrap_or(if *unused == 0 { 0 } else { 0xff });
         (*unused < 8 && last & ((1 << unused) - 1) == 0).then_some(bytes)
     }
 
-    /// A time, in seconds since 1970. A time may name another zone than UTC, and a short one may
-    /// leave out its seconds: DER forbids both, and Go takes them.
+    /// A time, in Unix seconds. It may have a zone other than UTC, and a UTCTime may omit its
+    /// seconds: DER forbids both, but Go accepts them.
     pub fn time(&mut self) -> Option<i64> {
         let Field { tag, content, .. } = self.any()?;
         let zone_at = content.iter().position(|byte| !byte.is_ascii_digit())?;
@@ -118,7 +117,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Reads the content of an INTEGER, which must be as short as it can be.
+/// Reads the content of an INTEGER, which must be minimally encoded.
 pub fn unsigned(content: &[u8]) -> Option<&[u8]> {
     match content {
         [] | [0x80..=0xff, ..] | [0, 0..0x80, ..] => None,
@@ -127,7 +126,7 @@ pub fn unsigned(content: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Reads the content of an INTEGER that isn't large.
+/// Reads the content of an INTEGER that fits into 64 bits.
 pub fn small(content: &[u8]) -> Option<u64> {
     let bytes = unsigned(content).filter(|bytes| bytes.len() <= 8)?;
     Some(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
@@ -142,7 +141,7 @@ pub fn truth(content: &[u8]) -> Option<bool> {
     }
 }
 
-/// Reads a text of a name, which has one of many kinds.
+/// Reads a string of a distinguished name, in any of its string types.
 pub fn text(field: &Field<'_>) -> Option<String> {
     let all = |allowed: fn(&u8) -> bool| {
         field.content.iter().all(allowed).then(|| field.content.iter().map(|byte| char::from(*byte)).collect::<String>())
@@ -150,9 +149,9 @@ pub fn text(field: &Field<'_>) -> Option<String> {
     match field.tag {
         0x0c => String::from_utf8(field.content.to_vec()).ok(),
         0x12 => all(|byte| byte.is_ascii_digit() || *byte == b' '),
-        // `*` and `&` don't belong there, and many have them.
+        // `*` and `&` aren't allowed in a PrintableString, but are common.
         0x13 => all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
-        // Teletex is older than Unicode, and whoever writes it means Latin 1.
+        // TeletexString predates Unicode, and is Latin-1 in practice.
         0x14 => all(|_| true),
         0x16 => all(u8::is_ascii),
         0x1e => {
@@ -168,7 +167,7 @@ pub fn text(field: &Field<'_>) -> Option<String> {
     }
 }
 
-/// Reads an address of a certificate.
+/// Reads an IP address.
 pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

@@ -1,10 +1,10 @@
-//! Which hosts a certificate is for (RFC 6125, as Go reads it).
+//! Hostname verification (RFC 6125, as Go implements it).
 
 use super::Certificate;
 use std::net::IpAddr;
 
 impl Certificate {
-    /// Whether it is for this host, which may be an address. Its common name doesn't count.
+    /// Whether it is valid for this host name or IP address. The common name is ignored.
     pub(in crate::tls) fn is_for(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if let Ok(address) = bare.parse::<IpAddr>() {
@@ -13,12 +13,12 @@ impl Certificate {
         let complete = host.strip_suffix('.').unwrap_or(host);
         self.hosts.iter().any(|pattern| match is_host(complete, false) && is_host(pattern, true) {
             true => matches(pattern, complete),
-            // What isn't a host name can still be the very same text.
+            // An invalid host name can still match exactly.
             false => !pattern.is_empty() && pattern != "." && pattern.eq_ignore_ascii_case(host),
         })
     }
 
-    /// Says in Go's words for whom it is, if not for this host.
+    /// Go's error message for a certificate that isn't valid for this host.
     pub(in crate::tls) fn is_for_others(&self, host: &str) -> String {
         let is_address = host.parse::<IpAddr>().is_ok();
         let addresses = self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -35,7 +35,7 @@ impl Certificate {
     }
 }
 
-/// A `*` stands for the whole first label, and for one only.
+/// A `*` matches exactly one label, the whole first one.
 fn matches(pattern: &str, host: &str) -> bool {
     match (pattern.strip_prefix("*."), host.split_once('.')) {
         (Some(domain), Some((_, rest))) => domain.eq_ignore_ascii_case(rest),

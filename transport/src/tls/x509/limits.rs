@@ -1,21 +1,21 @@
-//! Which names a CA may sign (RFC 5280, section 4.2.1.10).
+//! Name constraints: which names a CA may sign (RFC 5280, section 4.2.1.10).
 
 use super::Certificate;
 use super::der::{Fields, SEQUENCE, address, compound, simple};
 use std::net::IpAddr;
 
-/// How many comparisons one CA may cost. Both sides of them come from the other side
-/// of a connection.
+/// Maximum number of comparisons per CA. The remote side controls both the names and the
+/// constraints.
 const COMPARISONS_MAX: usize = 250_000;
 
-/// Names that are permitted, and those that are excluded.
+/// The permitted and the excluded subtrees.
 #[derive(Clone, Debug, Default)]
 pub struct Limits {
     permitted: Trees,
     excluded: Trees,
 }
 
-/// Each name stands for all that is below it.
+/// Each name covers all names below it.
 #[derive(Clone, Debug, Default)]
 struct Trees {
     hosts: Vec<String>,
@@ -26,8 +26,8 @@ struct Trees {
 }
 
 impl Limits {
-    /// Returns the limits, and whether all kinds of names in them are known. `None` if
-    /// they are malformed.
+    /// Returns the constraints, and whether all their name types are supported. `None` if they are
+    /// malformed.
     pub fn parse(mut value: Fields<'_>) -> Option<(Self, bool)> {
         let both = &mut value.inside(SEQUENCE)?;
         let (permitted, excluded) = (both.optional(compound(0))?.unwrap_or_default(), both.optional(compound(1))?.unwrap_or_default());
@@ -38,7 +38,7 @@ impl Limits {
         Some((Self { permitted: permitted.0, excluded: excluded.0 }, permitted.1 && excluded.1))
     }
 
-    /// Whether a certificate has only names that it may have.
+    /// Whether all names of a certificate satisfy the constraints.
     pub fn allow(&self, certificate: &Certificate) -> bool {
         let Certificate { hosts, addresses, emails, uris, .. } = certificate;
         let names = hosts.len() + addresses.len() + emails.len() + uris.len();
@@ -50,7 +50,7 @@ impl Limits {
         };
         let (permitted, excluded) = (&self.permitted, &self.excluded);
         let allows_host = |host: &String| {
-            // `*.a.b` stands for `x.a.b`, too, which may be excluded.
+            // `*.a.b` also matches `x.a.b`, which may be excluded.
             let stands_for = |tree: &String| {
                 let parent = tree.split_once('.').map_or("", |(_, parent)| parent);
                 host.split_once('.').is_some_and(|(first, rest)| first.starts_with('*') && parent.eq_ignore_ascii_case(rest))
@@ -80,7 +80,7 @@ impl Trees {
         while !trees.is_empty() {
             let name = trees.inside(SEQUENCE)?.any()?;
             let text = || name.content.is_ascii().then(|| String::from_utf8_lossy(name.content).into_owned());
-            // A dot before a domain means all that is below it, without itself.
+            // A leading dot means all subdomains, but not the domain itself.
             let domain =
                 || text().filter(|domain| domain.is_empty() || is_domain(domain.strip_prefix('.').unwrap_or(domain)) && domain != ".");
             match name.tag ^ simple(0) {
@@ -102,7 +102,7 @@ impl Trees {
     }
 }
 
-/// Whether a name is that of the tree, or below it. An empty tree holds everything.
+/// Whether a name is the subtree's, or below it. An empty subtree matches everything.
 fn is_below(tree: &str, name: &str) -> bool {
     let Some(at) = name.len().checked_sub(tree.len()) else { return false };
     let ends_so = name.as_bytes()[at..].eq_ignore_ascii_case(tree.as_bytes());
@@ -117,7 +117,7 @@ fn is_in(address: IpAddr, network: IpAddr, mask: IpAddr) -> bool {
     }
 }
 
-/// Whether all ones stand before all zeros.
+/// Whether all ones precede all zeros.
 fn is_mask(mask: &IpAddr) -> bool {
     match mask {
         IpAddr::V4(mask) => mask.to_bits().leading_ones() == mask.to_bits().count_ones(),
@@ -125,20 +125,20 @@ fn is_mask(mask: &IpAddr) -> bool {
     }
 }
 
-/// Whether a text can be a domain. Go is generous here: certificates have underscores,
-/// stars and more.
+/// Whether a string can be a domain. Go is lenient here: certificates have underscores, asterisks
+/// and more.
 fn is_domain(name: &str) -> bool {
     name.is_empty() || name.split('.').all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
-/// Divides an e-mail address.
+/// Splits an e-mail address into local part and domain.
 fn mailbox(address: &str) -> Option<(&str, &str)> {
     let (local, domain) = address.rsplit_once('@')?;
     let is_name = local.starts_with('"') || !(local.is_empty() || local.starts_with('.') || local.ends_with('.') || local.contains(".."));
     (is_name && !domain.is_empty() && is_domain(domain)).then_some((local, domain))
 }
 
-/// A tree may be one address, or a domain with all of its addresses.
+/// A subtree is either one address, or a domain with all its addresses.
 fn is_mailbox_below(tree: &str, address: &str) -> bool {
     let Some((local, domain)) = mailbox(address) else { return false };
     match mailbox(tree) {
@@ -147,7 +147,7 @@ fn is_mailbox_below(tree: &str, address: &str) -> bool {
     }
 }
 
-/// The host of a URI. One without a host, or with an address in its place, can't be judged.
+/// The host of a URI. One without a host, or with an IP address, can't be checked.
 fn host_of(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("://")?;
     let place = rest.split(['/', '?', '#']).next()?;

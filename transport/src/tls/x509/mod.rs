@@ -1,28 +1,28 @@
-//! Certificates as Go reads and verifies them, because etcd accepts whatever Go does.
+//! X.509 parsing and path validation by Go's rules, because etcd accepts whatever Go does.
 //!
-//! The rules are those of RFC 5280, section 6, with what Go adds and leaves out:
+//! The rules are those of RFC 5280, section 6, with Go's deviations:
 //!
 //! | | RFC 5280 | Go, and so here |
 //! |---|---|---|
-//! | a certificate that the CA file holds | is a CA's | is trusted itself, whatever it is for |
-//! | a CA of version 1 | isn't one | is one if the CA file holds it |
-//! | key usages of who shows a certificate | count | don't count; those of a CA do |
-//! | extended usages | of who shows it | of all that are above it, too |
-//! | dates, path length and names that a root allows | don't count | count |
-//! | signatures with SHA-1 or MD5 | count | don't count |
+//! | a certificate in the CA file | is a CA | is trusted itself, CA or not |
+//! | a version 1 CA | isn't a CA | is one if it is in the CA file |
+//! | key usage of the leaf | is checked | is ignored; that of a CA is checked |
+//! | extended key usage | of the leaf | of all its issuers too |
+//! | validity, path length and name constraints of a root | are ignored | are checked |
+//! | signatures with SHA-1 or MD5 | are accepted | are rejected |
 //!
 //! | file | what |
 //! |---|---|
-//! | `der.rs` | fields of DER |
+//! | `der.rs` | the DER reader |
 //! | `certificate.rs` | a certificate and its extensions |
-//! | `chain.rs` | the way from a certificate to one that is trusted |
-//! | `hosts.rs` | which hosts a certificate is for |
-//! | `limits.rs`, `policies.rs` | which names and policies a CA may sign |
-//! | `names.rs` | subject, issuer and dates, as people read them |
-//! | `signature.rs` | keys, and what they have signed |
+//! | `chain.rs` | path building and validation |
+//! | `hosts.rs` | hostname verification |
+//! | `name_constraints.rs`, `policies.rs` | name constraints and certificate policies |
+//! | `names.rs` | formatting of subject, issuer and dates |
+//! | `signature.rs` | public keys and signature verification |
 //!
-//! `tests/rules/certificates*.json` has what Go says to some hundred certificates, and `tests.rs`
-//! holds this against it.
+//! `tests/rules/certificates*.json` has Go's results for several hundred certificates, and
+//! `tests.rs` compares this module with them.
 
 mod certificate;
 mod chain;
@@ -41,12 +41,12 @@ pub(super) use chain::{Refusal, Roots, verify};
 pub(super) use revoked::revoked;
 pub use signature::{Curve, Hash, Key, Scheme};
 
-/// Returns the first structure of DER in some bytes.
+/// Returns the first DER SEQUENCE in `bytes`.
 pub(super) fn first(bytes: &[u8]) -> Option<&[u8]> {
     der::Fields(bytes).field(der::SEQUENCE).map(|field| field.whole)
 }
 
-/// What can't be read, and why, in Go's words where they are short.
+/// A parse error, with Go's message where that is short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("x509: {0}")]
 pub(super) struct Malformed(pub &'static str);

@@ -1,15 +1,15 @@
-//! What people are told of a certificate: whose it is, who has signed it, and until when.
+//! Formats a certificate's distinguished names and dates for log messages.
 
 use super::der::{self, Fields, SEQUENCE, SET};
 use time::OffsetDateTime;
 
-/// How many bytes of a name are told. Strangers may send any.
+/// Names are truncated to this size, since they come from untrusted clients.
 const BYTES_MAX: usize = 200;
-/// Attributes of names that have a short form. They are 2.5.4.N.
+/// Attribute types that have a short name. Their OIDs are 2.5.4.N.
 const ATTRIBUTES: [(u8, &str); 9] =
     [(3, "CN"), (5, "SERIALNUMBER"), (6, "C"), (7, "L"), (8, "ST"), (9, "STREET"), (10, "O"), (11, "OU"), (17, "POSTALCODE")];
 
-/// Writes a name as Go does: `CN=a,O=b`, what is most specific first. It was read before, so it is
+/// Formats a name as Go does: `CN=a,O=b`, most specific first. It was parsed before, so it is
 /// well-formed.
 pub fn written(name: &[u8]) -> String {
     let mut parts = Vec::new();
@@ -23,11 +23,10 @@ pub fn written(name: &[u8]) -> String {
     listed(parts)
 }
 
-/// A part of a name: its identifier, the tag of its text, and the text.
+/// An attribute of a name: its OID, its string tag, and its value.
 pub type Part = (Vec<u64>, u8, String);
 
-/// Returns the parts of a name in their order; `None` if two of them stand in one place, or one
-/// can't be read.
+/// Returns the attributes of a name in order; `None` if an RDN has several, or one is malformed.
 pub fn parts(name: &[u8]) -> Option<Vec<Part>> {
     let (mut sets, mut parts) = (Fields(name).inside(SEQUENCE)?, Vec::new());
     while !sets.is_empty() {
@@ -42,7 +41,7 @@ pub fn parts(name: &[u8]) -> Option<Vec<Part>> {
     Some(parts)
 }
 
-/// The numbers of an identifier. Its first byte holds two of them.
+/// The arcs of an OID. Its first byte encodes two of them.
 fn numbers(identifier: &[u8]) -> Vec<u64> {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |number: u64, byte| number << 7 | u64::from(byte & 0x7f));
     let mut numbers: Vec<u64> = identifier.split_inclusive(|byte| byte & 0x80 == 0).map(number).collect();
@@ -54,7 +53,7 @@ fn numbers(identifier: &[u8]) -> Vec<u64> {
     numbers
 }
 
-/// Writes several names in one, and leaves out what is too much.
+/// Joins several names, and truncates the result.
 pub fn listed(names: impl IntoIterator<Item = String>) -> String {
     let mut text = names.into_iter().collect::<Vec<_>>().join(",");
     if text.len() > BYTES_MAX {
@@ -68,11 +67,11 @@ fn attribute(mut pair: Fields<'_>) -> Option<String> {
     let kind = pair.identifier()?;
     let value = der::text(&pair.any()?)?;
     let known = ATTRIBUTES.iter().find(|(number, _)| *kind == [0x55, 4, *number]);
-    // Others have long numbers, and their values tell what they are.
+    // Other types have long OIDs, and their values are self-explanatory.
     Some(known.map_or_else(|| value.clone(), |(_, name)| format!("{name}={value}")))
 }
 
-/// Writes a time of a certificate, which is in seconds since 1970.
+/// Formats a time in Unix seconds as RFC 3339.
 pub fn date(secs: i64) -> String {
     let Ok(time) = OffsetDateTime::from_unix_timestamp(secs) else { return format!("{secs} s after 1970") };
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
@@ -97,7 +96,7 @@ mod tests {
     fn a_name_is_taken_apart() {
         let name = [0x30, 0x0c, 0x31, 0x0a, 0x30, 0x08, 0x06, 3, 0x55, 4, 3, 0x13, 1, b'a'];
         assert_eq!(parts(&name), Some(vec![(vec![2, 5, 4, 3], 0x13, "a".into())]));
-        // 0.9.2342.19200300.100.1.25, which names of domains have.
+        // 0.9.2342.19200300.100.1.25, the domain component.
         assert_eq!(numbers(&[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25]), [0, 9, 2342, 19_200_300, 100, 1, 25]);
         assert_eq!(parts(&name[..8]), None);
     }

@@ -1,7 +1,7 @@
-//! Certificate policies (RFC 5280, section 6.1, as RFC 9618 has made it cheaper).
+//! Certificate policy validation (RFC 5280, section 6.1, with the cheaper algorithm of RFC 9618).
 //!
-//! Nobody here asks for a policy. A CA can do so, for all that are below it: one policy must then
-//! be valid on the whole way.
+//! rusd requires no policy itself. A CA can require one for all certificates below it: one policy
+//! must then be valid along the whole path.
 
 use super::Certificate;
 use super::der::{Fields, IDENTIFIER, INTEGER, SEQUENCE, simple, small};
@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 /// 2.5.29.32.0
 const ANY: &[u8] = &[0x55, 0x1d, 32, 0];
 
-/// What a certificate says of policies. The numbers are of certificates that may follow
-/// before it counts.
+/// A certificate's policy extensions. The numbers say how many certificates may follow before a
+/// constraint applies.
 #[derive(Clone, Debug, Default)]
 pub struct Policies {
     own: BTreeSet<Vec<u8>>,
-    /// Policies that have another name in certificates below this one.
+    /// Policy mappings: policies that have another OID in certificates below this one.
     renamed: Vec<(Vec<u8>, Vec<u8>)>,
     demanded_after: Option<u64>,
     same_names_after: Option<u64>,
@@ -50,7 +50,7 @@ impl Policies {
     }
 }
 
-/// Whether the policies on the way to a trusted certificate, which is the last one, are in order.
+/// Whether the policies are valid along a chain, which ends at a trust anchor.
 pub fn are_valid(chain: &[&Certificate]) -> bool {
     let Some((_, below)) = chain.split_last() else { return true };
     if below.is_empty() {
@@ -58,7 +58,7 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
     }
     let after_all = below.len() as u64 + 1;
     let (mut demanded, mut same_names, mut each_by_name) = (after_all, after_all, after_all);
-    // Those that the next certificate may have; none at all can't become some again.
+    // The policies that the next certificate may have. Once empty, the set stays empty.
     let mut valid = BTreeSet::from([ANY.to_vec()]);
     for (left, certificate) in below.iter().enumerate().rev() {
         let (policies, is_own_issuer) = (&certificate.policies, certificate.issuer == certificate.subject);
@@ -88,7 +88,7 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
         follow(&mut same_names, policies.same_names_after);
         follow(&mut each_by_name, policies.each_by_name_after);
     }
-    // The last certificate can ask for a policy of itself.
+    // The leaf can require an explicit policy of itself.
     let is_demanded = demanded <= 1 || below[0].policies.demanded_after == Some(0);
     !is_demanded || !valid.is_empty()
 }

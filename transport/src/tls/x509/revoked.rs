@@ -1,9 +1,10 @@
-//! Revocation lists (RFC 5280, section 5), of which etcd looks at the serial numbers alone.
+//! Certificate revocation lists (CRLs; RFC 5280, section 5). Like etcd, this reads only the serial
+//! numbers.
 
 use super::Malformed;
 use super::der::{Fields, INTEGER, LONG_TIME, SEQUENCE, UTC_TIME};
 
-/// Returns the serial numbers of a list, of version 1, which is openssl's default, or 2.
+/// Returns the serial numbers of a CRL of version 1 (openssl's default) or 2.
 pub fn revoked(list: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
     let parts = &mut Fields(list).inside(SEQUENCE).ok_or(Malformed("malformed crl"))?;
     serials(parts).ok_or(Malformed("malformed tbs crl"))
@@ -11,13 +12,13 @@ pub fn revoked(list: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
 
 fn serials(parts: &mut Fields<'_>) -> Option<Vec<Vec<u8>>> {
     let body = &mut parts.inside(SEQUENCE)?;
-    // A list of version 1 doesn't say its version.
+    // A version 1 CRL has no version field.
     body.optional(INTEGER)?;
     let (_algorithm, _issuer, _made) = (body.inside(SEQUENCE)?, body.inside(SEQUENCE)?, body.time()?);
     for kind in [UTC_TIME, LONG_TIME] {
         body.optional(kind)?;
     }
-    // A list of nobody is left out, or empty.
+    // Without revocations the list is absent or empty.
     let entries = &mut Fields(body.optional(SEQUENCE)?.unwrap_or_default());
     let mut serials = Vec::new();
     while !entries.is_empty() {
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
     use crate::tls::pem;
 
-    /// What `openssl ca -gencrl` makes without further settings.
+    /// The output of `openssl ca -gencrl` with default settings.
     const OF_VERSION_1: &str = "-----BEGIN X509 CRL-----
 MIHBMGgwCgYIKoZIzj0EAwIwDTELMAkGA1UEAwwCY2EXDTI2MTIyMjIxMjgwNVoY
 DzIxMjYxMTI4MjEyODA1WjArMBICAQUXDTI1MDEwMTAwMDAwMFowFQIEAJoCAxcN

@@ -1,10 +1,10 @@
-//! Public keys, and whether they have signed something.
+//! Public key parsing and signature verification.
 
 use super::Malformed;
 use super::der::{self, Fields, INTEGER, SEQUENCE, compound};
 use aws_lc_rs::signature::{self as lc, ParsedPublicKey, UnparsedPublicKey, VerificationAlgorithm};
 
-// Identifiers, as DER has them.
+// DER-encoded OIDs.
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1];
 const EC: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d];
 const ED25519: &[u8] = &[0x2b, 0x65, 0x70];
@@ -15,7 +15,7 @@ const P384: &[u8] = &[0x2b, 0x81, 4, 0, 0x22];
 const P521: &[u8] = &[0x2b, 0x81, 4, 0, 0x23];
 const NULL: &[u8] = &[5, 0];
 
-/// What is signed is a hash. SHA-1 and MD5 aren't here: what they stand for can be forged.
+/// The hash of a signature. SHA-1 and MD5 are omitted: their signatures can be forged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Hash {
@@ -24,10 +24,10 @@ pub enum Hash {
     Sha512,
 }
 
-/// How something is signed.
+/// A signature scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// RSA by PKCS#1 v1.5.
+    /// RSA with PKCS#1 v1.5.
     Rsa(Hash),
     /// RSA-PSS with a salt as long as the hash.
     RsaPss(Hash),
@@ -37,7 +37,7 @@ pub enum Scheme {
     Ed25519,
 }
 
-/// A curve of NIST's.
+/// A NIST curve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Curve {
@@ -49,7 +49,7 @@ pub enum Curve {
 /// A public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Key {
-    /// A key of PKCS#1, and the length of its modulus.
+    /// A PKCS#1 key, and the length of its modulus in bits.
     Rsa(Vec<u8>, usize),
     /// An uncompressed point of a curve.
     Ec(Curve, Vec<u8>),
@@ -60,8 +60,8 @@ pub enum Key {
 }
 
 impl Scheme {
-    /// Reads an AlgorithmIdentifier. `None` stands for a scheme by which nobody can
-    /// prove anything here.
+    /// Parses an AlgorithmIdentifier. `None` means an unsupported scheme, whose signatures never
+    /// verify.
     pub(super) fn parse(algorithm: &[u8]) -> Result<Option<Self>, Malformed> {
         let fields = &mut Fields(algorithm);
         let id = fields.identifier().ok_or(Malformed("malformed signature algorithm identifier"))?;
@@ -92,7 +92,7 @@ fn salted(mut algorithm: Fields<'_>) -> Option<Hash> {
     }
 }
 
-/// Returns the last number of the identifier of a hash.
+/// Returns the last arc of a hash's OID.
 fn hash(mut named: Fields<'_>) -> Option<&[u8]> {
     let hash = &mut named.inside(SEQUENCE)?;
     let id = hash.identifier()?;
@@ -102,7 +102,7 @@ fn hash(mut named: Fields<'_>) -> Option<&[u8]> {
 impl Key {
     /// Reads the content of a SubjectPublicKeyInfo.
     pub(super) fn parse(info: &[u8]) -> Result<Self, Malformed> {
-        Self::read(&mut Fields(info)).ok_or(Malformed("malformed public key, or a curve that nobody knows"))
+        Self::read(&mut Fields(info)).ok_or(Malformed("malformed public key, or an unsupported curve"))
     }
 
     fn read(info: &mut Fields<'_>) -> Option<Self> {
@@ -127,7 +127,7 @@ impl Key {
         Some(Self::Unknown)
     }
 
-    /// Reads an RSA key of PKCS#1.
+    /// Parses a PKCS#1 RSA key.
     pub fn rsa(key: &[u8]) -> Option<Self> {
         let numbers = &mut Fields(key).inside(SEQUENCE)?;
         let (modulus, exponent) = (numbers.number()?, numbers.number()?);
@@ -135,12 +135,12 @@ impl Key {
         (!exponent.is_empty()).then(|| Self::Rsa(key.to_vec(), bits))
     }
 
-    /// Reads a key that stands alone, as a SubjectPublicKeyInfo or as PKCS#1 has it.
+    /// Parses a bare public key: a SubjectPublicKeyInfo or PKCS#1.
     pub fn alone(key: &[u8]) -> Option<Self> {
         Self::read(&mut Fields(key).inside(SEQUENCE)?).or_else(|| Self::rsa(key))
     }
 
-    /// Whether the owner of this key has signed the message.
+    /// Verifies a signature of `message` with this key.
     pub fn has_signed(&self, message: &[u8], scheme: Scheme, signature: &[u8]) -> bool {
         use {Curve::*, Hash::*, Scheme as By};
         let (algorithm, key): (&'static dyn VerificationAlgorithm, _) = match (self, scheme) {
@@ -167,7 +167,7 @@ impl Key {
     }
 }
 
-/// Whether the owner of a public key (PKCS#1) that is too short for aws-lc has signed the message.
+/// Verifies a signature with a PKCS#1 public key that is too short for aws-lc.
 fn short_rsa_has_signed(key: &[u8], message: &[u8], scheme: Scheme, signature: &[u8]) -> bool {
     use rsa::{PublicKey, pkcs1::DecodeRsaPublicKey, sha2};
     let Ok(key) = PublicKey::from_pkcs1_der(key) else { return false };

@@ -1,5 +1,4 @@
-//! Holds the verifier against Go's answers, which lie in `tests/rules` (`tools/gorules`
-//! asks for them).
+//! Differential tests against Go's results, which `tools/gorules` records in `tests/rules`.
 
 use super::*;
 use base64::Engine;
@@ -9,16 +8,16 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// The time at which Go was asked: the first second of 2027.
+/// The verification time of Go's results: the first second of 2027.
 const NOW_SECS: i64 = 1_798_761_600;
 
-/// Returns the answers of a file.
+/// Returns the recorded results of a file.
 pub(in crate::tls) fn answers(format: &str) -> Vec<Value> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/rules").join(format).with_extension("json");
     serde_json::from_slice(&std::fs::read(path).expect("it is kept there")).expect("it is JSON")
 }
 
-/// The certificates that the questions are about, by their names.
+/// The sample certificates, by name.
 static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
     let read = |answer: Value| {
         let der = BASE64_STANDARD.decode(answer["value"].as_str().unwrap_or_default()).expect("base64");
@@ -27,8 +26,8 @@ static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
     answers("certificates").into_iter().map(read).collect()
 });
 
-/// What docs/security.md says of certificates that Go takes: only those may be refused here. Each
-/// row quotes a word that the names of its samples have.
+/// The certificates that Go accepts and rusd rejects on purpose, from docs/security.md. Each row
+/// quotes a word from the names of its samples.
 fn refused_on_purpose() -> Vec<String> {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/security.md")).expect("it reads");
     let (_, table) = text.split_once("| etcd accepts, and rusd refuses |").expect("the table is there");
@@ -57,7 +56,7 @@ fn whom_go_lets_in_is_let_in() {
             (Err(ours), Some(go)) => go.starts_with(ours.as_str()),
             _ => false,
         };
-        // URIs are read only where a CA limits them.
+        // URIs are parsed only under a name constraint.
         let is_odd_uri = go.is_some_and(|error| error.contains("cannot parse URI"));
         let row = purpose.iter().position(|words| answer["sample"].as_str().is_some_and(|sample| sample.contains(words)));
         match row {
@@ -85,7 +84,7 @@ fn what_go_can_read_can_be_read() {
     let mut wrong = Vec::new();
     for (der, answer) in whole.chain(damaged) {
         let ours = Certificate::parse(&der).map(|_| ());
-        // URIs are read only where a CA limits them.
+        // URIs are parsed only under a name constraint.
         let is_uri = answer["error"].as_str().is_some_and(|error| error.contains("cannot parse URI"));
         if ours.is_ok() != answer["error"].is_null() && !is_uri {
             wrong.push(format!("{answer}\n    here: {ours:?}"));
@@ -102,7 +101,7 @@ fn a_version_that_no_number_holds_is_no_version() {
 }
 
 proptest::proptest! {
-    /// Certificates come from whoever connects.
+    /// Certificates are untrusted input.
     #[test]
     fn no_bytes_panic(changes in proptest::collection::vec((0..400_usize, proptest::num::u8::ANY), 1..20), cut in 0..500_usize) {
         for name in ["damaged with an elliptic key", "damaged with an RSA key", "limited to DNS:example.com"] {
