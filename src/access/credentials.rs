@@ -1,40 +1,39 @@
-//! The credentials that a request shows. Nothing of them is looked at before it matters.
+//! Request credentials: an auth token or the common name of a client certificate. They are
+//! validated lazily.
 
 use std::fmt;
 use std::sync::Arc;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
-/// The metadata keys of a token. etcd's clients use the first one, others the header that
-/// HTTP has for it.
+/// Metadata keys that carry a token. etcd's clients use the first, other clients the HTTP header.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-/// etcd's gateway marks its calls with this key. They come with the member's own certificate, which
-/// says nothing about the caller.
+/// etcd's gateway marks its requests with this key. They use the member's own certificate, which
+/// does not identify the client.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
-/// The common name of the certificate with which a client was let in. It is set only where that
-/// name stands for a user (`--client-cert-auth`).
+/// Common name of the verified client certificate. Set only where it identifies a user
+/// (`--client-cert-auth`).
 #[derive(Clone, Debug)]
 pub struct CertificateName(pub Arc<str>);
 
-/// What a request shows of its sender: a token, or else the name of a certificate.
+/// A request's credentials: a token, or else a certificate's common name.
 #[derive(Clone, Default)]
 pub struct Credentials {
     pub(super) token: Option<Token>,
     pub(super) name: Option<Arc<str>>,
 }
 
-/// A token as it was sent. A copy shares its bytes.
+/// A raw token. Clones share its bytes.
 pub(super) type Token = MetadataValue<Ascii>;
 
 impl Credentials {
-    /// Takes the credentials of a call from its metadata and from the certificate of
-    /// its connection.
+    /// Extracts the credentials from the request's metadata and the connection's certificate.
     pub fn of<T>(request: &Request<T>) -> Self {
         Self::from_parts(request.metadata(), request.extensions().get())
     }
 
-    /// Takes them of a call that no service has seen yet.
+    /// Extracts the credentials from a raw HTTP request, before it is routed to a service.
     pub fn of_call<B>(request: &http::Request<B>) -> Self {
         Self::from_parts(&MetadataMap::from_headers(request.headers().clone()), request.extensions().get())
     }
@@ -46,13 +45,12 @@ impl Credentials {
     }
 }
 
-/// Returns the token of a call that no service has seen yet.
+/// Returns the token in the headers of a raw HTTP request.
 pub fn shown_token(headers: &http::HeaderMap) -> Option<&http::HeaderValue> {
     TOKEN_KEYS.iter().find_map(|key| headers.get(*key))
 }
 
-/// Returns the text of a token without the word that HTTP puts before it. It is empty if the
-/// token isn't text.
+/// Returns the token without its `Bearer` prefix, or an empty string if it is not ASCII.
 pub(super) fn text(token: &Token) -> &str {
     let text = token.to_str().unwrap_or_default();
     text.strip_prefix("Bearer ").unwrap_or(text)

@@ -1,8 +1,8 @@
-//! Signed tokens (RFC 7519), with the algorithms and options of etcd.
+//! JSON Web Tokens (RFC 7519), with etcd's algorithms and options.
 //!
-//! A token is checked as golang-jwt does it. Its `alg` must be the one of the flag. `exp` and `nbf`
-//! count to the second if they are there. Issuer, audience and time of issue aren't looked at. A
-//! token names the auth revision at which it was made, so that any change of users makes it old.
+//! Validation follows golang-jwt: `alg` must match the flag, and `exp` and `nbf`, if present, are
+//! enforced to the second. Issuer, audience and issue time are ignored. A token carries the auth
+//! revision at which it was issued, so any change to users makes it stale.
 
 use crate::config::text::system_text;
 use crate::server::requests::principal::Principal;
@@ -20,11 +20,10 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// How many verified tokens are remembered. To check a signature costs more than the request
-/// that it comes with.
+/// Size of the cache of verified tokens. Verifying a signature costs more than the request itself.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// Why tokens can't be signed or verified; the texts are etcd's where it has one.
+/// A JWT configuration error. The messages are etcd's where it has one.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum JwtError {
@@ -53,7 +52,7 @@ pub struct Jwt {
 struct Claims {
     user: Box<str>,
     revision: u64,
-    /// Begin and end, in seconds since 1970.
+    /// Validity period, in Unix seconds.
     valid: (u64, u64),
 }
 
@@ -100,19 +99,19 @@ enum Verifier {
 }
 
 impl Jwt {
-    /// Reads the keys. Without a private key this member can only verify.
+    /// Loads the keys. Without a private key this member can only verify.
     ///
     /// # Errors
-    /// There is no such method, or no key for it.
+    /// The signing method is unknown, or there is no key for it.
     pub fn new(method: &str, private: Option<&Path>, public: Option<&Path>, ttl: Duration) -> Result<Self, JwtError> {
         let method = METHODS.iter().find(|known| known.name == method).ok_or(JwtError::Method)?;
         let read = |path: &Path| std::fs::read(path).map_err(|error| JwtError::Open { path: path.into(), error });
         let unfit = |path: &Path| JwtError::Key { path: path.into(), method: method.name.into() };
         let (signer, verifier) = match method.kind {
-            // The secret is the file as it is, its last newline included.
+            // The secret is the whole file, including a trailing newline.
             Kind::Hmac(algorithm) => {
                 let secret = read(private.ok_or(JwtError::NoKey)?)?;
-                // With an empty secret anybody could sign.
+                // An empty secret would let any client forge tokens.
                 if secret.is_empty() {
                     return Err(JwtError::NoKey);
                 }
@@ -144,7 +143,7 @@ impl Jwt {
         Some(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Returns whom a token stands for; `None` if it isn't valid now.
+    /// Returns the token's principal, or `None` if the token is invalid or expired.
     pub fn verify(&self, token: &str) -> Option<Principal> {
         let known = self.verified.lock().get(token).cloned();
         let claims = match known {
@@ -176,8 +175,7 @@ impl Jwt {
             Verifier::Public(key) => self.method.verify(key, message.as_bytes(), &signature).then_some(())?,
         }
         let claims = decode(claims)?;
-        // JSON numbers may have a fraction. A field that is there but isn't a number makes
-        // the token invalid.
+        // JSON numbers may be fractional. A non-numeric claim invalidates the token.
         let secs = |name: &str, absent: u64| match &claims[name] {
             Value::Null => Some(absent),
             value => value.as_f64().map(|secs| secs as u64),
@@ -195,7 +193,7 @@ fn now() -> u64 {
 }
 
 impl Method {
-    /// Whether it is a key for this method.
+    /// Whether the key type matches this method.
     fn fits(&self, key: &Key) -> bool {
         match (&self.kind, key) {
             (Kind::Rsa(..), Key::Rsa(..)) | (Kind::Ed25519, Key::Ed25519(_)) => true,
@@ -207,8 +205,8 @@ impl Method {
     fn verify(&self, key: &Key, message: &[u8], signature: &[u8]) -> bool {
         match (&self.kind, key) {
             (Kind::Rsa(_, scheme), key) => key.has_signed(message, *scheme, signature),
-            // Tokens have both numbers of such a signature in their full length, certificates
-            // have them in DER.
+            // JWT encodes an ECDSA signature as two fixed-length integers, whereas certificates use
+            // DER.
             (Kind::Ec(_, algorithm, _), Key::Ec(_, point)) => UnparsedPublicKey::new(*algorithm, point).verify(message, signature).is_ok(),
             (Kind::Ed25519, key) => key.has_signed(message, Scheme::Ed25519, signature),
             _ => false,
@@ -287,8 +285,8 @@ mod tests {
                 (pair.serialize_pem(), pair.public_key_pem())
             }
         };
-        std::fs::write(&private, secret).expect("it writes");
-        std::fs::write(&public, open).expect("it writes");
+        std::fs::write(&private, secret).expect("write succeeds");
+        std::fs::write(&public, open).expect("write succeeds");
         Keys { _directory: directory, private, public }
     }
 
@@ -300,7 +298,7 @@ mod tests {
             let public = Some(keys.public.as_path()).filter(|_| !is_secret);
             let ttl = Duration::from_secs(60);
             let signs = Jwt::new(method, Some(&keys.private), public, ttl).expect(method);
-            let token = signs.sign("alice", 7).expect("it has a key");
+            let token = signs.sign("alice", 7).expect("has a private key");
             for _ in 0..2 {
                 assert_eq!(signs.verify(&token), Some(Principal::new("alice", 7)), "{method}");
             }
@@ -314,7 +312,7 @@ mod tests {
             }
             let verifies = Jwt::new(method, None, public, ttl).expect(method);
             assert_eq!((verifies.verify(&token), verifies.sign("alice", 7)), (Some(Principal::new("alice", 7)), None));
-            let error = Jwt::new(method, Some(&keys.private), Some(&others.public), ttl).err().expect("they don't match");
+            let error = Jwt::new(method, Some(&keys.private), Some(&others.public), ttl).err().expect("key mismatch");
             assert_eq!(error.to_string(), "auth: public and private keys don't match");
             assert!(matches!(Jwt::new(method, None, None, ttl), Err(JwtError::NoKey)));
         }
@@ -323,23 +321,23 @@ mod tests {
     #[test]
     fn a_token_ends() {
         let keys = keys("HS256");
-        std::fs::write(&keys.public, "").expect("it writes");
-        assert!(matches!(Jwt::new("HS256", Some(&keys.public), None, Duration::ZERO), Err(JwtError::NoKey)), "an empty secret is none");
+        std::fs::write(&keys.public, "").expect("write succeeds");
+        assert!(matches!(Jwt::new("HS256", Some(&keys.public), None, Duration::ZERO), Err(JwtError::NoKey)), "an empty secret is rejected");
         let jwt = Jwt::new("HS256", Some(&keys.private), None, Duration::ZERO).expect("a secret");
         assert_eq!(jwt.verify(&jwt.sign("alice", 1).expect("a secret")), None);
     }
-    /// `tests/rules` has keys in all forms that golang-jwt reads, each with a token
-    /// that it has signed.
+    /// `tests/rules` has a key in every format that golang-jwt reads, each with a token that
+    /// golang-jwt signed.
     #[test]
     fn keys_and_tokens_of_etcd_count() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rules/certificates-tokens.json");
-        let answers: Vec<Value> = serde_json::from_slice(&std::fs::read(path).expect("it is kept there")).expect("it is JSON");
+        let answers: Vec<Value> = serde_json::from_slice(&std::fs::read(path).expect("the fixture exists")).expect("valid JSON");
         let directory = tempfile::tempdir().expect("a directory");
         for answer in answers {
-            let text = |name: &str| answer["value"][name].as_str().expect("a text");
+            let text = |name: &str| answer["value"][name].as_str().expect("a string");
             let file = |name: &str| {
                 let path = directory.path().join(name);
-                std::fs::write(&path, text(name)).expect("it writes");
+                std::fs::write(&path, text(name)).expect("write succeeds");
                 path
             };
             let (private, public) = (file("private"), file("public"));

@@ -1,16 +1,13 @@
-//! Finds out who sends a request, and decides what they may do.
+//! Authentication and authorization of client requests.
 //!
 //! ```text
-//! connection, metadata -> Credentials (what a request shows)
-//!   -> Access::principal (who that is, once it matters)
-//!   a write:  the principal goes into the entry, and every member decides when it applies it
-//!   a read:   Access::read -> Permit -> read -> Permit::confirm, for what was allowed may have
-//!             changed meanwhile
+//! connection, metadata -> Credentials -> Access::principal (authenticates lazily)
+//!   write: the principal is stored in the entry; every member authorizes it at apply time
+//!   read:  Access::read -> Permit -> read -> Access::confirm (permissions may have changed)
 //! ```
 //!
-//! The order is etcd's: first what is wrong with the request itself, then (for linearizable
-//! reads) the wait for fresh state, then the token, then the permission. With auth off all of
-//! this is one relaxed load.
+//! Checks run in etcd's order: request validation, then ReadIndex (for linearizable reads), then
+//! the token, then the permission. With auth disabled all of this is one relaxed load.
 
 mod credentials;
 mod jwt;
@@ -32,7 +29,7 @@ use rusd_storage::auth::Permissions;
 use rusd_storage::{AuthRejection, Rejection};
 use std::sync::Arc;
 
-/// Decides on the requests of clients.
+/// Authenticates and authorizes client requests.
 pub struct Access {
     state: Arc<State>,
     waiters: Arc<Waiters>,
@@ -42,25 +39,25 @@ pub struct Access {
     read: Read,
 }
 
-/// Shows that a read was allowed. What the read found may be told only after [`Access::confirm`].
-#[must_use = "what was allowed may have changed while the read went on"]
+/// Proof that a read was authorized. Its result may be returned only after [`Access::confirm`].
+#[must_use = "permissions may have changed during the read"]
 #[derive(Clone, Copy, Debug)]
 pub struct Permit {
-    /// The auth revision at which the read was allowed; `None` if auth was off.
+    /// The auth revision at which the read was authorized; `None` if auth was disabled.
     revision: Option<u64>,
 }
 
 impl Access {
-    /// `tokens` must be the ones that are updated when entries are applied.
+    /// `tokens` must be the instance that is updated when entries are applied.
     pub fn new(config: &Config, state: Arc<State>, waiters: Arc<Waiters>, read: Read, tokens: Arc<Tokens>) -> Arc<Self> {
         Arc::new(Self { state, waiters, tokens, passwords: Passwords::new(config.bcrypt_cost), read })
     }
 
-    /// Returns who shows these credentials. This is nobody while auth is off, and for
-    /// callers who show none.
+    /// Authenticates the credentials. The principal is anonymous if auth is disabled or there are
+    /// no credentials.
     ///
     /// # Errors
-    /// The token is unknown, or no longer valid. The certificate isn't tried then.
+    /// The token is unknown or expired. There is no fallback to the certificate.
     pub async fn principal(&self, credentials: &Credentials) -> Result<Principal, Error> {
         if !self.state.is_auth_enabled() {
             return Ok(Principal::nobody());
@@ -70,25 +67,25 @@ impl Access {
             return Ok(name.map_or_else(Principal::nobody, |name| Principal::new(name, self.state.auth_revision())));
         };
         if self.tokens.issued_at(token).is_some_and(|index| index >= self.waiters.applied_index()) {
-            // Another member may have issued the token in an entry that this one hasn't applied
-            // yet. That entry was committed before the client got the token. So one round of the
-            // quorum, which all waiting requests share, tells whether there is such a token.
+            // Another member may have issued the token in an entry not yet applied here. That entry
+            // was committed before the client got the token, so one ReadIndex batch, shared by all
+            // waiting requests, settles whether the token exists.
             let _ = Box::pin(self.read.linearizable()).await;
         }
         self.tokens.principal(token, self.state.auth_revision()).ok_or(Error::InvalidToken)
     }
 
-    /// Returns whom a token stands for, if this member knows it already. It is for counting only,
-    /// and allows nothing.
+    /// Returns the token's user if this member already knows the token. For statistics only; it
+    /// authorizes nothing.
     pub fn name_of(&self, token: &http::HeaderValue) -> Option<String> {
         let token = token.as_bytes().try_into().ok()?;
         Some(self.tokens.principal(&token, self.state.auth_revision())?.name().to_owned())
     }
 
-    /// Allows a read if `allowed` accepts the permissions of the caller.
+    /// Authorizes a read if `allowed` accepts the caller's permissions.
     ///
     /// # Errors
-    /// The caller is unknown, or lacks the permission.
+    /// The caller is unauthenticated or lacks the permission.
     pub async fn read(&self, credentials: &Credentials, allowed: impl FnOnce(&Permissions) -> bool) -> Result<Permit, Error> {
         if !self.state.is_auth_enabled() {
             return Ok(Permit { revision: None });
@@ -101,14 +98,15 @@ impl Access {
         }
     }
 
-    /// Allows what concerns leases, if `allowed` accepts what the caller may do with their keys.
+    /// Authorizes a lease request if `allowed` accepts the caller's permissions on the attached
+    /// keys.
     ///
-    /// The order is etcd's: the role `root` comes first, and counts at any auth revision. So
-    /// whoever has it goes on renewing leases with a signed token that a change of some user has
-    /// made old. Others may do nothing with keys then, which is enough for leases without any.
+    /// As in etcd, the `root` role is checked first and is valid at any auth revision, so root can
+    /// keep renewing leases with a stale JWT. Other users with a stale JWT have no key permissions,
+    /// which suffices for leases without keys.
     ///
     /// # Errors
-    /// The caller is unknown, or lacks the permission.
+    /// The caller is unauthenticated or lacks the permission.
     pub async fn leases(&self, credentials: &Credentials, allowed: impl Fn(&Permissions) -> bool) -> Result<Permit, Error> {
         let principal = self.must_be_known(credentials).await?;
         if !self.state.is_auth_enabled() {
@@ -127,24 +125,23 @@ impl Access {
         }
     }
 
-    /// Lets the answer of a read out, if the auth revision is still the one at which
-    /// it was allowed.
+    /// Checks that the auth revision has not changed since the read was authorized.
     ///
     /// # Errors
-    /// The auth revision has changed, and the client must ask again.
+    /// The auth revision has changed; the client must retry.
     pub fn confirm(&self, permit: Permit) -> Result<(), Error> {
         match permit.revision {
             Some(revision) if revision != self.state.auth_revision() => Err(Rejection::from(AuthRejection::AuthOldRevision).into()),
-            // Auth was switched on during the read, which may have found what was written since.
+            // Auth was enabled during the read, which may have seen later writes.
             None if self.state.is_auth_enabled() => Err(Rejection::from(AuthRejection::AuthOldRevision).into()),
             _ => Ok(()),
         }
     }
 
-    /// Refuses callers without the role `root`. This member decides alone, as in etcd.
+    /// Rejects callers without the `root` role. The check is local, as in etcd.
     ///
     /// # Errors
-    /// The caller lacks the role, or is unknown.
+    /// The caller is unauthenticated or lacks the role.
     pub async fn must_be_root(&self, credentials: &Credentials) -> Result<(), Error> {
         if !self.state.is_auth_enabled() {
             return Ok(());
@@ -153,11 +150,11 @@ impl Access {
         Ok(self.state.auth().must_be_root(principal.name()).map_err(Rejection::from)?)
     }
 
-    /// Refuses callers who show nothing of themselves, while auth is on. The name of a certificate
-    /// needn't be that of a user, and may be empty.
+    /// Rejects anonymous callers while auth is enabled. A certificate's common name need not match
+    /// a user, and may be empty.
     ///
     /// # Errors
-    /// The caller hasn't logged in, or the token isn't valid.
+    /// The caller has no credentials, or the token is invalid.
     pub async fn must_be_known(&self, credentials: &Credentials) -> Result<Principal, Error> {
         let principal = self.principal(credentials).await?;
         match self.state.is_auth_enabled() && principal.is_nobody() {
@@ -166,7 +163,7 @@ impl Access {
         }
     }
 
-    /// Tokens of this member.
+    /// This member's token provider.
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }

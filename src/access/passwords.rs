@@ -1,11 +1,11 @@
-//! Passwords are hashed and compared by bcrypt, which is slow on purpose: 50 ms of a core at
-//! the default cost.
+//! Password hashing and verification with bcrypt, which is deliberately slow: 50 ms of CPU at the
+//! default cost.
 //!
-//! That work runs on other threads than requests, a few passwords at a time, so that logins can't
-//! take the CPU from everybody else. etcd's Go client logs in for each stream that it opens. So the
-//! last right password of a user is remembered, as a hash with a key that only this process has: a
-//! thousand clients that come back cost one comparison for each user. Whoever can read the
-//! process's memory could try passwords against that hash faster than against bcrypt's.
+//! bcrypt runs on blocking threads with bounded concurrency, so logins cannot starve other
+//! requests. etcd's Go client authenticates for every stream it opens, so each user's last correct
+//! password is cached as an HMAC under a per-process key: a thousand reconnecting clients cost one
+//! bcrypt comparison per user. An attacker who can read the process's memory could brute-force that
+//! HMAC faster than the bcrypt hash.
 
 use crate::server::{Error, error::LoginError};
 use aws_lc_rs::hmac;
@@ -17,41 +17,40 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The allowed costs of bcrypt and the default, as in Go.
+/// Valid bcrypt costs and the default, as in Go.
 const COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 const COST_DEFAULT: u32 = 10;
-/// bcrypt ignores all further bytes, so Go refuses to hash a longer password.
+/// bcrypt ignores bytes beyond this, so Go rejects longer passwords.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// How long a login may wait for its turn.
+/// Maximum time a login waits in a queue.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How many queues the users are spread over.
+/// Number of queues that users are sharded over.
 const QUEUES: usize = 64;
-/// For how many users a password is remembered.
+/// Maximum number of users with a cached password.
 const REMEMBERED_MAX: usize = 100_000;
 
 /// Hashes and compares passwords.
 pub(crate) struct Passwords {
     cost: u32,
     turns: Arc<Semaphore>,
-    /// Logins of one user are compared one after the other. So the second of a thousand finds what
-    /// the first has left in `fitted`, and an attacker who tries passwords of one user hardly keeps
-    /// others waiting.
+    /// Serializes logins per user. Concurrent logins then hit the entry that the first left in
+    /// `cache`, and brute-forcing one user's password hardly delays other users.
     queues: [Queue; QUEUES],
     key: hmac::Key,
-    /// The last right password of each user.
+    /// Each user's last correct password.
     fitted: Mutex<HashMap<String, Fitted>>,
 }
 
 type Queue = tokio::sync::Mutex<()>;
 
-/// A right password, and the hash in the state that it fits.
+/// The HMAC of a correct password, and the stored bcrypt hash it matched.
 struct Fitted {
     hash: Box<[u8]>,
     password: hmac::Tag,
 }
 
 impl Passwords {
-    /// `cost` is the value of `--bcrypt-cost`. If it isn't allowed, the default counts.
+    /// `cost` is the value of `--bcrypt-cost`. An invalid value falls back to the default.
     pub fn new(cost: u64) -> Self {
         let is_good = COSTS.contains(&cost);
         if !is_good {
@@ -59,14 +58,13 @@ impl Passwords {
         }
         let cost = if is_good { cost as u32 } else { COST_DEFAULT };
         let turns = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4).clamp(1, 4);
-        // aws-lc's random numbers need a tenth of a second to begin. No start should have
-        // to wait for that.
+        // aws-lc's RNG takes 100 ms to initialize, which must not delay startup.
         let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::rng().random::<[u8; 32]>());
         let queues = std::array::from_fn(|_| Queue::default());
         Self { cost, turns: Arc::new(Semaphore::new(turns)), queues, key, fitted: Mutex::default() }
     }
 
-    /// Hashes a password for the state, in the form that etcd writes.
+    /// Hashes a password for storage, in etcd's format.
     pub async fn hash(&self, password: String) -> Result<Vec<u8>, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Error::Login(LoginError::PasswordTooLong));
@@ -76,10 +74,10 @@ impl Passwords {
         Ok(hash.map_err(|_| Error::Login(LoginError::Hash))?.format_for_version(Version::TwoA).into_bytes())
     }
 
-    /// Whether the password is the one that was hashed.
+    /// Whether the password matches the hash.
     pub async fn fits(&self, user: &str, hash: &[u8], password: String) -> Result<bool, Error> {
         let tag = self.tag(hash, &password);
-        let is_known = || self.fitted.lock().get(user).is_some_and(|fitted| *fitted.hash == *hash && is_same(&fitted.password, &tag));
+        let is_known = || self.fitted.lock().get(user).is_some_and(|entry| *entry.hash == *hash && is_same(&entry.password, &tag));
         if is_known() {
             return Ok(true);
         }
@@ -111,7 +109,7 @@ impl Passwords {
     async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let turn = tokio::time::timeout(PATIENCE, self.turns.clone().acquire_owned()).await.map_err(|_| Error::TooManyRequests)?;
         let work = move || {
-            // The turn lasts until the work ends, whether or not somebody still waits for it.
+            // Hold the permit until the work is done, even if the request is cancelled.
             let _turn = turn.expect("never closed");
             work()
         };
@@ -131,17 +129,17 @@ mod tests {
     #[tokio::test]
     async fn a_password_fits_its_own_hash() {
         let passwords = Passwords::new(4);
-        let hash = passwords.hash("secret".into()).await.expect("it is short");
+        let hash = passwords.hash("secret".into()).await.expect("within the length limit");
         assert!(hash.starts_with(b"$2a$04$"), "as Go writes it");
         for _ in 0..2 {
-            assert!(passwords.fits("a", &hash, "secret".into()).await.expect("a turn"));
-            assert!(!passwords.fits("a", &hash, "Secret".into()).await.expect("a turn"));
+            assert!(passwords.fits("a", &hash, "secret".into()).await.expect("not overloaded"));
+            assert!(!passwords.fits("a", &hash, "Secret".into()).await.expect("not overloaded"));
         }
-        let other = passwords.hash("other".into()).await.expect("it is short");
-        assert!(!passwords.fits("a", &other, "secret".into()).await.expect("a turn"), "the password was changed");
-        assert!(!passwords.fits("a", b"", "".into()).await.expect("a turn"), "no password fits no hash");
-        let empty = passwords.hash(String::new()).await.expect("it is short");
-        assert!(passwords.fits("b", &empty, String::new()).await.expect("a turn"));
+        let other = passwords.hash("other".into()).await.expect("within the length limit");
+        assert!(!passwords.fits("a", &other, "secret".into()).await.expect("not overloaded"), "the password was changed");
+        assert!(!passwords.fits("a", b"", "".into()).await.expect("not overloaded"), "an empty hash matches no password");
+        let empty = passwords.hash(String::new()).await.expect("within the length limit");
+        assert!(passwords.fits("b", &empty, String::new()).await.expect("not overloaded"));
         let refusal = passwords.hash("x".repeat(73)).await.expect_err("too long").to_string();
         assert_eq!(refusal, "bcrypt: password length exceeds 72 bytes");
     }

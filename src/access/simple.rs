@@ -1,8 +1,8 @@
-//! Simple tokens. Every member has a table of them, which the log fills. A token ends when it
-//! wasn't used on this member for a while.
+//! etcd's simple tokens. Every member keeps a token table, filled from the Raft log. A token
+//! expires after a TTL without use on this member.
 //!
-//! The table has many parts, so that requests rarely wait for each other. Each part is swept by
-//! itself when it has grown. To sweep all tokens at once has stopped etcds with many clients.
+//! The table is sharded to reduce lock contention, and each shard is garbage-collected separately
+//! as it grows. Expiring all tokens in one pass has stalled etcd clusters with many clients.
 
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -12,10 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const PARTS: usize = 64;
-/// How many tokens one part holds at most. A client that logs in without end pushes out the tokens
-/// that were used least recently, and doesn't fill the memory.
+/// Bounds memory: a client that logs in endlessly evicts the least recently used tokens.
 const TOKENS_MAX: usize = 16_384;
-/// A part with fewer tokens isn't swept.
+/// Smaller shards are not garbage-collected.
 const SWEPT_FROM: usize = 64;
 
 /// The table of simple tokens.
@@ -29,14 +28,14 @@ pub struct SimpleTokens {
 #[derive(Default)]
 struct Part {
     tokens: HashMap<Box<str>, Session>,
-    /// The part is swept when it holds this many tokens.
+    /// Token count that triggers the next GC.
     sweep_at: usize,
 }
 
 struct Session {
     user: Arc<str>,
     index: u64,
-    /// When the token was used last, in milliseconds since the table was made.
+    /// Time of last use, in milliseconds since the table was created.
     last_use: AtomicU64,
 }
 
@@ -57,7 +56,7 @@ impl SimpleTokens {
         &self.parts[self.hasher.hash_one(prefix) as usize % PARTS]
     }
 
-    /// Adds a token for the user. It consists of the prefix and the log index of its entry.
+    /// Adds a token for the user. A token is the prefix plus the log index of its entry.
     pub(super) fn add(&self, user: &str, prefix: &str, index: u64) {
         self.add_at(self.now(), user, prefix, index);
     }
@@ -70,7 +69,7 @@ impl SimpleTokens {
         part.tokens.insert(prefix.into(), Session { user: user.into(), index, last_use: AtomicU64::new(now) });
     }
 
-    /// Returns the user of a token. The token's time begins anew with each use.
+    /// Returns the token's user and resets the token's TTL.
     pub(super) fn user(&self, token: &str) -> Option<Arc<str>> {
         self.user_at(self.now(), token)
     }
@@ -86,7 +85,7 @@ impl SimpleTokens {
         Some(session.user.clone())
     }
 
-    /// Ends the tokens of a user, or all.
+    /// Revokes one user's tokens, or all tokens.
     pub(super) fn revoke(&self, user: Option<&str>) {
         for part in &self.parts {
             part.write().tokens.retain(|_, session| user.is_some_and(|user| *session.user != *user));
@@ -95,8 +94,7 @@ impl SimpleTokens {
 }
 
 impl Part {
-    /// Drops tokens that weren't used since `oldest`. If too many are left, the older half of them
-    /// is dropped, too.
+    /// Drops tokens unused since `oldest`. If the shard is still full, also drops the older half.
     fn sweep(&mut self, oldest: u64) {
         let last_use = |session: &Session| session.last_use.load(Ordering::Relaxed);
         self.tokens.retain(|_, session| last_use(session) >= oldest);
@@ -119,7 +117,7 @@ mod tests {
         let tokens = SimpleTokens::new(Duration::from_millis(10));
         tokens.add_at(0, "a", "x", 1);
         assert_eq!(tokens.user_at(10, "x.1").as_deref(), Some("a"));
-        assert_eq!(tokens.user_at(20, "x.1").as_deref(), Some("a"), "its time began anew");
+        assert_eq!(tokens.user_at(20, "x.1").as_deref(), Some("a"), "use resets the TTL");
         assert_eq!(tokens.user_at(31, "x.1"), None);
         (0..100_000).for_each(|number| tokens.add_at(40, "a", &format!("t{number}"), number));
         (0..100_000).for_each(|number| tokens.add_at(51, "a", &format!("u{number}"), number));
@@ -130,6 +128,6 @@ mod tests {
         (0..2_000_000).for_each(|number| tokens.add("a", &number.to_string(), number));
         let count = tokens.parts.iter().map(|part| part.read().tokens.len()).sum::<usize>();
         assert!(count <= TOKENS_MAX * PARTS, "{count}");
-        assert_eq!(tokens.user("1999999.1999999").as_deref(), Some("a"), "the newest one is good");
+        assert_eq!(tokens.user("1999999.1999999").as_deref(), Some("a"), "the newest token is valid");
     }
 }

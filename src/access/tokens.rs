@@ -1,4 +1,4 @@
-//! Issues and checks tokens of the kind that `--auth-token` names.
+//! Auth token provider: issues and validates the kind of token selected by `--auth-token`.
 
 use super::credentials::{Token, text};
 use super::jwt::{Jwt, JwtError};
@@ -14,23 +14,23 @@ use rusd_storage::{AuthRejection, Rejection};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many random letters a simple token has before its index, as in etcd.
+/// Length of a simple token's random prefix, as in etcd.
 const PREFIX_LETTERS: usize = 16;
-/// How long a signed token is valid if the option `ttl` doesn't say.
+/// JWT lifetime if the `ttl` option is not set.
 const JWT_TTL: Duration = Duration::from_secs(300);
 const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 
-/// Tokens of the kind that the flag asks for.
+/// The token provider selected by `--auth-token`.
 pub enum Tokens {
-    /// Random letters, which every member remembers for a while.
+    /// Random tokens, which every member stores until they expire.
     Simple(SimpleTokens),
-    /// Tokens that a member signs, so that nobody has to remember them.
+    /// Signed, stateless tokens.
     Jwt(Jwt),
-    /// `--auth-token=''`: there are no tokens, so only certificates count.
+    /// `--auth-token=''`: no tokens; only client certificates authenticate.
     None,
 }
 
-/// Why there can't be such tokens. The texts are etcd's.
+/// An invalid `--auth-token`. The messages are etcd's.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum TokensError {
@@ -41,10 +41,10 @@ pub enum TokensError {
 }
 
 impl Tokens {
-    /// Reads `--auth-token`. `ttl` is for simple tokens (`--auth-token-ttl`).
+    /// Parses `--auth-token`. `ttl` applies to simple tokens (`--auth-token-ttl`).
     ///
     /// # Errors
-    /// The flag can't be understood, or names keys that can't be used.
+    /// The flag is malformed or names unusable keys.
     pub fn new(flag: &str, ttl: Duration) -> Result<Self, TokensError> {
         let (kind, options) = flag.split_once(',').map_or((flag, None), |(kind, options)| (kind, Some(options)));
         let mut known = BTreeMap::new();
@@ -73,8 +73,8 @@ impl Tokens {
         Ok(Self::Jwt(Jwt::new(method, option("priv-key").map(str::as_ref), option("pub-key").map(str::as_ref), ttl)?))
     }
 
-    /// Returns the part of a new token that nobody can guess. It goes into the entry that gives the
-    /// token to a user. It is empty where tokens aren't remembered.
+    /// Returns the random part of a new token, for the entry that assigns it to a user. Empty
+    /// unless simple tokens are used.
     pub fn prefix(&self) -> String {
         match self {
             Self::Simple(_) => rand::rng().sample_iter(Alphabetic).take(PREFIX_LETTERS).map(char::from).collect(),
@@ -82,10 +82,10 @@ impl Tokens {
         }
     }
 
-    /// Returns the token for the client, after that entry was applied.
+    /// Returns the token for the client, once its entry is applied.
     ///
     /// # Errors
-    /// This member can't issue tokens.
+    /// This member cannot issue tokens.
     pub fn issue(&self, prefix: &str, user: &str, index: u64, auth_revision: u64) -> Result<String, Error> {
         match self {
             Self::Simple(_) => Ok(format!("{prefix}.{index}")),
@@ -94,8 +94,8 @@ impl Tokens {
         }
     }
 
-    /// Returns the log index of the entry that issued the token. A member that hasn't applied it
-    /// can't know the token.
+    /// Returns the log index of the entry that issued the token. A member knows the token only
+    /// after applying that entry.
     pub(super) fn issued_at(&self, token: &Token) -> Option<u64> {
         match self {
             Self::Simple(_) => text(token).split_once('.')?.1.parse().ok(),
@@ -103,8 +103,8 @@ impl Tokens {
         }
     }
 
-    /// Returns whom the token stands for; `None` if it isn't valid. A simple token counts at any
-    /// auth revision, a signed one only at the revision at which it was made.
+    /// Returns the token's principal, or `None` if the token is invalid. A simple token is valid at
+    /// any auth revision, a JWT only at the one at which it was issued.
     pub(super) fn principal(&self, token: &Token, auth_revision: u64) -> Option<Principal> {
         match self {
             Self::Simple(simple) => Some(Principal::new(&simple.user(text(token))?, auth_revision)),
@@ -113,7 +113,7 @@ impl Tokens {
         }
     }
 
-    /// Must be called with what an applied entry changes about tokens.
+    /// Must be called for every token change in an applied entry.
     pub fn changed(&self, position: LogPosition, change: TokenChange<'_>) {
         let Self::Simple(simple) = self else { return };
         match change {
@@ -123,8 +123,7 @@ impl Tokens {
         }
     }
 
-    /// Must be called when a snapshot was installed. Entries in it may have ended tokens, so
-    /// all tokens end.
+    /// Must be called after a snapshot install: entries in the snapshot may have revoked tokens.
     pub fn forget(&self) {
         if let Self::Simple(simple) = self {
             simple.revoke(None);
@@ -149,14 +148,14 @@ mod tests {
 
     #[test]
     fn a_simple_token_lives_as_long_as_the_log_says() {
-        let tokens = Tokens::new("simple", JWT_TTL).expect("simple ones");
+        let tokens = Tokens::new("simple", JWT_TTL).expect("simple tokens");
         let at = |index| LogPosition { term: 1, index };
         let shown = |text: String| Token::try_from(text).expect("letters");
         let prefixes = [tokens.prefix(), tokens.prefix()];
         assert!(prefixes[0] != prefixes[1] && prefixes[0].len() == PREFIX_LETTERS);
         tokens.changed(at(7), TokenChange::Issued { user: "a", token: &prefixes[0] });
         tokens.changed(at(8), TokenChange::Issued { user: "b", token: &prefixes[1] });
-        let [a, b] = [0, 1].map(|of: usize| shown(tokens.issue(&prefixes[of], "", 7 + of as u64, 1).expect("simple ones")));
+        let [a, b] = [0, 1].map(|of: usize| shown(tokens.issue(&prefixes[of], "", 7 + of as u64, 1).expect("simple tokens")));
         let user = |token: &Token| tokens.principal(token, 3).map(|principal| principal.name().to_owned());
         assert_eq!((tokens.issued_at(&a), user(&a), user(&b)), (Some(7), Some("a".into()), Some("b".into())));
         assert_eq!((user(&shown(format!("{}.8", prefixes[0]))), user(&shown("x".into()))), (None, None));

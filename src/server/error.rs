@@ -1,27 +1,26 @@
-//! What can happen to a request besides an answer: its fate is unknown, nobody leads, or this
-//! node is broken.
+//! Request errors: a rejection, an unknown outcome, no leader, or a failure of this member.
 
 use crate::callers::Exceeded;
 use rusd_storage::command::Unfit;
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::{Rejection, StorageError};
 
-/// Why a request has no answer. `grpc::status` turns each into etcd's code and text.
+/// Why a request failed. `grpc::status` maps each variant to etcd's code and message.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The state rejects the request, in the same way on every member.
+    /// The state machine rejects the request, deterministically on every member.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     /// No leader is known.
     #[error("no leader")]
     NoLeader,
-    /// This member does not lead.
+    /// This member is not the leader.
     #[error("not leader")]
     NotLeader,
-    /// The leader changed while a read index was fetched.
+    /// The leader changed during a ReadIndex request.
     #[error("leader changed")]
     LeaderChanged,
-    /// The fate of a write is unknown, or a read could not be confirmed in time.
+    /// The outcome of a write is unknown, or a read was not confirmed in time.
     #[error("request timed out")]
     Timeout,
     /// As [`Self::Timeout`], and the leader was lost meanwhile.
@@ -33,23 +32,23 @@ pub enum Error {
     /// The read index was not applied in time.
     #[error("request timed out, waiting for the applied index took too long")]
     TimeoutApplied,
-    /// A proposal found no leader before its time was up. etcd, too, shows clients the
-    /// raw deadline then.
+    /// A proposal timed out without finding a leader. etcd also returns the raw deadline error
+    /// here.
     #[error("context deadline exceeded")]
     DeadlineExceeded,
-    /// The backlog is full.
+    /// Admission control rejected the request.
     #[error("too many requests")]
     TooManyRequests,
-    /// A limit for writes or for calls in flight is exceeded.
+    /// A limit on write rate or in-flight requests is exceeded.
     #[error("too many requests")]
     Limited(#[from] Exceeded),
     /// The encoded command exceeds `--max-request-bytes`.
     #[error("request is too large")]
     RequestTooLarge,
-    /// No member could apply the entry, so it must not get into the log.
+    /// No member could apply the entry, so it must not be appended.
     #[error("the request is unfit for the log")]
     Unfit,
-    /// The member is going down.
+    /// The member is shutting down.
     #[error("server stopped")]
     Stopped,
     /// MoveLeader to a missing member or a learner.
@@ -70,31 +69,31 @@ pub enum Error {
     /// A learner that lags behind can't be promoted.
     #[error("can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
-    /// The token is unknown, or no longer good.
+    /// The token is unknown or expired.
     #[error("invalid auth token")]
     InvalidToken,
-    /// A member of an older release couldn't read the entry.
+    /// A member on an older release could not decode the entry.
     #[error("not capable")]
     NotCapable,
-    /// A downgrade can't begin.
+    /// A downgrade cannot start.
     #[error(transparent)]
     Downgrade(#[from] NoDowngrade),
-    /// A problem with passwords or tokens that has no code of its own.
+    /// A password or token error without a gRPC code of its own.
     #[error(transparent)]
     Login(LoginError),
-    /// This node is broken.
+    /// This member's storage has failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// Why a login, or a new password, fails. The texts are those of etcd, or of what it uses; they
-/// reach clients as they are.
+/// Why a login or password change fails. The messages are those of etcd or its libraries, and reach
+/// clients verbatim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
     /// The user was created without a password.
     #[error("auth: authentication failed, password was given for no password user")]
     NoPassword,
-    /// The password is longer than bcrypt can hash; it would cut the rest off.
+    /// bcrypt would truncate the password.
     #[error("bcrypt: password length exceeds 72 bytes")]
     PasswordTooLong,
     /// bcrypt has failed.
@@ -105,19 +104,19 @@ pub enum LoginError {
     VerifyOnly,
 }
 
-/// Why a downgrade can't begin.
+/// Why a downgrade cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoDowngrade {
-    /// The target is no version.
+    /// The target is not a valid version.
     #[error("wrong downgrade target version format")]
     Format,
-    /// The target isn't the minor version right before that of the cluster.
+    /// The target is not one minor version below the cluster version.
     #[error("invalid downgrade target version")]
     Target,
-    /// The cluster has decided on no version yet.
+    /// The cluster version is not set yet.
     #[error("cluster version not found during downgrade")]
     NoVersion,
-    /// There is one already.
+    /// A downgrade is already in progress.
     #[error("cluster has a downgrade job in progress")]
     UnderWay,
 }

@@ -1,4 +1,4 @@
-//! The parts of a running member. [`Server`] holds them together and has no methods of its own.
+//! The components of a running member. [`Server`] holds them and has no methods of its own.
 
 pub mod census;
 pub mod consensus;
@@ -19,7 +19,7 @@ use rusd_storage::apply::State;
 use rusd_storage::measure::Measures;
 use std::sync::Arc;
 
-/// What a running member is made of.
+/// The components of a running member.
 pub struct Server {
     /// The configuration.
     pub config: Arc<Config>,
@@ -27,34 +27,34 @@ pub struct Server {
     pub identity: crate::identity::Identity,
     /// The replicated state.
     pub state: Arc<State>,
-    /// The storage engine, which knows sizes and the state of the disk.
+    /// The storage engine, which also reports sizes and disk health.
     pub engine: rusd_storage::engine::Engine,
-    /// What the replicated state counts of itself.
+    /// Metrics of the replicated state.
     pub measures: Arc<Measures>,
-    /// Measures how long requests take.
+    /// Request latency metrics.
     pub requests: Arc<requests::Requests>,
-    /// By whom this member lets itself be called.
+    /// Peer admission: which peers may call this member.
     pub roster: Arc<peers::StateRoster>,
-    /// The running openraft.
+    /// The running Raft node.
     pub consensus: Arc<consensus::Consensus>,
     /// Proposes writes.
     pub propose: requests::propose::Propose,
-    /// Whether there is space for further writes.
+    /// The backend quota.
     pub quota: requests::quota::Quota,
-    /// What clients use of the limits that were set for them.
+    /// Rate and concurrency limits.
     pub limits: limits::Limiter,
     /// Confirms linearizable reads.
     pub read: requests::read::Read,
-    /// Whether this member's history was found to be wrong, so that it must answer no reads.
+    /// Whether this member has verified that it is corrupt, and so must reject reads.
     pub own_history: duties::corruption::OwnHistory,
-    /// Makes membership changes.
+    /// Executes membership changes.
     pub members: Arc<members::Members>,
-    /// How the backups go.
+    /// Backup metrics.
     pub backups: duties::backups::Backups,
-    /// The certificates that this member shows to whoever connects by TLS.
+    /// This member's TLS certificates.
     pub certificates: duties::certificates::Certificates,
-    /// Which revision the state had when.
+    /// Maps times to revisions.
     pub times: duties::times::Times,
-    /// What the other members have told of themselves.
+    /// Cached status of the other members.
     pub others: overview::Others,
 }

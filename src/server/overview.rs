@@ -1,12 +1,12 @@
-//! What members tell of themselves to whoever looks at the cluster: how far each is, and how large
-//! its store. They are asked when somebody looks, and at most every few seconds.
+//! Cluster overview: each member's Raft progress and store size, fetched on demand and cached for a
+//! few seconds.
 //!
 //! ```text
-//! told -> a round, if the last one is old: a task that asks all others at once
-//!      -> what has been answered lately, as soon as all have answered or it takes too long
+//! request -> if the cache is stale, a task queries all peers in parallel
+//!         -> the cached responses, once all peers have responded or the wait times out
 //! ```
 //!
-//! So whoever looks waits for no slow member, and still sees what it has answered the last time.
+//! So a slow member does not block the caller, which sees that member's previous response.
 
 use crate::server::Server;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -20,34 +20,34 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
-/// How long somebody who looks waits for other members. A healthy one takes some milliseconds.
+/// How long a caller waits for peers. A healthy peer takes a few milliseconds.
 const PATIENCE: Duration = Duration::from_millis(120);
-/// So long answers are used again. A page that is open in ten browsers costs no more than in one.
+/// Minimum interval between refreshes, so that ten open web UIs cost no more than one.
 const ROUND_EVERY: Duration = Duration::from_secs(2);
-/// How long a member may take to answer. A round ends before the next one begins.
+/// Timeout of the Describe RPC. A refresh finishes before the next one starts.
 const TIMEOUT: Duration = ROUND_EVERY;
-/// How long an answer counts if no newer one has come. A page asks every few seconds.
+/// How long a response is used if no newer one arrives. The web UI polls every few seconds.
 const LATELY: Duration = Duration::from_secs(10);
 
-/// What members have told, by their ids.
+/// Member status by id.
 type Descriptions = HashMap<u64, pb::DescribeResponse>;
 
-/// What the other members have told lately.
+/// The peers' recent responses.
 #[derive(Default)]
 pub struct Others {
     answers: Arc<Mutex<HashMap<u64, (Instant, pb::DescribeResponse)>>>,
     newest: Mutex<Option<Round>>,
 }
 
-/// One question to all other members.
+/// One parallel query of all peers.
 struct Round {
     began: Instant,
-    /// Is cancelled when each has answered, or has had enough time.
+    /// Cancelled when every peer has responded or timed out.
     over: CancellationToken,
     _task: AbortOnDropHandle<()>,
 }
 
-/// Returns what each member tells of itself that has answered lately, this one included.
+/// Returns the status of this member and of every peer that has responded recently.
 pub async fn ask_members(server: &Server) -> Descriptions {
     let over = {
         let mut newest = server.others.newest.lock();
@@ -56,7 +56,7 @@ pub async fn ask_members(server: &Server) -> Descriptions {
             _ => newest.insert(begin(server)).over.clone(),
         }
     };
-    // Who is late is told as it was.
+    // Late peers are reported from the cache.
     let _ = tokio::time::timeout(PATIENCE, over.cancelled()).await;
     let presence = server.members.presence();
     let mut told = Descriptions::new();
@@ -71,7 +71,7 @@ pub async fn ask_members(server: &Server) -> Descriptions {
     told
 }
 
-/// Begins to ask the other members, but for those that don't even answer pings.
+/// Starts querying the peers that respond to pings.
 fn begin(server: &Server) -> Round {
     let (me, presence) = (server.identity.member_id, server.members.presence());
     let others = server.state.members().into_iter().map(|member| member.id).filter(|id| *id != me && presence.seen(*id).is_some());
@@ -90,20 +90,20 @@ fn begin(server: &Server) -> Round {
     Round { began, over, _task: AbortOnDropHandle::new(task) }
 }
 
-/// Asks one member; `None` if there is no answer.
+/// Queries one member; `None` if it does not respond.
 async fn ask(links: Arc<Links>, id: u64) -> (u64, Option<pb::DescribeResponse>) {
-    let ask = |mut client: Client, request| async move { client.describe(request).await };
-    let answer = match links.call(id, Purpose::Read, Some(TIMEOUT), pb::DescribeRequest {}, ask).await {
+    let send = |mut client: Client, request| async move { client.describe(request).await };
+    let answer = match links.call(id, Purpose::Read, Some(TIMEOUT), pb::DescribeRequest {}, send).await {
         Ok(answer) => Some(answer),
-        // An older release. It is there, and that is all that is known.
+        // An older release: it is up, and nothing more is known.
         Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Some(pb::DescribeResponse::default()),
         Err(_) => None,
     };
     (id, answer)
 }
 
-/// What this member tells of itself. It goes through the table of frames, which takes some
-/// milliseconds if there are a million.
+/// Returns this member's status. Scans the frame table, which takes a few milliseconds for a
+/// million frames.
 pub fn describe(server: &Server) -> pb::DescribeResponse {
     let (raft, sizes) = (server.consensus.status(), server.state.sizes());
     pb::DescribeResponse {

@@ -1,5 +1,5 @@
-//! How this member deals with its peers: which ones it knows, what it answers them, and what it
-//! asks the leader about leases.
+//! The server's side of the peer protocol: peer admission, RPC handlers, and lease forwarding to
+//! the leader.
 
 use crate::identity::Identity;
 use crate::logging;
@@ -22,15 +22,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tonic::Status;
 
-/// The applied membership, by which the callers on the peer port are judged. It is a copy, so that
-/// no call copies member records.
+/// The applied membership, used to admit callers on the peer port. It is cached, so that RPCs do
+/// not copy member records.
 pub struct StateRoster {
-    /// This member, with what changes only with the members.
+    /// This member's identity, with the fields that change only with the membership.
     me: RwLock<Caller>,
     state: Arc<State>,
     generation: AtomicU64,
     data_dirs: RwLock<HashMap<u64, u64>>,
-    /// What the history began with to which this member belongs, or will belong.
+    /// Origin of the cluster incarnation that this member belongs to, or will join.
     origin: AtomicU64,
 }
 
@@ -57,15 +57,15 @@ impl StateRoster {
         self.generation.fetch_add(1, Ordering::Release);
     }
 
-    /// This member holds nothing yet, and will take up the history that began with `origin`.
-    /// Members of another one are refused from now on.
+    /// Binds this still empty member to the incarnation with `origin`. Members of other
+    /// incarnations are rejected from then on.
     pub fn belong_to(&self, origin: Origin) {
         self.origin.store(origin.number(), Ordering::Release);
         self.generation.fetch_add(1, Ordering::Release);
     }
 
-    /// Follows the applied members: who they are, at which addresses, and whether this member is a
-    /// learner. Ends with the state.
+    /// Tracks the applied membership: ids, peer URLs and this member's learner status. Runs until
+    /// the state is dropped.
     pub async fn follow(self: Arc<Self>, consensus: Arc<Consensus>) {
         let mut changed = self.state.members_changed();
         loop {
@@ -108,14 +108,14 @@ impl Roster for StateRoster {
     }
 }
 
-/// Answers what only this member can tell its peers.
+/// Handles the peer RPCs that need this member's state.
 pub struct PeerAnswers {
     server: Arc<Server>,
     leases: Arc<dyn LeaderLeases>,
 }
 
 impl PeerAnswers {
-    /// `leases` is this member's own clock of leases, which knows whether the member leads.
+    /// `leases` is the local lease clock, which checks for leadership itself.
     pub fn new(server: Arc<Server>, leases: Arc<dyn LeaderLeases>) -> Arc<Self> {
         Arc::new(Self { server, leases })
     }
@@ -153,7 +153,7 @@ impl Local for PeerAnswers {
     }
 
     async fn hash(&self, question: pb::HashQuestion) -> pb::HashAnswer {
-        corruption::answer(&self.server.state, question).await
+        corruption::serve_hash(&self.server.state, question).await
     }
 
     fn describe(&self) -> pb::DescribeResponse {
@@ -202,14 +202,14 @@ fn refusal_of(error: &Error) -> pb::Refusal {
     }
 }
 
-/// The leases of the member that leads, asked over the peer port.
+/// Forwards lease requests to the leader over the peer port.
 pub struct RemoteLeases {
     consensus: Arc<Consensus>,
     links: Arc<Links>,
 }
 
 impl RemoteLeases {
-    /// Asks whichever member `consensus` takes for the leader.
+    /// Forwards to the leader that `consensus` believes in.
     pub fn new(consensus: Arc<Consensus>) -> Arc<Self> {
         let links = consensus.links().clone();
         Arc::new(Self { consensus, links })
@@ -223,8 +223,8 @@ impl RemoteLeases {
         if leader == self.consensus.member_id() {
             return Err(Error::NotLeader);
         }
-        let ask = |mut client: Client, request| async move { client.lease_forward(request).await };
-        let answer = match self.links.call(leader, Purpose::Read, Some(self.links.timeouts.stall), request, ask).await {
+        let send = |mut client: Client, request| async move { client.lease_forward(request).await };
+        let answer = match self.links.call(leader, Purpose::Read, Some(self.links.timeouts.stall), request, send).await {
             Ok(answer) => answer,
             Err(CallError::Late(_)) => return Err(Error::Timeout),
             Err(_) => return Err(Error::NoLeader),

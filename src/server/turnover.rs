@@ -1,22 +1,22 @@
-//! Lets requests go on as soon as leadership has changed, and not only after their next pause or
-//! time limit.
+//! Leader change notification: wakes retrying requests as soon as a new leader can serve them,
+//! without waiting for their backoff or timeout.
 //!
-//! A change has two moments. First the members learn who leads. But that leader refuses writes and
-//! keep-alives until a quorum has its first entry, and a request that tries at the first moment is
-//! always too early. A member sees the second moment when it applies that entry.
+//! A leader change has two events. First the members learn the new leader. But that leader rejects
+//! writes and keep-alives until a quorum has its first entry, so a retry at the first event is
+//! always too early. A member sees the second event when it applies that entry.
 
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Tells of both moments. Cheap to clone.
+/// Signals both events. Cheap to clone.
 #[derive(Clone)]
 pub struct Turnover {
     leader: watch::Receiver<u64>,
     applied_term: watch::Receiver<u64>,
 }
 
-/// What a member knew before an attempt. Taken after it, a change during the attempt would be
-/// missed.
+/// The leadership state before an attempt. Reading it afterwards would miss a change during the
+/// attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct Known {
     /// The believed leader; 0 if there is none.
@@ -26,20 +26,20 @@ pub struct Known {
 }
 
 impl Turnover {
-    /// Follows the believed leader, and the term of the last applied entry.
+    /// Watches the believed leader and the term of the last applied entry.
     pub fn new(leader: watch::Receiver<u64>, applied_term: watch::Receiver<u64>) -> Self {
         Self { leader, applied_term }
     }
 
-    /// Returns what is known now.
+    /// Returns the current view.
     pub fn known(&self) -> Known {
         let leader = *self.leader.borrow();
         Known { leader, applied_term: *self.applied_term.borrow() }
     }
 
-    /// Pauses after a refusal until either moment has come, but for `most` at most.
+    /// Backs off after a rejection until either event occurs, for at most `max_delay`.
     pub async fn pause(&self, before: Known, most: Duration) {
-        // Pauses are rare. On the heap they are no part of each request.
+        // Backoffs are rare; boxing keeps this future out of every request's.
         Box::pin(async {
             tokio::select! {
                 () = until(&self.leader, |now| now != before.leader) => {}
@@ -50,8 +50,8 @@ impl Turnover {
         .await;
     }
 
-    /// Waits for the answer of the leader that was known, unless another one leads first: a leader
-    /// that hangs gives none. The question must be one that may be asked twice.
+    /// Waits for the known leader's response, or returns `None` if it is replaced first: a hung
+    /// leader never responds. The request must be idempotent.
     pub async fn unless_replaced<T>(&self, before: Known, answer: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -61,7 +61,7 @@ impl Turnover {
     }
 }
 
-/// Never resolves once the sender is gone, so that a member that ends doesn't retry without pause.
+/// Never resolves once the sender is gone, so that a stopping member does not retry in a busy loop.
 async fn until(watched: &watch::Receiver<u64>, holds: impl Fn(u64) -> bool) {
     if watched.clone().wait_for(|now| holds(*now)).await.is_err() {
         std::future::pending::<()>().await;
@@ -102,7 +102,7 @@ mod tests {
         let before = turnover.known();
         let mut asked = pin!(turnover.unless_replaced(before, std::future::pending::<()>()));
         leader.send_replace(0);
-        assert!(poll!(&mut asked).is_pending(), "nobody else can be asked yet");
+        assert!(poll!(&mut asked).is_pending(), "there is no other leader yet");
         leader.send_replace(2);
         assert_eq!(poll!(asked), Poll::Ready(None));
         assert_eq!(turnover.unless_replaced(before, async { 7 }).await, Some(7));

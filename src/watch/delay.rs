@@ -1,9 +1,8 @@
-//! How long events wait: from the publication of their revision to the moment when a stream takes
-//! them. What comes late is told of in the log, with the stream's client and the reason.
+//! Watch delivery latency: the time from a revision's publication until a stream dequeues its
+//! events. Late events are logged with the client and the cause.
 //!
-//! Nobody looks at the clock for this more than once for each step of the hub. The store says when
-//! the oldest revision of a step was published, and a stream knows the time anyway when it takes
-//! something.
+//! This costs at most one clock read per dispatcher step. The store supplies the publication time
+//! of the step's oldest revision, and a stream reads the clock anyway when it dequeues.
 
 use crate::callers::{Caller, Cost};
 use rusd_storage::measure::Histogram;
@@ -12,32 +11,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What takes longer is late.
+/// Events delayed for longer are late.
 pub const LATE: Duration = Duration::from_secs(1);
-/// Bounds of the histograms in seconds.
+/// Histogram bucket bounds, in seconds.
 const BOUNDS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 10.0, 60.0];
 
-/// Times of publication lie at least so far apart. What is between two of them counts as older.
+/// Minimum gap between recorded publication times. Revisions in between get the earlier time.
 const GRAIN: Duration = Duration::from_millis(250);
-/// How many times of publication are remembered. They reach back for a minute and more.
+/// Number of publication times kept. They cover at least a minute.
 const TIMES_MAX: usize = 256;
 
-/// Since when the events of a round are waited for.
+/// When a batch's events started waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Since {
-    /// The publication of the oldest event. For one that is older than the watch, or was published
-    /// before the stream began to lag, it is that moment.
+    /// Publication time of the oldest event, or the time the watch started or the stream fell
+    /// behind, if that is later.
     pub at: Instant,
-    /// Whether its watchers have kept up. Otherwise they have read history.
+    /// Whether its watchers were synced. Otherwise they read from history.
     pub kept_up: bool,
 }
 
-/// When revisions were published, as far as it matters for whom reads them later.
+/// Recent publication times, for measuring the delay of unsynced watchers.
 #[derive(Debug, Default)]
 pub struct Published(VecDeque<(i64, Instant)>);
 
 impl Published {
-    /// The revisions from `revision` on have been published since `at`.
+    /// Records that the revisions from `revision` on were published no earlier than `at`.
     pub fn note(&mut self, revision: i64, at: Instant) {
         if self.0.back().is_some_and(|(_, last)| at.saturating_duration_since(*last) < GRAIN) {
             return;
@@ -48,19 +47,19 @@ impl Published {
         self.0.push_back((revision, at));
     }
 
-    /// When a revision was published, or a little earlier. `None` if that is long ago.
+    /// A revision's publication time, or slightly earlier. `None` if it is too old.
     pub fn at(&self, revision: i64) -> Option<Instant> {
         let after = self.0.partition_point(|(first, _)| *first <= revision);
         after.checked_sub(1).and_then(|at| self.0.get(at)).map(|(_, at)| *at)
     }
 }
 
-/// The delays of all streams together.
+/// Delay histograms over all streams.
 #[derive(Debug)]
 pub struct Delays {
-    /// The delays of watchers that have kept up.
+    /// Delays of synced watchers.
     pub kept_up: Histogram,
-    /// The delays of watchers that had to read history.
+    /// Delays of watchers that had to read history.
     pub caught_up: Histogram,
 }
 
@@ -71,38 +70,38 @@ impl Default for Delays {
     }
 }
 
-/// Events that a stream takes.
+/// Events that a stream has dequeued.
 #[derive(Debug)]
 pub struct Taken {
-    /// Since when they have waited.
+    /// When they started waiting.
     pub since: Since,
-    /// How many there are.
+    /// Number of events.
     pub events: usize,
 }
 
-/// Measures how long the events of one stream wait, and logs when they begin to be late.
+/// Measures one stream's event delays, and logs when they become late.
 #[derive(Debug)]
 pub struct Reader {
     caller: Option<Arc<Caller>>,
-    /// Since when it has nothing to send, unless it is sending.
+    /// When the stream last became idle.
     idle: Instant,
-    /// Whether the last events came late. The log tells when that begins.
+    /// Whether the last events were late. Only the transition is logged.
     is_late: bool,
 }
 
 impl Reader {
-    /// One that begins to wait now, for a client or for the member itself.
+    /// Creates an idle tracker; `caller` is `None` for an internal stream.
     pub fn new(caller: Option<Arc<Caller>>, now: Instant) -> Self {
         Self { caller, idle: now, is_late: false }
     }
 
-    /// There is nothing to send any more.
+    /// Records that the stream has nothing left to send.
     pub fn waits(&mut self, now: Instant) {
         self.idle = now;
     }
 
-    /// It takes the events of these rounds at once. The first round has waited longest, and decides
-    /// whether the stream is late.
+    /// Records batches dequeued together. The first has waited longest and decides whether the
+    /// stream is late.
     pub fn takes(&mut self, taken: &[Taken], now: Instant, delays: &Delays) {
         let waited = |since: &Since| now.saturating_duration_since(since.at);
         let mut late_events = 0;
@@ -116,27 +115,26 @@ impl Reader {
             self.is_late = false;
             return;
         }
-        // The client is to blame if the stream was still sending earlier events for more than half
-        // of the wait.
+        // Blame the client if the stream spent over half of the wait sending earlier events.
         let by_client = self.idle.saturating_duration_since(since.at) > waited / 2;
         let reason = match (by_client, since.kept_up) {
-            (true, _) => "the client takes them slowly",
-            (false, true) => "this member was slow to hand them out",
+            (true, _) => "the client reads slowly",
+            (false, true) => "this member was slow to dispatch them",
             (false, false) => "they had to be read from history",
         };
-        self.late(waited, late_events, by_client, reason);
+        self.report_late(waited, late_events, by_client, reason);
     }
 
-    /// It ends, and leaves these behind.
+    /// Records the events left behind when the stream closes.
     pub fn leaves(&mut self, left: &Taken, now: Instant) {
         let waited = now.saturating_duration_since(left.since.at);
         if waited > LATE {
-            self.late(waited, left.events, true, "the client has left without taking them");
+            self.report_late(waited, left.events, true, "the client disconnected without reading them");
         }
     }
 
-    fn late(&mut self, waited: Duration, events: usize, by_client: bool, reason: &str) {
-        // The member's own watches, behind the services Lock and Election, are read at once.
+    fn report_late(&mut self, waited: Duration, events: usize, by_client: bool, reason: &str) {
+        // Internal watches, used by the Lock and Election services, are read immediately.
         let Some(caller) = &self.caller else { return };
         let client = caller.client();
         if by_client {

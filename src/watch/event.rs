@@ -1,4 +1,4 @@
-//! An event, shared by all who receive it.
+//! A watch event, shared by all watchers that receive it.
 
 use super::history::History;
 use bytes::Bytes;
@@ -10,11 +10,10 @@ use tracing::error;
 /// Events of one delivery, in revision order; shared by all watchers of a group.
 pub type Events = Arc<[Arc<Event>]>;
 
-/// Bytes of all events that somebody still holds. An event that waits in a thousand
-/// queues counts once.
+/// Total size of all live events. An event in a thousand queues counts once.
 static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the bytes of all events that somebody still holds.
+/// Returns the total size of all live events.
 pub fn live_bytes() -> usize {
     LIVE_BYTES.load(Relaxed)
 }
@@ -28,7 +27,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Wraps a record of history.
+    /// Wraps an MVCC record.
     pub fn new(record: Record) -> Self {
         let event = Self { record, previous: OnceLock::new() };
         LIVE_BYTES.fetch_add(event.weight(), Relaxed);
@@ -40,13 +39,13 @@ impl Event {
         self.record.revision.main
     }
 
-    /// The key's value one revision before the event. There is none for a creation, or if it has
-    /// been compacted. [`look_up`] must find it first.
+    /// The key's value one revision before the event; `None` for a creation or if it was compacted.
+    /// [`load_previous`] must have run first.
     pub fn previous(&self) -> Option<&KeyValue> {
         self.previous.get()?.as_ref()
     }
 
-    /// Whether there may be a previous value that nobody has looked up yet.
+    /// Whether there may be a previous value that is not loaded yet.
     pub fn lacks_previous(&self) -> bool {
         let kv = &self.record.kv;
         (self.record.tombstone || kv.create_revision != kv.mod_revision) && self.previous.get().is_none()
@@ -59,8 +58,7 @@ impl Event {
         }
     }
 
-    /// Returns the bytes of key and value with an allowance for the rest. Queues and fragments are
-    /// measured by it.
+    /// Size of key and value plus a fixed overhead. Used to bound queues and fragments.
     pub fn weight(&self) -> usize {
         self.record.kv.key.len() + self.record.kv.value.len() + 96
     }
@@ -77,9 +75,8 @@ impl Drop for Event {
     }
 }
 
-/// Looks up the previous values that these events lack. It does so for all at once, because each by
-/// itself would read a whole frame. If several watchers get an event, the first one that needs its
-/// previous value looks it up.
+/// Loads the missing previous values in one batch, because each single lookup would read a whole
+/// frame. For a shared event, the first watcher that needs the value loads it.
 pub fn look_up(events: &[Arc<Event>], history: &dyn History) {
     let lacking: Vec<&Arc<Event>> = events.iter().filter(|event| event.lacks_previous()).collect();
     if lacking.is_empty() {
@@ -87,8 +84,8 @@ pub fn look_up(events: &[Arc<Event>], history: &dyn History) {
     }
     let wanted: Vec<(Bytes, i64)> = lacking.iter().map(|event| (event.record.kv.key.clone(), event.revision() - 1)).collect();
     match history.values_at(&wanted) {
-        Ok(found) => lacking.into_iter().zip(found).for_each(|(event, previous)| event.found(previous)),
-        // Watchers get these events without it, as if it had been compacted.
-        Err(error) => error!(%error, "watch: previous values can't be read"),
+        Ok(values) => lacking.into_iter().zip(values).for_each(|(event, previous)| event.found(previous)),
+        // The events are sent without previous values, as if those had been compacted.
+        Err(error) => error!(%error, "watch: failed to read previous values"),
     }
 }

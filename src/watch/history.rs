@@ -1,4 +1,4 @@
-//! The hub's view of the store. It is a trait, so that tests can have a history of their own.
+//! The watch dispatcher's view of MVCC history. It is a trait so that tests can fake it.
 
 use bytes::Bytes;
 use rusd_storage::apply::State;
@@ -9,36 +9,35 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The store as a watcher sees it. Calls may read frames, so they may block for a moment.
+/// The store as watchers see it. Calls may read frames from disk and block briefly.
 pub trait History: Send + Sync + 'static {
     /// The published revision.
     fn revision(&self) -> i64;
     /// The logical compact revision, -1 at first.
     fn compact_revision(&self) -> i64;
-    /// Since when the oldest revision from `from` on that the hub hasn't asked for yet has been
-    /// published. Only `Hub::follow` calls it. It is `None` if nobody has noted that, as can
-    /// happen when both come at once.
+    /// Publication time of the oldest revision from `from` on that the dispatcher has not requested
+    /// yet. Called only by `Hub::dispatch`. `None` if it was not recorded, as can happen when the
+    /// call races with the publication.
     fn published_since(&self, from: i64) -> Option<Instant>;
     /// Returns a watch on the published revision. The revision may jump when a snapshot is
     /// installed, and the watch survives that.
     fn subscribe(&self) -> watch::Receiver<i64>;
-    /// Returns the records of `[from, to]` in revision order, and the next revision to ask for. It
-    /// stops after about `bytes_max`, but only between two revisions. Records that a compaction
-    /// hides are included as long as they exist. If `from` is below [`History::oldest`], the answer
-    /// is that it is compacted.
+    /// Returns the records of `[from, to]` in revision order, and the next revision to read. Stops
+    /// after about `bytes_max`, but only between revisions. Compacted records are included until
+    /// they are garbage-collected. Fails as compacted if `from` is below [`History::oldest`].
     fn read(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), ReadError>;
-    /// Returns the lowest revision from which on nothing is erased yet. It isn't above the
+    /// Returns the lowest revision from which nothing has been garbage-collected. At most the
     /// compact revision.
     fn oldest(&self) -> i64;
-    /// Forbids to erase anything from `revision` on, until this is called with another revision;
-    /// `i64::MAX` allows everything. Only `Hub::follow` calls it.
+    /// Pins history from `revision` on against GC, replacing the previous pin; `i64::MAX` pins
+    /// nothing. Called only by `Hub::dispatch`.
     fn keep_from(&self, revision: i64);
     /// Returns the value of each key at its revision, in the same order; `None` if the key didn't
     /// exist or is compacted.
     fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError>;
 }
 
-/// An installed snapshot replaces the store on the disk first and the one in memory a moment later.
+/// A snapshot install replaces the store on disk first, and the one in memory shortly after.
 const REPLACED_TRIES: usize = 100;
 const REPLACED_PAUSE: Duration = Duration::from_millis(1);
 
@@ -74,7 +73,7 @@ impl History for StateHistory {
 }
 
 impl StateHistory {
-    /// Asks again if the store was replaced meanwhile.
+    /// Retries if a snapshot install replaced the store meanwhile.
     fn of_one_store<T>(&self, ask: impl Fn(&Store) -> Result<T, ReadError>) -> Result<T, ReadError> {
         for _ in 0..REPLACED_TRIES {
             match ask(&self.0.store()) {

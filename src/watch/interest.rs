@@ -1,9 +1,9 @@
-//! The index of who wants which key. With it the cost of an event depends on its matches, not on
-//! the number of watchers.
+//! Index of watchers by key range, so that an event's cost depends on its matches, not on the
+//! number of watchers.
 //!
-//! Watchers of the same key or range form a *group*, so that a thousand watchers of one prefix are
-//! matched once. Groups of single keys are found by hash, groups of ranges in an interval tree: a
-//! treap ordered by (start, end) whose nodes know the highest end below them.
+//! Watchers of the same key or range form a *group*, so a thousand watchers of one prefix are
+//! matched once. Single keys are in a hash map, ranges in an interval tree: a treap ordered by
+//! (start, end) and augmented with each subtree's maximum end.
 
 use super::range::{KeyRange, RangeEnd};
 use bytes::Bytes;
@@ -53,7 +53,7 @@ impl<T> Interest<T> {
         self.len
     }
 
-    /// Whether nobody listens.
+    /// Whether there are no watchers.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -94,7 +94,7 @@ impl<T> Interest<T> {
         Some(member)
     }
 
-    /// Calls `visit` for each group that wants `key`.
+    /// Calls `visit` for each group whose range contains `key`.
     pub fn matches(&self, key: &[u8], visit: &mut impl FnMut(GroupId)) {
         if let Some(id) = self.points.get(key) {
             visit(*id);
@@ -102,7 +102,7 @@ impl<T> Interest<T> {
         self.spans.stab(key, visit);
     }
 
-    /// A group shown by [`Self::matches`].
+    /// Returns a group reported by [`Self::matches`].
     pub fn group(&self, id: GroupId) -> &Group<T> {
         &self.groups[id as usize]
     }
@@ -233,8 +233,8 @@ impl SpanTree {
         walk(&self.root, key, visit);
     }
 
-    /// Returns the next number of splitmix64. The tree's shape needs no secrecy, only independence
-    /// of the order in which keys come.
+    /// Returns the next splitmix64 value. Priorities need not be secret, only independent of
+    /// insertion order.
     fn next_priority(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.seed;
@@ -251,7 +251,7 @@ fn below(key: &[u8], end: &RangeEnd) -> bool {
     }
 }
 
-/// Parts `link` into what is below (start, end) and the rest.
+/// Splits `link` into the nodes below (start, end) and the rest.
 fn split(link: Link, start: &[u8], end: &RangeEnd) -> (Link, Link) {
     let Some(mut node) = link else { return (None, None) };
     if node.order(start, end) == Ordering::Greater {

@@ -1,7 +1,8 @@
-//! Makes fewer responses of those that have waited in a stream's queue.
+//! Response coalescing for slow clients: merges the responses that have piled up in a stream's
+//! queue.
 //!
-//! A client pays for each response, and far less for each event in it. One that can't keep up with
-//! a response for each revision gets several revisions in one, and so it catches up.
+//! A client's cost is mostly per response, not per event. One that cannot keep up with a response
+//! per revision gets several revisions in each, and so catches up.
 
 use super::event::Event;
 use super::response::Response;
@@ -9,20 +10,19 @@ use super::watcher::Queued;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// How many bytes of events a merged response has at most. That is far less than any client accepts
-/// in one message.
+/// Maximum event bytes in a merged response; far below any client's message limit.
 pub const MERGED_BYTES: usize = 64 << 10;
-/// How many bytes the items may take that are merged at once.
+/// Maximum size of the queue items merged in one go.
 const ITEMS_BYTES: usize = 256 << 10;
 
-/// Responses in their order. Events are added to an earlier response of their watch if that is
-/// possible, so they may overtake those of other watches.
+/// Responses in order. Events are appended to an earlier response of their watch where possible, so
+/// they may overtake those of other watches.
 #[derive(Default)]
 pub struct Merger {
     merged: Vec<Merged>,
-    /// For each watch, the place of the response that takes more events.
+    /// For each watch, the index of the response that accepts more events.
     open: HashMap<i64, usize>,
-    /// What the items take for which room was made.
+    /// Size of the items admitted so far.
     bytes: usize,
 }
 
@@ -34,25 +34,24 @@ struct Merged {
 }
 
 impl Merger {
-    /// Counts an item whose responses are to be added. Returns false if it is too much, or if it
-    /// has nothing to merge: then those behind it had better stay in the queue, where metrics
-    /// count them.
+    /// Accounts for an item whose responses are to be added. Returns false if it exceeds the limit
+    /// or cannot be merged; later items should then stay in the queue, where metrics count them.
     pub fn makes_room(&mut self, item: &Queued) -> bool {
-        // Watches share the lists of a round, but each merged response has a list of its own.
+        // Watches share a batch's event lists, but each merged response has its own.
         self.bytes += item.bytes() + item.events() * size_of::<Arc<Event>>();
         let stays_apart = matches!(item, Queued::Round(round) if round.deliveries.iter().all(|delivery| delivery.watcher.prev_kv));
         self.bytes <= ITEMS_BYTES && !stays_apart
     }
 
-    /// Adds the next response, which must be whole.
+    /// Adds the next response, which must not be a fragment.
     pub fn push(&mut self, response: Response) {
         let bytes = response.events().iter().map(|event| event.weight()).sum();
         if response.events().is_empty() {
-            // No event may overtake a note of progress. The client would go on from that older
-            // revision after a break, and get the event again.
+            // No event may overtake a progress notification: after a reconnect the client would
+            // resume from that older revision and get the event again.
             self.open.clear();
         } else if response.prev_kv {
-            // Previous values aren't looked up yet, so nobody knows how large the response will be.
+            // Previous values are not loaded yet, so the response's size is unknown.
         } else if let Some(open) = self.open.get(&response.watch_id).map(|at| &mut self.merged[*at])
             && open.bytes + bytes <= MERGED_BYTES
         {

@@ -1,35 +1,36 @@
-//! Watch: a watcher is a *cursor over history*.
+//! The watch subsystem: fans out MVCC events to client streams, with backpressure. A watcher is a
+//! *cursor over history*.
 //!
 //! ```text
-//!  apply ──publishes──> revision ──> Hub::follow: reads new events once, matches them
-//!                                        │ through `interest`, offers one shared round
-//!                                        │ per stream, never waits
+//!  apply ──publishes──> revision ──> Hub::dispatch: reads new events once, matches them
+//!                                        │ in `watcher_index`, offers one shared batch
+//!                                        │ per stream, never blocks
 //!                                        v
-//!   Hub::catch_up: reads history ─> Outlet (bounded queue) ─> WatchStream ─> client
-//!   for all who lag, chunk by chunk
+//!  Hub::catch_up: reads history ─> StreamQueue (bounded) ─> WatchStream ─> client
+//!  for unsynced watchers, in chunks
 //! ```
 //!
-//! A watcher is *joined* while `Hub::follow` hands it every event. When its stream's queue is full,
-//! or when it starts in the past, it has a *cursor* instead: every event below the cursor has been
-//! offered, none at or above it. The catch-up task moves cursors forward over history, many
-//! watchers per read, until they can join again. Both hand over under one lock and into one queue
-//! per stream, so nothing is lost, doubled or reordered, and "progress R" is true when it is said
-//! while all are joined and the hub stands behind R.
+//! A watcher is *synced* while `Hub::dispatch` gives it every event. If its stream's queue is full,
+//! or it starts in the past, it is *unsynced* and has a cursor: every event below the cursor has
+//! been offered, none at or above it. The catch-up task advances cursors through history, many
+//! watchers per read, until they are synced. Both tasks enqueue under one lock into one queue per
+//! stream, so no event is lost, duplicated or reordered. A progress notification for revision R is
+//! sent only when all its watchers are synced and the dispatcher has passed R.
 //!
-//! | what | bound |
+//! | item | memory bound |
 //! |---|---|
 //! | an idle watcher | about 300 bytes and its key range, here and in the index |
-//! | a stream's queue | [`watcher::QUEUE_ITEMS`] rounds, [`watcher::QUEUE_BYTES`] and one round |
-//! | all events together | a sixteenth of the memory that this process may use |
-//! | a stream's outbox | 256 KiB of the queue and one round; all of it when a watch is created |
-//! | the hub | [`recent::RECENT_BYTES`] of recent events, one round, one catch-up chunk |
+//! | a stream's queue | [`watcher::QUEUE_ITEMS`] batches; [`watcher::QUEUE_BYTES`] plus one batch |
+//! | all events together | 1/16 of the process's memory limit |
+//! | a stream's outbox | 256 KiB of the queue plus one batch; all of it when a watch is created |
+//! | the dispatcher | [`recent::RECENT_BYTES`] of recent events, one batch, one catch-up chunk |
 //!
-//! The bytes of a queue are those of distinct events, and a round has [`hub::ROUND_BYTES`], or one
-//! revision if that is larger. Beyond the bound of all events each stream still gets one round at a
-//! time.
+//! A queue's size counts distinct events. A batch holds [`hub::BATCH_BYTES`], or one revision if
+//! that is larger. Once the total bound is reached, each stream still gets one batch at a time.
 //!
-//! A client that never reads costs that much and nobody else's time: its watchers leave the index
-//! at the first round that finds the queue full, and come back when half of the queue is free.
+//! A client that never reads costs only that memory and delays no other client: its watchers leave
+//! the index at the first batch that finds the queue full, and return when half of the queue is
+//! free.
 
 pub mod delay;
 pub mod event;

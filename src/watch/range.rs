@@ -1,4 +1,4 @@
-//! What a watcher listens to: one key, or a half-open range of keys.
+//! A watcher's key range: one key, or a half-open range of keys.
 
 use bytes::Bytes;
 
@@ -21,9 +21,9 @@ pub enum KeyRange {
 }
 
 impl KeyRange {
-    /// Reads etcd's (key, range_end) of a watch request: an empty key means the single byte 0, an
-    /// empty end the one key, an end of one zero byte all keys from `key` on. `None` if the range
-    /// is empty (`mvcc: watcher range is empty`).
+    /// Parses a watch request's (key, range_end) as etcd does: an empty key means `\0`, an empty
+    /// end means the single key, and an end of `\0` means all keys from `key` on. `None` if the
+    /// range is empty (`mvcc: watcher range is empty`).
     pub fn from_request(key: Bytes, range_end: Bytes) -> Option<Self> {
         let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key };
         match range_end.as_ref() {

@@ -1,16 +1,16 @@
-//! The last events that `Hub::follow` has handed out. A watcher that lags a little joins again from
-//! them, without reading history.
+//! Cache of the events that `Hub::dispatch` sent last. A slightly lagging watcher syncs from it
+//! without reading history.
 
 use super::event::Event;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How many bytes of events are kept.
+/// Maximum size of the cached events.
 pub const RECENT_BYTES: usize = 1 << 20;
-/// How many events are kept.
+/// Maximum number of cached events.
 pub const RECENT_EVENTS: usize = 4096;
 
-/// All events from `from` up to the position of `Hub::follow`.
+/// All events from `from` up to the position of `Hub::dispatch`.
 #[derive(Debug)]
 pub struct Recent {
     from: i64,
@@ -19,12 +19,12 @@ pub struct Recent {
 }
 
 impl Recent {
-    /// Creates it without events. It knows nothing below `from`.
+    /// Creates an empty cache that starts at `from`.
     pub fn new(from: i64) -> Self {
         Self { from, events: VecDeque::new(), bytes: 0 }
     }
 
-    /// The lowest revision of which every event is here.
+    /// The lowest revision whose events are all cached.
     pub fn from(&self) -> i64 {
         self.from
     }
@@ -40,7 +40,7 @@ impl Recent {
         }
     }
 
-    /// Forgets all events, because history below `from` was not read.
+    /// Clears the cache, because history below `from` was skipped.
     pub fn restart(&mut self, from: i64) {
         *self = Self::new(from);
     }

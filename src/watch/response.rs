@@ -1,4 +1,4 @@
-//! What a watch stream tells its client.
+//! A watch response, before protobuf encoding.
 
 use super::event::{Event, Events};
 use std::ops::Range;
@@ -11,19 +11,19 @@ pub struct Response {
     pub revision: i64,
     /// Id of the watch that the response is for.
     pub watch_id: i64,
-    /// Whether this answers a create.
+    /// Whether this responds to a create request.
     pub created: bool,
-    /// Whether this is the last response of its watch, or a refusal.
+    /// Whether this is the last response of its watch, or a rejection.
     pub canceled: bool,
     /// The compact revision, if history was compacted before the watch got it; else 0.
     pub compact_revision: i64,
-    /// Why the watch was refused.
+    /// Why the watch was rejected.
     pub cancel_reason: String,
-    /// Whether more parts of this response follow.
+    /// Whether more fragments of this response follow.
     pub fragment: bool,
     /// Whether events carry previous values.
     pub prev_kv: bool,
-    /// Whether the response is to be split if it is too large.
+    /// Whether the response may be fragmented if it is too large.
     pub(super) splits: bool,
     /// The events, of which only `part` is sent.
     pub(super) events: Option<Events>,

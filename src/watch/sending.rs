@@ -1,23 +1,22 @@
-//! How long it takes to send responses: from when one is taken up, its previous values are looked
-//! up and it is encoded, until the connection asks for the next one. So a client that doesn't read
-//! makes these times long.
+//! Send latency of watch responses: from dequeuing one, through loading previous values and
+//! encoding, until the connection polls for the next. A client that does not read therefore
+//! inflates it.
 
 use super::response::Response;
 use rusd_storage::measure::Histogram;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The times of all streams together.
+/// Send latency histograms over all streams.
 #[derive(Debug)]
 pub struct SendTimes {
-    /// Answers to clients that want to watch.
+    /// Responses to create requests.
     pub answers: Histogram,
-    /// What watches deliver: events, progress, or that history is gone.
+    /// Events, progress notifications and compaction notices.
     pub deliveries: Histogram,
-    /// How long each event of a delivery took, on average. etcd divides by zero where there is
-    /// none.
+    /// Average time per event of a delivery. etcd divides by zero if there are none.
     pub events: Histogram,
-    /// How long a stream takes to find out which of its watches are to be told of progress.
+    /// Time a stream takes to select the watches that are due a progress notification.
     pub ticks: Histogram,
 }
 
@@ -28,19 +27,19 @@ impl Default for SendTimes {
     }
 }
 
-/// A response on its way.
+/// Times a response being sent.
 #[derive(Debug)]
 pub struct Sending {
     since: Instant,
     is_answer: bool,
     events: u32,
-    /// Whether this was a part of a response, and not the last one.
+    /// Whether more fragments follow.
     goes_on: bool,
 }
 
 impl Sending {
-    /// Begins with a response, or goes on with its next part. As with etcd, nobody measures how
-    /// long the end of a watch takes.
+    /// Starts timing a response, or continues with its next fragment. As in etcd, cancel responses
+    /// are not timed.
     pub fn new(response: &Response, before: Option<Self>, now: Instant) -> Option<Self> {
         if response.canceled && !response.created && response.compact_revision == 0 {
             return None;
@@ -52,7 +51,8 @@ impl Sending {
 }
 
 impl SendTimes {
-    /// The connection has taken what was on its way. Returns that if more of it is to follow.
+    /// Records that the connection has taken the response. Returns the timer if more fragments
+    /// follow.
     pub fn sent(&self, sending: Sending, now: Instant) -> Option<Sending> {
         if sending.goes_on {
             return Some(sending);

@@ -1,7 +1,7 @@
-//! One client's watch stream: its watches, their ids, and the responses in their order.
+//! One client's watch stream: its watches, their ids and its ordered responses.
 //!
-//! The stream runs only when its responses are sent. While the client doesn't read, nothing happens
-//! but that the bounded queue fills.
+//! The stream is driven only by sending its responses. While the client does not read, the bounded
+//! queue fills and nothing else happens.
 
 use super::delay::{Reader, Taken};
 use super::hub::{Hub, NewWatcher};
@@ -21,19 +21,19 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Text of a refused negative start revision; etcd sends it without a compact revision.
+/// Cancel reason for a negative start revision; etcd sends it without a compact revision.
 pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-/// Text of a refused empty range.
+/// Cancel reason for an empty range.
 pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-/// Text of a refused id.
+/// Cancel reason for a duplicate id.
 pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-/// Id of a watch that was refused, and of answers that concern the whole stream.
+/// Watch id of a rejected watch, and of stream-wide responses.
 pub const INVALID_ID: i64 = -1;
-/// With this many items in its queue a client counts as slow, until it has caught up. The responses
-/// of a slow client are merged. Any other gets one for each round, as it does from etcd.
+/// Queue length at which a client counts as slow, until it catches up. A slow client's responses
+/// are merged. Other clients get one per batch, as with etcd.
 pub(super) const SLOW_ITEMS: usize = 8;
 
-/// A request to watch, as it came.
+/// A watch create request, not yet validated.
 #[derive(Clone, Debug, Default)]
 pub struct Create {
     /// First key, may be empty.
@@ -42,7 +42,7 @@ pub struct Create {
     pub range_end: Bytes,
     /// The first revision wanted; 0 means from now on.
     pub start_revision: i64,
-    /// Whether the client wants empty responses from time to time.
+    /// Whether the client wants periodic progress notifications.
     pub progress_notify: bool,
     /// The kinds of events that the client doesn't want.
     pub filters: Filters,
@@ -50,27 +50,28 @@ pub struct Create {
     pub prev_kv: bool,
     /// The id that the client wants; 0 means the next free one.
     pub watch_id: i64,
-    /// Whether the client accepts a response in several parts.
+    /// Whether the client accepts fragmented responses.
     pub fragment: bool,
 }
 
-/// Times and sizes of a stream.
+/// Stream settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// `--watch-progress-notify-interval`.
     pub progress_interval: Duration,
-    /// A response of at least this many bytes is split for clients that accept parts. It is
-    /// `--max-request-bytes` + 512 KiB.
+    /// Size at which responses are fragmented, for clients that accept that: `--max-request-bytes`
+    /// + 512 KiB.
     pub fragment_bytes: usize,
 }
 
 struct Entry {
     watcher: Arc<Watcher>,
-    /// Whether there were no events since the last tick. Then the next tick tells the revision.
+    /// Whether there were no events since the last tick, so that the next tick sends a progress
+    /// notification.
     quiet: bool,
 }
 
-/// A client's stream. Dropping it ends all its watches.
+/// A client's stream. Dropping it cancels all its watches.
 pub struct WatchStream {
     hub: Arc<Hub>,
     options: Options,
@@ -79,12 +80,12 @@ pub struct WatchStream {
     watches: HashMap<i64, Entry>,
     next_id: i64,
     outbox: VecDeque<Response>,
-    /// The response that was taken last.
+    /// Timer of the response returned last.
     sending: Option<Sending>,
-    /// What has just been taken out of the queue, and how long it waited isn't counted yet.
+    /// Dequeued batches whose delay is not recorded yet.
     taken: Vec<Taken>,
     reader: Reader,
-    /// See [`SLOW_ITEMS`].
+    /// See [`SLOW_CLIENT_ITEMS`].
     is_slow: bool,
     /// How many watches want progress notifications. Without any there is no timer.
     notified: usize,
@@ -93,12 +94,12 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream without watches that the member itself reads.
+    /// Opens an empty stream for internal use.
     pub fn open(hub: Arc<Hub>, options: Options) -> Self {
         Self::open_for(None, hub, options)
     }
 
-    /// Opens a stream without watches for a client.
+    /// Opens an empty stream for a client.
     pub fn open_for(caller: Option<Arc<Caller>>, hub: Arc<Hub>, options: Options) -> Self {
         let (outlet, queue) = hub.open(caller.clone());
         // etcd's jitter, so that a fleet of streams doesn't tick at once.
@@ -125,8 +126,8 @@ impl WatchStream {
         }
     }
 
-    /// Starts a watch and returns its id, or answers why it can't. The answer precedes every
-    /// event of the watch.
+    /// Starts a watch and returns its id, or queues a rejection. The create response precedes all
+    /// events of the watch.
     pub fn create(&mut self, create: Create) -> Option<i64> {
         let refuse = |stream: &mut Self, reason: &str| {
             stream.refuse(reason.to_owned());
@@ -137,9 +138,9 @@ impl WatchStream {
         }
         let Some(range) = KeyRange::from_request(create.key, create.range_end) else { return refuse(self, EMPTY_RANGE) };
         let Some(id) = self.choose_id(create.watch_id) else { return refuse(self, DUPLICATE_ID) };
-        // What is in the queue was said before this watch existed. Clients take "everything up to
-        // R was sent" for all watches they know of, and would go on after R. So it must come
-        // before the answer.
+        // Queued items predate this watch. Clients apply a stream-wide progress notification for R
+        // to all watches they know, and would resume after R. So those items must precede the
+        // create response.
         self.take_queued();
         let outlet = self.outlet.clone();
         let asked_start = create.start_revision;
@@ -172,7 +173,7 @@ impl WatchStream {
         Some(id)
     }
 
-    /// Answers a create with a refusal; the stream goes on.
+    /// Rejects a create request; the stream stays open.
     pub fn refuse(&mut self, reason: String) {
         let revision = self.hub.history().revision();
         self.outbox.push_back(Response {
@@ -185,7 +186,8 @@ impl WatchStream {
         });
     }
 
-    /// Ends a watch; an unknown id is silently ignored. No event of it follows the answer.
+    /// Cancels a watch; an unknown id is ignored. No event of the watch follows the cancel
+    /// response.
     pub fn cancel(&mut self, id: i64) {
         let Some(entry) = self.watches.remove(&id) else { return };
         self.hub.cancel(&entry.watcher);
@@ -194,17 +196,16 @@ impl WatchStream {
         self.outbox.push_back(Response { revision, watch_id: id, canceled: true, ..Response::default() });
     }
 
-    /// Asks for one response with id -1, once all events up to its revision are sent. There is none
-    /// if a watch lags, or if there are no watches.
+    /// Requests a progress notification with id -1, sent after all events up to its revision. There
+    /// is none if a watch is unsynced or there are no watches.
     pub fn request_progress(&mut self) {
         if !self.watches.is_empty() {
             self.hub.request_progress(&self.outlet);
         }
     }
 
-    /// Returns the next response that is ready, with previous values if the watch wants them.
-    /// If the future is dropped, the response is lost. Who asks for the next response has sent
-    /// the one before.
+    /// Returns the next ready response, with previous values if requested. Not cancel-safe. Calling
+    /// it implies that the previous response has been sent.
     pub async fn pop(&mut self) -> Option<Response> {
         let now = Instant::now();
         let before = self.sending.take().and_then(|sending| self.hub.send_times.sent(sending, now));
@@ -234,7 +235,7 @@ impl WatchStream {
         }
     }
 
-    /// Takes what is in the queue, but no more items than the queue holds.
+    /// Dequeues all items, up to the queue's capacity.
     fn take_queued(&mut self) {
         for _ in 0..QUEUE_ITEMS {
             let Ok(item) = self.queue.try_recv() else { return };
@@ -294,7 +295,7 @@ impl WatchStream {
         self.hub.send_times.ticks.took(now.elapsed());
     }
 
-    /// Returns the watcher's entry, if its id hasn't been given to another one.
+    /// Returns the watcher's entry, unless its id has been reused.
     fn current(&mut self, watcher: &Arc<Watcher>) -> Option<&mut Entry> {
         self.watches.get_mut(&watcher.id).filter(|entry| Arc::ptr_eq(&entry.watcher, watcher))
     }
@@ -322,8 +323,8 @@ impl WatchStream {
             let due = match self.watches.get(id) {
                 _ if *id == INVALID_ID && watch_ids.len() == 1 => {
                     if self.watches.values().any(|entry| entry.watcher.serial > newest) {
-                        // This was queued while a watch was being created. Whether it holds for all
-                        // watches must be found out anew.
+                        // Queued while a watch was being created, so it may not hold for all
+                        // watches. Request it again.
                         return self.request_progress();
                     }
                     !self.watches.is_empty() && self.watches.values().all(complete)
@@ -354,8 +355,8 @@ impl WatchStream {
         });
     }
 
-    /// Splits a response before the event that would reach the limit, with at least one event in
-    /// each part. Returns the first part and puts the others back.
+    /// Fragments a response before each event that would reach the limit, with at least one event
+    /// per fragment. Returns the first fragment and requeues the rest.
     fn first_fragment(&mut self, whole: Response) -> Response {
         let whole = Response { splits: false, ..whole };
         let (mut start, mut bytes, mut parts) = (0, 0, Vec::new());
@@ -379,7 +380,7 @@ impl WatchStream {
     }
 }
 
-/// What is counted of an item when it leaves the queue.
+/// The delay sample of a dequeued item.
 fn taken(item: &Queued) -> Option<Taken> {
     let Queued::Round(round) = item else { return None };
     Some(Taken { since: round.since?, events: item.events() })

@@ -1,5 +1,5 @@
-//! Tests what the hub promises, with a simulated history: whatever the client does, no event is
-//! lost, doubled or reordered.
+//! Tests the dispatcher's guarantees against a fake history: whatever the client does, no event is
+//! lost, duplicated or reordered.
 
 mod compaction;
 mod late;
@@ -26,20 +26,20 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A history in a vector.
+/// An in-memory history.
 struct Told {
     records: Mutex<Vec<Record>>,
     compacted: Mutex<i64>,
-    /// Up to where compactions have really erased.
+    /// The revision up to which GC has run.
     erased: Mutex<i64>,
-    /// The revision from which on nothing may be erased.
+    /// The pinned revision, from which nothing may be erased.
     kept: Mutex<i64>,
     published: watch::Sender<i64>,
-    /// The oldest revision that the hub hasn't asked for, and its time.
+    /// The oldest revision that the dispatcher has not requested, and its publication time.
     unread: Mutex<Option<(i64, Instant)>>,
-    /// How many previous values were asked for.
+    /// Number of previous values requested.
     lookups: AtomicUsize,
-    /// How many calls asked for them.
+    /// Number of calls that requested them.
     questions: AtomicUsize,
     reads: AtomicUsize,
     /// While set, reads fail.
@@ -97,7 +97,7 @@ impl Told {
         *self.compacted.lock() = revision;
     }
 
-    /// Erases what is hidden, unless it is still needed.
+    /// Garbage-collects compacted revisions, unless they are pinned.
     fn erase(&self) {
         let (compacted, kept) = (*self.compacted.lock(), *self.kept.lock());
         if compacted <= kept {
@@ -105,8 +105,8 @@ impl Told {
         }
     }
 
-    /// Does what a snapshot install does: the revision jumps, and the records below it exist
-    /// without having been published one by one.
+    /// Simulates a snapshot install: the revision jumps, and the records below it were not
+    /// published one by one.
     fn jump(&self, changes: i64, compacted: i64) {
         let mut main = *self.published.borrow();
         let mut records = self.records.lock();
@@ -211,7 +211,7 @@ impl Scene {
         WatchStream::open(self.hub.clone(), options)
     }
 
-    /// Lets the hub do what it can.
+    /// Lets the dispatcher run until it is idle.
     async fn settle(&self) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -310,7 +310,7 @@ async fn the_past_comes_before_the_present() {
     scene.told.put("a");
     assert!(next(&mut stream).await.created);
     let first = next(&mut stream).await;
-    assert!(first.events().len() <= 1000 && first.revision >= 5001, "catch-up headers tell the current revision");
+    assert!(first.events().len() <= 1000 && first.revision >= 5001, "catch-up headers carry the current revision");
     let mut seen = revisions(&first);
     let last = scene.told.put("a");
     seen.extend(collect(&mut stream, last).await);
@@ -357,7 +357,7 @@ async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
     assert_eq!(seen[0], (2..b).chain([last]).collect::<Vec<_>>());
     assert_eq!(seen[1], [b]);
     scene.settle().await;
-    assert_eq!(scene.hub.counts(), Counts { lagging: 0, pending_events: 1, ..counts }, "and joins again; the other stream has one to read");
+    assert_eq!(scene.hub.counts(), Counts { lagging: 0, pending_events: 1, ..counts }, "it is synced again; the other stream has one event to read");
 }
 
 #[tokio::test(start_paused = true)]

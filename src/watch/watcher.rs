@@ -1,4 +1,4 @@
-//! One watch of one stream, and the hub's side of a stream.
+//! A watcher, and the bounded queue between the dispatcher and a stream.
 
 use super::delay::Since;
 use super::event::{self, Event, Events};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::mpsc;
 
-/// How many items a stream's queue holds.
+/// Capacity of a stream's queue, in items.
 pub const QUEUE_ITEMS: usize = 64;
 /// A stream's queue accepts no more items once its events have this many bytes.
 pub const QUEUE_BYTES: usize = 1 << 20;
@@ -23,19 +23,18 @@ pub struct Filters {
     pub no_delete: bool,
 }
 
-/// Where a watcher stands. This changes only under the hub's lock.
+/// A watcher's sync state. It changes only under the dispatcher's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// The watcher is in the index, and has been offered everything below the hub's position.
+    /// In the index; it has been offered everything below the dispatcher's position.
     Joined,
     /// The watcher waits for the catch-up task at this cursor.
     Unsynced(i64),
-    /// The catch-up task has taken the watcher at this cursor.
+    /// The catch-up task is reading for the watcher from this cursor.
     CatchingUp(i64),
-    /// The watcher waits for room in its stream's queue at this cursor.
+    /// The watcher waits at this cursor because its stream's queue is full.
     Blocked(i64),
-    /// The watcher was told that its cursor is compacted. It keeps its id until the
-    /// client cancels it.
+    /// The watcher's cursor was reported as compacted. It keeps its id until the client cancels it.
     Compacted,
     /// The watcher was cancelled.
     Gone,
@@ -44,36 +43,36 @@ pub enum Place {
 /// A watch.
 #[derive(Debug)]
 pub struct Watcher {
-    /// A number that is unique in the hub.
+    /// Unique within the dispatcher.
     pub serial: u64,
     /// The client's id for the watch, unique in its stream.
     pub id: i64,
-    /// The keys that it listens to.
+    /// The watched keys.
     pub range: KeyRange,
     /// The first revision it may see.
     pub start: i64,
-    /// The start that the client asked for; 0 means now.
+    /// The start revision that the client requested; 0 means now.
     pub asked_start: i64,
-    /// The compact revision when the watch began. Older events are gone for it, even if they still
-    /// exist here, because etcd's answer must not depend on our caches. At the compact revision
-    /// itself the events are there, and the values before them aren't.
+    /// The compact revision when the watch started. Older events count as compacted even if they
+    /// still exist here, so that the response does not depend on caches. Events at the compact
+    /// revision itself are available, but their previous values are not.
     pub compacted: i64,
     /// The kinds of events that it doesn't want.
     pub filters: Filters,
     /// Whether it gets the previous value with each event.
     pub prev_kv: bool,
-    /// Whether big responses may be split for it.
+    /// Whether large responses may be fragmented.
     pub fragment: bool,
-    /// Whether it is told the revision from time to time.
+    /// Whether it gets periodic progress notifications.
     pub progress_notify: bool,
     /// The queue of its stream.
     pub outlet: Arc<Outlet>,
-    /// Where it stands.
+    /// Its sync state.
     pub(super) place: Mutex<Place>,
 }
 
 impl Watcher {
-    /// Where it stands now.
+    /// Its current sync state.
     pub fn place(&self) -> Place {
         *self.place.lock()
     }
@@ -105,21 +104,21 @@ pub struct Delivery {
     pub events: Events,
 }
 
-/// What a stream gets out of one step of the hub.
+/// The events that one dispatcher step produces for one stream.
 #[derive(Debug, Default)]
 pub struct Round {
     /// Revision of the header; 0 means that of the last event of each delivery.
     pub revision: i64,
     /// One delivery for each watcher.
     pub deliveries: Vec<Delivery>,
-    /// Since when somebody waits for them.
+    /// When the events started waiting.
     pub since: Option<Since>,
     bytes: usize,
     events: usize,
 }
 
 impl Round {
-    /// Creates an empty round with a header revision.
+    /// Creates an empty batch with a header revision.
     pub fn new(revision: i64, since: Option<Since>) -> Self {
         Self { revision, since, ..Self::default() }
     }
@@ -154,7 +153,7 @@ pub enum Queued {
         watch_ids: Vec<i64>,
         /// The revision.
         revision: i64,
-        /// Serial of the newest watcher at that moment. The item says nothing about newer ones.
+        /// Serial of the newest watcher when the item was queued. It does not cover newer ones.
         newest: u64,
     },
 }
@@ -178,21 +177,20 @@ impl Queued {
     }
 }
 
-/// The hub's side of a stream: its bounded queue.
+/// The dispatcher's end of a stream's bounded queue.
 #[derive(Debug)]
 pub struct Outlet {
-    /// Index in the hub's table of streams.
+    /// Index in the dispatcher's table of streams.
     pub(super) slot: usize,
-    /// Who reads the stream; `None` if the member itself does.
+    /// The client; `None` for an internal stream.
     pub(super) caller: Option<Arc<Caller>>,
     sender: mpsc::Sender<Queued>,
     items: AtomicUsize,
     bytes: AtomicUsize,
     events: AtomicUsize,
-    /// Whether a watcher waits for room.
+    /// Whether a watcher is blocked on this queue.
     pub(super) blocked: AtomicBool,
-    /// How many bytes the events of all streams may have. Beyond that only an empty
-    /// queue takes more.
+    /// Memory budget for the events of all streams. Above it, only an empty queue accepts an item.
     events_bytes_max: usize,
 }
 
@@ -217,10 +215,10 @@ impl Outlet {
         self.events.load(Ordering::Relaxed)
     }
 
-    /// Whether the queue takes another item.
+    /// Whether the queue accepts another item.
     pub fn takes_more(&self) -> bool {
         let (items, bytes) = (self.items.load(Ordering::SeqCst), self.bytes.load(Ordering::SeqCst));
-        // An empty queue always takes something, so nobody waits for the readers of other streams.
+        // An empty queue always accepts an item, so slow streams cannot starve others.
         items == 0 || (items < QUEUE_ITEMS && bytes < QUEUE_BYTES && event::live_bytes() < self.events_bytes_max)
     }
 
@@ -234,8 +232,8 @@ impl Outlet {
         self.items.load(Ordering::SeqCst) == 0
     }
 
-    /// Queues an item, or gives it back if there is no room. Must be called under the hub's lock,
-    /// which makes the bounds exact.
+    /// Queues an item, or returns it if the queue is full. Must be called under the dispatcher's
+    /// lock, which makes the bounds exact.
     pub(super) fn offer(&self, item: Queued) -> Result<(), Queued> {
         if !self.takes_more() {
             return Err(item);
@@ -244,21 +242,20 @@ impl Outlet {
         Ok(())
     }
 
-    /// Queues an item for which there was room. Its watchers already count it as taken, so the
-    /// room must not be checked again: it depends on the events of all streams, too, and they
-    /// change all the time.
+    /// Queues an item after a capacity check. Its watchers already count it as delivered, so
+    /// capacity must not be rechecked: it also depends on other streams' events, which change
+    /// constantly.
     pub(super) fn push(&self, item: Queued) {
         let bytes = item.bytes();
         self.items.fetch_add(1, Ordering::SeqCst);
         self.bytes.fetch_add(bytes, Ordering::SeqCst);
         self.events.fetch_add(item.events(), Ordering::Relaxed);
-        // The channel can't be full, because `items` is never below what is in it. If it is closed,
-        // the stream is about to end.
+        // The channel cannot be full, because `items` never undercounts it. If it is closed, the
+        // stream is closing.
         let _ = self.sender.try_send(item);
     }
 
-    /// Must be called for each item that is taken out. Returns true if blocked watchers
-    /// should be told.
+    /// Must be called for each dequeued item. Returns true if blocked watchers should be unblocked.
     pub(super) fn taken(&self, item: &Queued) -> bool {
         self.items.fetch_sub(1, Ordering::SeqCst);
         self.bytes.fetch_sub(item.bytes(), Ordering::SeqCst);

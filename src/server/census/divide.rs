@@ -1,27 +1,26 @@
-//! Chooses the parts. They end where names have parts themselves: at slashes, or at the marks that
-//! people use in their place. One that holds much is divided further, but only as long as that
-//! leads to where it all is: pods in a thousand namespaces are told of together.
+//! Partitions the keyspace by prefix. Prefixes end at slashes or at other common separators. A
+//! large partition is split further only while that narrows down where the data is: pods in a
+//! thousand namespaces are reported together.
 
 use crate::backup::status::{joint, part_end};
 use rusd_storage::mvcc::{Part, Store, Sum};
 
-/// How many parts are told of at most.
+/// Maximum number of partitions reported.
 const PARTS_MAX: usize = 1000;
-/// A part is divided if it holds more than this share of all: one in so many.
+/// A partition is split if it holds more than 1/N of the total.
 const SHARE: u64 = 20;
-/// How often it is tried.
+/// Maximum number of split attempts.
 const ROUNDS: usize = 32;
-/// More bytes of a name aren't told behind what all have in common. A key may be as long as a
-/// request.
+/// Maximum number of key bytes reported after the common prefix. A key may be as long as a request.
 const NAME_BYTES: usize = 512;
-/// A longer prefix isn't divided.
+/// Longer prefixes are not split.
 const PREFIX_BYTES_MAX: usize = 8 << 10;
 
-/// Divides all keys that begin with `prefix`, in the order of their names.
+/// Partitions the keys that start with `prefix`. The result is sorted by name.
 pub fn divide(store: &Store, prefix: &[u8]) -> Vec<Part> {
     let mut parts = vec![store.whole(prefix)];
     let whole = parts[0].sum;
-    // Somebody wants to see more than one.
+    // A single partition is uninformative.
     for _ in 0..ROUNDS {
         match &parts[..] {
             [only] if !only.is_key && only.name.len() <= PREFIX_BYTES_MAX => parts = anyhow(store, &only.name),
@@ -30,7 +29,7 @@ pub fn divide(store: &Store, prefix: &[u8]) -> Vec<Part> {
     }
     let mut settled = 0;
     for _ in 0..ROUNDS {
-        // The heaviest first. What isn't divided stays where it is.
+        // Largest first. Partitions that are not split keep their position.
         parts[settled..].sort_by_key(|part| std::cmp::Reverse(weight(&part.sum)));
         let Some(heaviest) = parts.get(settled).filter(|part| is_much(&part.sum, &whole)) else { break };
         let most = if heaviest.is_key || heaviest.name.len() > PREFIX_BYTES_MAX { 0 } else { PARTS_MAX.saturating_sub(parts.len()) };
@@ -44,7 +43,7 @@ pub fn divide(store: &Store, prefix: &[u8]) -> Vec<Part> {
     parts
 }
 
-/// Returns how much a part counts. Changes with empty keys and values count, too.
+/// Returns a partition's weight. Changes with empty keys and values also count.
 fn weight(sum: &Sum) -> u64 {
     sum.history.saturating_add(sum.revisions)
 }
@@ -53,13 +52,13 @@ fn is_much(part: &Sum, whole: &Sum) -> bool {
     weight(part) > weight(whole) / SHARE
 }
 
-/// Divides where names have parts, if these are few.
+/// Splits at path segments, if that gives at most `max_parts` partitions.
 fn by_parts(store: &Store, prefix: &[u8], most: usize) -> Option<Vec<Part>> {
     store.parts(prefix, &|key| part_end(near(key, prefix), prefix.len()), most)
 }
 
-/// The same for any names. Those without parts are divided by their first letter that differs,
-/// which makes 256 parts at most, and a key that has no more letters.
+/// Splits arbitrary keys. Keys without separators are split at the first differing byte, which
+/// gives at most 256 partitions plus the key that ends there.
 fn anyhow(store: &Store, prefix: &[u8]) -> Vec<Part> {
     let by_joints = || {
         let end = |key: &[u8]| {
@@ -75,8 +74,8 @@ fn anyhow(store: &Store, prefix: &[u8]) -> Vec<Part> {
     by_parts(store, prefix, PARTS_MAX).or_else(by_joints).or_else(by_letters).unwrap_or_default()
 }
 
-/// The beginning of a key in which its part must end. Puts wait while keys are searched, and a key
-/// may have a megabyte.
+/// Truncates a key to the bytes in which its partition name must end. The search blocks puts, and a
+/// key may be 1 MiB long.
 fn near<'a>(key: &'a [u8], prefix: &[u8]) -> &'a [u8] {
     &key[..key.len().min(prefix.len() + NAME_BYTES)]
 }

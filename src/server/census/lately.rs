@@ -1,25 +1,25 @@
-//! How often keys have changed lately: the newest history is read once more, and its changes are
-//! counted. The time is cut into slices. Of a busy store only the first revisions of each slice are
-//! read, and stand for the others of it.
+//! Estimates the recent write rate per prefix by sampling MVCC history. The window is cut into
+//! slices; on a busy store only the first revisions of each slice are read, and the count is
+//! extrapolated.
 
 use crate::server::Server;
 use rusd_storage::mvcc::{Part, ReadError, Store};
 use std::time::Duration;
 
-/// How far it looks back, if the member knows which revision it had then.
+/// Sampling window, if the member knows its revision at the window's start.
 const LATELY: Duration = Duration::from_secs(5);
-/// With so many slices a writer is noticed that was busy for a third of a second.
+/// Enough slices to detect a write burst of a third of a second.
 const SLICES: i64 = 16;
-/// How much of a slice is read. All of them together take some milliseconds.
+/// Bytes read per slice. All slices together take a few milliseconds.
 const SLICE_BYTES: usize = 256 << 10;
-/// A revision with more changes than this, such as the deletion of a prefix, is rare. It is counted
-/// once, and doesn't stand for others.
+/// A revision with more changes, such as a prefix deletion, is an outlier: it is counted once and
+/// not extrapolated.
 const USUAL_CHANGES_MAX: usize = 1000;
-/// Parts with a key's first letters stand shortly before its place among the names.
+/// A partition that contains a key sorts at most this many positions before it.
 const NEAR: usize = 4;
 
-/// Returns in which time the changes were made, how many there were in each part, and in all keys
-/// that begin with `prefix`. The parts must be in the order of their names.
+/// Returns the window's length, the changes per partition, and the total for keys that start with
+/// `prefix`. `parts` must be sorted by name.
 pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[Part]) -> (Duration, Vec<u64>, u64) {
     let unknown = || (Duration::ZERO, vec![0; parts.len()], 0);
     let Some((since, lately)) = server.times.since(LATELY) else { return unknown() };
@@ -28,13 +28,13 @@ pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[Part]) -> (
     let mut tally = Tally::new(prefix, parts);
     let step = (to - from) / SLICES + 1;
     for first in (0..SLICES).map(|slice| from.saturating_add(slice * step)).take_while(|first| from <= to && *first <= to) {
-        // A compaction may have hidden them a moment ago, or a snapshot have replaced the store.
-        // Then the next question is answered better.
+        // A concurrent compaction or snapshot install removed these revisions. The next request
+        // will succeed.
         if tally.slice(store, first, to.min(first.saturating_add(step - 1))).is_err() {
             return unknown();
         }
     }
-    // Revisions that a compaction has erased were like those that are left.
+    // Assume that compacted revisions resembled the remaining ones.
     let factor = (to - since) as f64 / (to - from + 1).max(1) as f64;
     let mut changes: Vec<u64> = tally.sums.iter().map(|sum| (sum * factor).round() as u64).collect();
     let all = changes.iter().sum();
@@ -42,7 +42,7 @@ pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[Part]) -> (
     (lately, changes, all)
 }
 
-/// Changes by parts. One more place at the end is for keys that have no part yet.
+/// Changes per partition. An extra last element counts keys that have no partition yet.
 struct Tally<'a> {
     prefix: &'a [u8],
     parts: &'a [Part],
@@ -56,7 +56,7 @@ impl<'a> Tally<'a> {
 
     /// Adds the changes of the revisions [first, last].
     fn slice(&mut self, store: &Store, first: i64, last: i64) -> Result<(), ReadError> {
-        // The places of the changes that stand for others, and where those of `revision` begin.
+        // Partition indexes of the changes to extrapolate, and where those of `revision` start.
         let (mut usual, mut begin) = (Vec::new(), 0);
         let (mut revision, mut changes, mut bytes, mut bytes_before) = (0, 0, 0, 0);
         let next = store.visit_history(first, last, &mut |main, key, record_bytes| {
@@ -71,22 +71,22 @@ impl<'a> Tally<'a> {
                 usual.push(place(self.parts, key).unwrap_or(self.parts.len()));
             }
             if changes > USUAL_CHANGES_MAX {
-                usual.drain(begin..).for_each(|place| self.sums[place] += 1.0);
+                usual.drain(begin..).for_each(|index| self.sums[index] += 1.0);
                 bytes = bytes_before;
             }
             true
         })?;
         let weight = (last - first + 1) as f64 / (next - first).max(1) as f64;
-        usual.into_iter().for_each(|place| self.sums[place] += weight);
+        usual.into_iter().for_each(|index| self.sums[index] += weight);
         Ok(())
     }
 }
 
-/// The part that a key belongs to. A new key may have none yet.
+/// Index of the key's partition. A new key may have none yet.
 fn place(parts: &[Part], key: &[u8]) -> Option<usize> {
     let upto = parts.partition_point(|part| part.name[..] <= *key);
     let holds = |part: &Part| if part.is_key { part.name == key } else { key.starts_with(&part.name) };
-    (upto.saturating_sub(NEAR)..upto).rev().find(|place| holds(&parts[*place]))
+    (upto.saturating_sub(NEAR)..upto).rev().find(|index| holds(&parts[*index]))
 }
 
 #[test]

@@ -1,14 +1,13 @@
-//! Which keys take the space and the writes: parts of them that begin alike, with what each holds,
-//! how often it changes, and how many watch it.
+//! Prefix statistics: size, write rate and watcher count per key prefix.
 //!
-//! | figure | where it comes from | what it costs |
+//! | statistic | source | cost |
 //! |---|---|---|
-//! | keys, bytes, history | sums in the index (`storage/src/mvcc/parts.rs`) | microseconds a part |
-//! | changes | the newest history, read again (`lately.rs`) | about 4 MiB read a question |
-//! | watchers | the hub's index (`watched.rs`) | 0.1 microseconds a watched range |
+//! | keys, bytes, history | sums in the index (`storage/src/mvcc/parts.rs`) | a few µs per prefix |
+//! | changes | sampled recent history (`write_rate.rs`) | about 4 MiB read per request |
+//! | watchers | the watch dispatcher's index (`watchers.rs`) | 0.1 µs per watched range |
 //!
-//! Nothing is counted while nobody asks. Only the sums are kept, and they cost a put some tens of
-//! nanoseconds.
+//! Statistics are computed on demand. Only the sums are maintained continuously, at some tens of
+//! nanoseconds per put.
 
 mod divide;
 mod lately;
@@ -20,37 +19,37 @@ use rusd_storage::mvcc::Part;
 use std::time::Duration;
 use watched::Watched;
 
-/// A part of the keys.
+/// Statistics of one partition of the keyspace.
 #[derive(Clone, Debug)]
 pub struct Figures {
-    /// Its name, and what it holds.
+    /// Its name and size.
     pub part: Part,
-    /// Its changes lately.
+    /// Number of recent changes.
     pub changes: u64,
-    /// Watchers that are told of them.
+    /// Number of watchers on any of its keys.
     pub watchers: u64,
 }
 
-/// What was found out.
+/// Statistics of the keys under one prefix.
 #[derive(Clone, Debug)]
 pub struct Census {
-    /// The newest revision.
+    /// The current revision.
     pub revision: i64,
-    /// All keys that were asked for.
+    /// Totals for the requested prefix.
     pub whole: Figures,
-    /// Parts of them that have no key in common, in the order of their names.
+    /// Disjoint partitions, sorted by name.
     pub parts: Vec<Figures>,
-    /// In this time the changes were made. Zero if that isn't known yet.
+    /// The window in which changes were counted; zero if not yet known.
     pub lately: Duration,
 }
 
-/// Divides all keys, and says only what they hold. It takes some milliseconds, and reads nothing.
+/// Partitions the whole keyspace and returns only sizes. Takes a few milliseconds and does no I/O.
 pub fn sizes(server: &Server) -> Vec<Part> {
     divide::divide(&server.state.store(), b"")
 }
 
-/// Looks at all keys that begin with `prefix`. It may take some tens of milliseconds, and reads
-/// from the disk.
+/// Collects statistics for the keys that start with `prefix`. Reads from disk and may take tens of
+/// milliseconds.
 pub fn take(server: &Server, hub: &Hub, prefix: &[u8]) -> Census {
     let store = server.state.store();
     let (whole, parts) = (store.whole(prefix), divide::divide(&store, prefix));

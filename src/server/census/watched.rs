@@ -1,20 +1,20 @@
-//! How many watchers are told of the changes of some keys.
+//! Counts the watchers whose range overlaps a partition.
 //!
-//! A watcher isn't told if its range ends before the keys begin, or begins after their end. Each is
-//! found by one search among sorted ends and beginnings, however many watchers there are.
+//! A range does not overlap if it ends before the partition starts or starts after it ends. Each
+//! case is one binary search over sorted bounds, whatever the number of watchers.
 
 use crate::watch::KeyRange;
 use crate::watch::range::RangeEnd;
 use bytes::Bytes;
 use rusd_storage::mvcc::{Part, behind};
 
-/// Beginnings and ends of all ranges, each with the number of watchers up to it.
+/// Sorted starts and ends of all watched ranges, each with a cumulative watcher count.
 pub struct Watched {
     begins: Vec<(Bytes, u64)>,
     ends: Vec<(RangeEnd, u64)>,
 }
 
-/// Sorts, and adds up.
+/// Sorts the bounds and turns the counts into prefix sums.
 fn added<T: Ord>(mut places: Vec<(T, u64)>) -> Vec<(T, u64)> {
     places.sort_unstable();
     let mut sum = 0;
@@ -42,7 +42,7 @@ impl Watched {
         Self { begins: added(begins), ends: added(ends) }
     }
 
-    /// How many watch any key of a part.
+    /// Number of watchers on any key of the partition.
     pub fn by(&self, part: &Part) -> u64 {
         let upto = |sums: Option<&u64>| sums.copied().unwrap_or(0);
         let end = if part.is_key { Some([&part.name[..], &[0]].concat()) } else { behind(&part.name) };
@@ -64,9 +64,9 @@ fn watchers_count_where_their_ranges_meet() {
         (span("/b/x", "/b/y"), 100),
         (KeyRange::Span("/b/".into(), RangeEnd::Open), 1000),
     ]);
-    let by = |name: &str, is_key| watched.by(&Part { name: name.into(), is_key, sum: Default::default() });
-    assert_eq!((by("", false), by("/", false), by("/a", false), by("/a", true)), (1113, 1113, 13, 3));
-    assert_eq!((by("/a/", false), by("/b/", false), by("/b/x", true), by("/b/xx/", false)), (10, 1100, 1100, 1100));
-    assert_eq!((by("/b/y", true), by("/aa", false), by("/z", false)), (1000, 0, 1000));
+    let count_at = |name: &str, is_key| watched.by(&Part { name: name.into(), is_key, sum: Default::default() });
+    assert_eq!((count_at("", false), count_at("/", false), count_at("/a", false), count_at("/a", true)), (1113, 1113, 13, 3));
+    assert_eq!((count_at("/a/", false), count_at("/b/", false), count_at("/b/x", true), count_at("/b/xx/", false)), (10, 1100, 1100, 1100));
+    assert_eq!((count_at("/b/y", true), count_at("/aa", false), count_at("/z", false)), (1000, 0, 1000));
     assert_eq!(Watched::new(Vec::new()).by(&Part { name: Vec::new(), is_key: false, sum: Default::default() }), 0);
 }

@@ -1,13 +1,13 @@
-//! The election timer. openraft runs the election; this says when, because its own timer is tied to
-//! the timeouts of its requests (`rusd_network::timeouts`).
+//! Raft election timer. openraft runs the election and this module triggers it, because openraft's
+//! own timer is tied to its RPC timeouts (`rusd_network::timeouts`).
 //!
-//! A member campaigns after a random time of silence. The time begins anew
+//! A member campaigns after a randomized election timeout. The timer is reset:
 //!
-//! - with each message of a leader;
-//! - when this member's vote is on its disk, so that a slow disk doesn't use the time up;
-//! - when it grants a pre-vote, but once only: that candidate may be unable to win.
+//! - by every message from a leader;
+//! - when this member's vote becomes durable, so that a slow disk does not consume the timeout;
+//! - when it grants a pre-vote, but only once, since that candidate may be unable to win.
 //!
-//! A member that is the whole cluster campaigns at once.
+//! A single-member cluster campaigns immediately.
 
 use crate::server::consensus::Consensus;
 use openraft::ServerState;
@@ -17,9 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Campaigns whenever there is no leader. With `early` the first wait is short, as with etcd's
-/// `--initial-election-tick-advance`. Nothing happens during `delay`. It must be cancelled when
-/// consensus ends.
+/// Campaigns whenever there is no leader, starting after `delay`. `early` shortens the first
+/// timeout, like etcd's `--initial-election-tick-advance`. Must be cancelled when consensus stops.
 pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
@@ -34,11 +33,11 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
         if !consensus.elect_if_alone().await {
             return;
         }
-        // A member with a longer log must get its turn first.
+        // Let a member with a longer log campaign first.
         let was_behind = contact.is_behind.load(Relaxed);
         let lag = if was_behind { timeouts.round_trip } else { Duration::ZERO };
         let mut has_voted = tokio::time::timeout_at((since + wait + lag - head_start).into(), view.changed()).await.is_ok();
-        // openraft answers only when the vote that it is saving is on the disk.
+        // openraft responds only once a vote it is saving is durable.
         has_voted = has_voted || consensus.look(|state| state.vote_ref().leader_id.term).await.is_some_and(|term| term != seen.term);
         head_start = Duration::ZERO;
         if has_voted {
@@ -57,13 +56,13 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
 }
 
 impl Consensus {
-    /// Stands for election; with `pre_vote` only if a quorum would vote for this member. openraft
-    /// ignores it on a leader and on a learner.
+    /// Starts an election; with `pre_vote`, only if a quorum would vote for this member. openraft
+    /// ignores this on a leader or learner.
     pub(super) async fn campaign(&self, pre_vote: bool) {
-        // Errors mean that openraft has stopped, which `follow` reports.
+        // Errors mean that openraft has stopped, which `track_metrics` reports.
         if let Some(vote) = self.vote.get().filter(|vote| vote.committed && vote.leader_id.voted_for != self.member_id) {
-            // openraft asks for no pre-votes before its own, long lease of the leader has ended.
-            // This request ends it, and makes a candidate only of the member that it names.
+            // openraft sends no pre-votes until its own long leader lease has expired. This request
+            // ends the lease, and makes only the named member a candidate.
             let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None)).await;
         }
         self.links.contact.has_yielded.store(false, Relaxed);
@@ -71,8 +70,8 @@ impl Consensus {
         let _ = self.raft.trigger().elect(pre_vote).await;
     }
 
-    /// Elects this member if it is the only voter, and neither leads nor campaigns. Returns false
-    /// once openraft has stopped.
+    /// Elects this member if it is the only voter and is neither leader nor candidate. Returns
+    /// false once openraft has stopped.
     async fn elect_if_alone(&self) -> bool {
         let me = self.member_id;
         let is_due =

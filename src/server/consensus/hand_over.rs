@@ -1,8 +1,7 @@
-//! Hands leadership to another member without a gap, and chooses that member.
+//! Leader transfer: chooses a successor and transfers leadership without an availability gap.
 //!
-//! Openraft's transfer is a point of no return: from then on this leader takes no writes, whether
-//! the other one answers or not, until somebody has won an election. So nobody is chosen who can't
-//! be reached, or who lacks more of the log than a moment's worth.
+//! openraft's transfer is irreversible: the old leader rejects writes until an election is won,
+//! whether or not the target responds. So the target must be reachable and nearly caught up.
 
 use crate::server::Error;
 use crate::server::consensus::Consensus;
@@ -15,17 +14,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many entries a successor may still lack. It gets them on the way, because writes go on until
-/// the transfer.
+/// Maximum replication lag of a successor. It cannot be zero, because writes continue until the
+/// transfer.
 const LACK_MAX: u64 = 1000;
-/// A member that takes so much longer for a ping than two of its round trips is no good successor.
+/// A member whose ping takes this much longer than two round trips is not chosen.
 const LOOK: Duration = Duration::from_millis(250);
-/// Pause between two looks at whether a successor is ready.
+/// Interval between checks that a successor is ready.
 const POLL: Duration = Duration::from_millis(5);
-/// The target of a transfer is told again if it hasn't taken over in this time.
+/// The transfer request is resent if the target has not become leader in this time.
 const TRANSFER_TURN: Duration = Duration::from_millis(250);
 
-/// Moves leadership from this member to another one.
+/// Transfers leadership from this member to another.
 pub struct HandOver {
     consensus: Arc<Consensus>,
     state: Arc<State>,
@@ -34,17 +33,16 @@ pub struct HandOver {
 }
 
 impl HandOver {
-    /// Works on a running consensus. This member's clock of leases tells a successor how much time
-    /// they have left.
+    /// Requires a running consensus. `leases` passes the remaining lease TTLs to the successor.
     pub fn new(consensus: Arc<Consensus>, state: Arc<State>, presence: Arc<Presence>, leases: Arc<Leases>) -> Self {
         Self { consensus, state, presence, leases }
     }
 
-    /// Hands leadership to `target`. If that member isn't ready, it has until the end of `patience`
-    /// to become so, as in etcd. Its election takes three syncs and may last `election` more.
+    /// Transfers leadership to `target`. As in etcd, the target has up to `timeout` to become
+    /// ready. Its election takes three syncs and may take another `election`.
     ///
     /// # Errors
-    /// `target` is no voter, this member doesn't lead, or it took too long.
+    /// `target` is not a voter, this member is not the leader, or the transfer timed out.
     pub async fn to(&self, target: u64, patience: Duration, election: Duration) -> Result<(), Error> {
         if !self.consensus.voters().contains(&target) {
             return Err(Error::BadLeaderTransferee);
@@ -69,18 +67,18 @@ impl HandOver {
             .await
     }
 
-    /// Hands leadership to the best successor, and tries others if that one doesn't take it.
-    /// Returns who leads then.
+    /// Transfers leadership to the best successor, falling back to the others. Returns the new
+    /// leader.
     ///
     /// # Errors
-    /// No quorum answers, so nobody could win (this error comes at once), or nobody took over in
-    /// time.
+    /// No quorum is reachable, so no election could succeed (fails immediately), or the transfer
+    /// timed out.
     pub async fn to_best(&self, patience: Duration) -> Result<u64, Error> {
         let deadline = Instant::now() + patience;
         let mut last = Error::Unhealthy;
         loop {
             let (there, unsure) = self.answering().await;
-            // This member votes, too.
+            // This member also votes.
             if there.len() + unsure + 1 < self.consensus.voters().len() / 2 + 1 {
                 return Err(last);
             }
@@ -101,9 +99,8 @@ impl HandOver {
         }
     }
 
-    /// Pings the voters that answered a moment ago, because one that has ended since would be
-    /// chosen, and waited for. Returns those that answer, and how many more may be alive but are
-    /// slow to answer.
+    /// Pings the recently seen voters, to avoid choosing and waiting for one that has just exited.
+    /// Returns those that respond, and the number that timed out but may be alive.
     async fn answering(&self) -> (Vec<u64>, usize) {
         let me = self.consensus.member_id();
         let seen = self.consensus.voters().into_iter().filter(|id| *id != me).filter_map(|id| Some((id, self.presence.seen(id)?)));
@@ -119,16 +116,16 @@ impl HandOver {
         if leader != 0 && leader != self.consensus.member_id() { Ok(leader) } else { Err(Error::NotLeader) }
     }
 
-    /// Returns the other voters that are ready, the best first: a healthy disk counts most, then
-    /// how much of the log a member has, then the age of its link.
+    /// Returns the other voters that are ready, best first: by disk health, then replication lag,
+    /// then connection age.
     pub fn successors(&self) -> Vec<u64> {
         let me = self.consensus.member_id();
         let Some(progress) = self.consensus.progress() else { return Vec::new() };
         let voters = self.state.members().into_iter().filter(|record| record.id != me && !record.is_learner);
         let mut ready: Vec<_> = voters
             .filter_map(|record| {
-                let (seen, lack) = (self.presence.seen(record.id)?, lack(&progress, record.id)?);
-                Some((seen.disk_is_slow, lack, seen.since, record.id))
+                let (seen, behind) = (self.presence.seen(record.id)?, lack(&progress, record.id)?);
+                Some((seen.disk_is_slow, behind, seen.since, record.id))
             })
             .collect();
         ready.sort_unstable();
@@ -147,7 +144,7 @@ impl HandOver {
     }
 }
 
-/// Lets the others campaign in this term when a transfer ends, also if its request is cancelled.
+/// Lets other members campaign in this term once a transfer finishes or is cancelled.
 struct Release<'a>(&'a Consensus, u64);
 
 impl Drop for Release<'_> {
@@ -157,12 +154,12 @@ impl Drop for Release<'_> {
 }
 
 impl Consensus {
-    /// Makes openraft hand leadership to `target` and waits until it leads. There is no way back,
-    /// so the checks above must have been made. While the target `is_alive`, probes keep the others
-    /// from campaigning (`heartbeats.rs`): with a slow disk they would win before it.
+    /// Triggers openraft's leader transfer and waits until `target` is the leader. This is
+    /// irreversible, so the checks above must have passed. While the target `is_alive`, probes keep
+    /// other members from campaigning (`heartbeats.rs`); they would beat a target with a slow disk.
     ///
     /// # Errors
-    /// It took longer than `patience`. This member takes no writes until somebody leads.
+    /// The `timeout` expired. This member rejects writes until a leader is elected.
     async fn transfer_leader(&self, target: u64, patience: Duration, is_alive: impl Fn() -> bool) -> Result<(), Error> {
         let mut leader = self.watch_leader();
         let deadline = Instant::now() + patience;
@@ -170,19 +167,19 @@ impl Consensus {
         let _release = (first == self.member_id).then(|| Release(self, term));
         loop {
             match self.believed_leadership() {
-                // openraft tells the target only once. If that request fails, nobody would lead
-                // until an election timeout.
-                // So it is told again; a target that has heard it and voted ignores the repetition.
+                // openraft notifies the target only once; if that RPC is lost, there is no leader
+                // until an election timeout. So resend it. A target that has already voted ignores
+                // duplicates.
                 (leader, now) if leader == self.member_id && now == term => {
                     if !is_alive() {
                         self.released_term.store(term, Relaxed);
                     }
                     self.raft().trigger().transfer_leader(target).await.map_err(|_| Error::Stopped)?;
                 }
-                // This member was elected again meanwhile. Another attempt would give away what it
-                // has just won.
+                // This member was re-elected meanwhile. Another attempt would give up the term it
+                // just won.
                 (leader, _) if leader == self.member_id => return Err(Error::TimeoutLeaderTransfer),
-                // An election is under way.
+                // An election is in progress.
                 _ => {}
             }
             let turn = deadline.min(Instant::now() + TRANSFER_TURN.min(self.timeouts().election / 4));
@@ -198,8 +195,8 @@ impl Consensus {
     }
 }
 
-/// How much of the log a successor lacks; `None` if that is too much. Who isn't known to have any
-/// lacks too much even in a young cluster, where all of the log is less than [`LACK_MAX`].
+/// A successor's replication lag; `None` if it is too large. A member with no known match index
+/// never qualifies, even if the whole log is shorter than [`MAX_LAG_ENTRIES`].
 fn lack(progress: &Progress, id: u64) -> Option<u64> {
     progress.lack(id).filter(|lack| *lack <= LACK_MAX)
 }

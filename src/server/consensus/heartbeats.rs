@@ -1,13 +1,13 @@
-//! The leader's heartbeats, and its check that a quorum still follows it (etcd's CheckQuorum).
+//! Leader heartbeats and CheckQuorum.
 //!
-//! openraft has one heartbeat in flight to each member, whose response waits for that member's
-//! disk, and sends none while it waits for its own. So whenever a member has had none for longer
-//! than an interval, it gets a probe: a `ConfirmLeader` request, which is answered from memory.
-//! Thus a follower hears its leader every interval or two, whatever disks and round trips take.
+//! openraft keeps one heartbeat in flight per member. The response waits for that member's disk,
+//! and no heartbeat is sent while the leader waits for its own disk. So a member that has had no
+//! heartbeat for over an interval gets a probe: a `ConfirmLeader` RPC, served from memory. A
+//! follower thus hears from its leader every one or two intervals, whatever the disk and network
+//! latency.
 //!
-//! A leader without a quorum stops its heartbeats, so that the members that it still reaches are
-//! free to elect another one. It goes on with probes that don't count as heartbeats, which tell it
-//! when the quorum is back.
+//! A leader without a quorum stops sending heartbeats, so that the members it still reaches can
+//! elect another leader. It keeps sending non-heartbeat probes to detect when the quorum returns.
 
 use crate::server::consensus::Consensus;
 use futures::StreamExt;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Sends heartbeats whenever this member leads. It must be cancelled when consensus ends.
+/// Sends heartbeats while this member is the leader. Must be cancelled when consensus stops.
 pub async fn run(consensus: Arc<Consensus>) {
     let interval = consensus.timeouts().heartbeat;
     let (mut leader, mut probes) = (consensus.watch_leader(), FuturesUnordered::new());
@@ -28,7 +28,7 @@ pub async fn run(consensus: Arc<Consensus>) {
                 Some((before, at)) if before == term => warn_if_late(&consensus, at.elapsed()),
                 _ => consensus.elected.touch(),
             }
-            // An error means that openraft has stopped, which `follow` reports.
+            // An error means that openraft has stopped, which `track_metrics` reports.
             if consensus.holds_quorum() && consensus.raft().trigger().heartbeat().await.is_err() {
                 return;
             }
@@ -48,12 +48,12 @@ pub async fn run(consensus: Arc<Consensus>) {
     }
 }
 
-/// Asks a member whether it knows of a newer leader. With `heartbeat` it also resets that member's
-/// election timer.
+/// Asks a member to confirm that it knows no newer leader. With `heartbeat`, also resets that
+/// member's election timer.
 async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
     let (links, leader) = (consensus.links(), consensus.member_id());
     let metrics = links.metrics(id);
-    // A member that doesn't respond must not pile up requests.
+    // Bound the requests in flight to an unresponsive member.
     let Some(_slot) = metrics.confirmation_slot() else { return };
     let request = pb::ConfirmRequest { term, leader, heartbeat };
     let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
@@ -62,7 +62,7 @@ async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
     }
 }
 
-/// Logs etcd's warning if `pause` between two rounds was longer than two intervals.
+/// Logs etcd's warning if more than two intervals `elapsed` between two heartbeat rounds.
 fn warn_if_late(consensus: &Consensus, pause: Duration) {
     let links = consensus.links();
     let (interval, expected) = (links.timeouts.heartbeat, links.timeouts.heartbeat * 2);
@@ -80,14 +80,14 @@ fn warn_if_late(consensus: &Consensus, pause: Duration) {
 }
 
 impl Consensus {
-    /// The term that this process has won, unless it knows of a later one or has handed leadership
-    /// over. This is known one sync before openraft reports it.
+    /// The term this process has won, unless it knows a later one or has transferred leadership.
+    /// Available one sync before openraft reports it.
     fn won_term(&self) -> Option<u64> {
         let vote = self.vote.get().filter(|vote| vote.committed && vote.leader_id.voted_for == self.member_id)?;
         Some(vote.leader_id.term).filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
     }
 
-    /// Whether a quorum has followed this member in the last `period`.
+    /// Whether a quorum has acknowledged this leader within `period`.
     pub(super) fn has_quorum_within(&self, period: Duration) -> bool {
         let (mut voters, mut following) = (0, 0);
         for id in self.raft.voter_ids() {
@@ -97,22 +97,23 @@ impl Consensus {
         following > voters / 2
     }
 
-    /// Whether this leader has a quorum, or is too new to know.
+    /// Whether this leader has a quorum, or was elected too recently to know.
     fn holds_quorum(&self) -> bool {
         let period = self.timeouts().round_trip;
         self.elected.is_within(period) || self.has_quorum_within(period)
     }
 
-    /// Whether openraft has sent no heartbeat for longer than it waits for any response. It waits
-    /// for a disk that hangs then, and probes must not keep the others from electing a new leader.
+    /// Whether openraft has sent no heartbeat for longer than its longest RPC timeout. It is then
+    /// blocked on a hung disk, and probes must not prevent the election of a new leader.
     fn is_stuck(&self) -> bool {
         let period = self.timeouts().stall + self.timeouts().election;
         let has_sent = |id| self.links.metrics(id).heartbeat_sent.is_within(period);
         !self.elected.is_within(period) && !self.links.table.ids().into_iter().any(has_sent)
     }
 
-    /// Whether this member refuses its vote because its leader is alive (leader stickiness,
-    /// section 4.2.3 of Ongaro's dissertation). So a member that was cut off unseats nobody.
+    /// Whether this member withholds its vote because its leader is alive (leader stickiness,
+    /// section 4.2.3 of Ongaro's dissertation). This keeps a member that rejoins after a partition
+    /// from deposing the leader.
     pub fn has_live_leader(&self) -> bool {
         match self.vote.get().filter(|vote| vote.committed && vote.leader_id.term != self.released_term.load(Relaxed)) {
             Some(vote) if vote.leader_id.voted_for == self.member_id => self.won_term().is_some() && self.holds_quorum(),

@@ -1,17 +1,17 @@
-//! Tells in the words of etcd's Raft who leads, and that nobody does. Alerts and scripts count
-//! these lines.
+//! Logs leader elections and losses with the messages of etcd's Raft library, which alerts and
+//! scripts count.
 
-/// The leader that was announced last.
+/// Tracks the last leader that was logged.
 #[derive(Debug, Default)]
 pub struct Leadership {
     /// 0 if there is none.
     announced: u64,
-    /// Whether there was none at the last look. A process that was paused for a moment seems to
-    /// have lost its leader when it goes on.
+    /// Whether the last poll found no leader. Debounces the false loss that a briefly paused
+    /// process sees when it resumes.
     doubted: bool,
 }
 
-/// What has happened to a leader.
+/// A change of leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
     Lost(u64),
@@ -19,8 +19,7 @@ enum Event {
 }
 
 impl Leadership {
-    /// Tells what has changed. `leader` is the member that leads now, 0 if there is none; `me` says
-    /// so.
+    /// Logs any change. `leader` is the current leader, or 0; `me` is the local member.
     pub fn log_changes(&mut self, me: u64, leader: u64, term: u64) {
         for event in self.events(leader).into_iter().flatten() {
             let (words, whom) = match event {
@@ -32,8 +31,8 @@ impl Leadership {
         }
     }
 
-    /// Nobody is elected before the last leader is lost, so both are told where this member has
-    /// seen nothing in between.
+    /// A direct change of leader yields both events, since the old leader is always lost before the
+    /// new one is elected.
     fn events(&mut self, leader: u64) -> [Option<Event>; 2] {
         if leader == 0 && self.announced != 0 && !std::mem::replace(&mut self.doubted, true) {
             return [None, None];

@@ -1,11 +1,10 @@
-//! Decides when old log entries are purged.
+//! Raft log retention: decides when old entries are purged.
 //!
-//! What openraft calls making a snapshot writes no copy here. It makes the state durable and purges
-//! the log before it, except for the last `--snapshot-catchup-entries`. That is cheap, except for a
-//! member that still needs the purged log: one that is behind, or is being sent a snapshot, would
-//! have to be sent a whole new one, and under steady writes again and again. So log that a
-//! reachable member needs is kept while the disk allows it. A transfer that broke counts as running
-//! for another minute, so that it can be continued.
+//! An openraft snapshot writes no copy here. It makes the state durable and purges the log before
+//! it, except for the last `--snapshot-catchup-entries`. That is cheap, unless a member is lagging
+//! or receiving a snapshot: it would need a new full snapshot, repeatedly under steady writes. So
+//! log that a reachable member needs is retained while disk space allows. An interrupted snapshot
+//! transfer counts as running for another minute, so that it can resume.
 
 use crate::server::Server;
 use crate::server::consensus::Consensus;
@@ -17,39 +16,39 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
-/// How often the log is looked at.
+/// Interval between checks of the log.
 const TICK: Duration = Duration::from_millis(200);
-/// A snapshot is due after this many bytes of log, whatever `--snapshot-count` says.
+/// A snapshot is due after this many bytes of log, regardless of `--snapshot-count`.
 const LOG_BYTES: u64 = 32 << 20;
-/// Beyond this size, and an eighth of that of the state, log isn't kept any more for members that
-/// may return soon: to apply it takes them as long as to receive the whole state.
+/// Log beyond both this size and an eighth of the state is not retained for absent members:
+/// replaying it would take as long as a snapshot transfer.
 const AMPLE_BYTES: u64 = 16 << 20;
 
-/// How much log is worth keeping beside this state, if nobody who can be reached lacks it.
+/// Log size worth retaining for this state, if no reachable member needs more.
 pub fn ample_bytes(state: &State) -> u64 {
     AMPLE_BYTES.max(state.sizes().live / 8)
 }
 
-/// Log is kept for other members only up to this size.
+/// Maximum size of the log retained for other members.
 const KEPT_BYTES_MAX: u64 = 4 << 30;
-/// Log is kept for other members only up to this many frames, each of which takes a hundred bytes
-/// of memory. There is one for each fdatasync.
+/// Maximum number of frames retained for other members. There is one frame per fdatasync, and each
+/// takes 100 bytes of memory.
 const KEPT_FRAMES_MAX: usize = 500_000;
-/// Log is kept for other members only while more than this much of the disk is free.
+/// Free disk space required to retain log for other members.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// On a disk that is nearly full hardly any log is kept.
+/// Log size that triggers a purge when the disk is nearly full.
 const LOW_LOG_BYTES: u64 = 4 << 20;
 
-/// The task that purges the log. It runs on the runtime of consensus.
+/// The task that purges the log. It runs on the consensus runtime.
 pub struct LogPurging {
-    /// Purges the log, and knows how much of it each member has.
+    /// Purges the log and reports replication progress.
     consensus: Arc<Consensus>,
-    /// Knows who the members are.
+    /// Provides the member list.
     state: Arc<State>,
-    /// Knows which members can be reached.
+    /// Reports which members are reachable.
     presence: Arc<Presence>,
-    /// Knows how large the log is, and how much of the disk is free.
+    /// Reports the log size and free disk space.
     engine: Engine,
     /// The value of `--snapshot-count`.
     count: u64,
@@ -58,7 +57,7 @@ pub struct LogPurging {
 }
 
 impl LogPurging {
-    /// Purges the log of this member, as its flags say.
+    /// Creates the task from this member's configuration.
     pub fn of(server: &Server) -> Self {
         Self {
             consensus: server.consensus.clone(),
@@ -70,22 +69,22 @@ impl LogPurging {
         }
     }
 
-    /// Runs until consensus ends.
+    /// Runs until consensus stops.
     pub async fn run(self) {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // openraft begins with a snapshot of what is applied, but tells of it only a moment later.
-        // Until then its index is 0, and a log that begins at 2^32 would count as that long.
+        // openraft starts with a snapshot of the applied state but reports it slightly later. Until
+        // then its index is 0, and a log that starts at 2^32 would appear that long.
         let mut last = self.consensus.applied_index();
         let mut bytes = self.engine.usage().frame_bytes;
         while self.consensus.stopping().run_until_cancelled(tick.tick()).await.is_some() {
             let applied = self.consensus.applied_index();
-            // A leader may have sent a snapshot.
+            // The leader may have sent a snapshot.
             last = last.max(self.consensus.snapshot_index());
             let entries = applied.saturating_sub(last);
             if self.engine.is_low() && entries > 0 && self.engine.log_bytes() >= LOW_LOG_BYTES && !self.can_wait() {
-                // Who needs this log gets a snapshot instead. The log goes at the second turn, for
-                // the snapshot is made aside.
+                // Members that need this log get a snapshot instead. The snapshot is asynchronous,
+                // so the purge takes effect on the second iteration.
                 if self.consensus.make_snapshot().await.is_err() || self.consensus.purge_log().await.is_err() {
                     return;
                 }
@@ -108,14 +107,14 @@ impl LogPurging {
         }
     }
 
-    /// Whether the disk has room until a snapshot is sent. Without the log behind it that would be
-    /// in vain.
+    /// Whether disk space lasts until a snapshot transfer finishes. The transfer is useless without
+    /// the log that follows it.
     fn can_wait(&self) -> bool {
         let sending = self.consensus.links().snapshots_in_flight.load(Ordering::Relaxed) > 0;
         sending && self.engine.space().is_some_and(|space| space.free > space.low() / 2)
     }
 
-    /// Whether there is more log than is worth keeping, and some of it can go.
+    /// Whether the log exceeds its retention size and part of it can be purged.
     fn is_ample(&self) -> bool {
         let covered = self.consensus.snapshot_index();
         self.engine.log_bytes() > ample_bytes(&self.state)
@@ -123,7 +122,7 @@ impl LogPurging {
             && !self.consensus.is_lacking(&self.state, &self.presence, covered)
     }
 
-    /// Whether a member that can be reached lacks entries that a snapshot now would purge.
+    /// Whether a reachable member lacks entries that a snapshot would purge.
     fn is_needed(&self, applied: u64) -> bool {
         self.consensus.is_lacking(&self.state, &self.presence, applied.saturating_sub(self.catchup))
     }
@@ -136,9 +135,8 @@ impl LogPurging {
 }
 
 impl Consensus {
-    /// Whether a member that can be reached lacks entries up to this index, or will after the
-    /// snapshot that it is being sent. Who isn't known to have any lacks all of them, wherever the
-    /// log begins.
+    /// Whether a reachable member lacks entries up to `index`, or will after its snapshot transfer.
+    /// A member with no known match index lacks all entries, wherever the log starts.
     pub fn is_lacking(&self, state: &State, presence: &Presence, index: u64) -> bool {
         if self.links().snapshots_in_flight.load(Ordering::Relaxed) > 0 {
             return true;

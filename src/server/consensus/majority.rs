@@ -1,24 +1,24 @@
-//! Tells when the majority is lost, again as long as it is, and when it is back.
+//! Quorum loss detection: logs when quorum is lost, periodically while it stays lost, and when it
+//! is restored.
 //!
-//! Pings know it first when processes end, since their ports refuse at once. When members hang or
-//! the network drops packets, a leader whose quorum doesn't answer any more knows it a little
-//! earlier. A follower that can't reach the others may be the only one that is cut off from them,
-//! so as long as it hears its leader it asks whether that one has a quorum.
+//! Pings detect exited processes first, since their ports refuse immediately. If members hang or
+//! packets are dropped, the leader's CheckQuorum notices slightly earlier. A follower that cannot
+//! reach the others may be the only one partitioned from them, so while it still hears from its
+//! leader it asks whether the leader has a quorum.
 //!
-//! Before a member has found a leader for the first time, `boot::patience` tells whom it waits for.
+//! Until the member has seen its first leader, `boot::patience` logs which members it waits for.
 
 use super::reach;
 use crate::server::Server;
 use rusd_storage::headway::{Reminder, rounded};
 use std::time::{Duration, Instant};
 
-/// Pause between two looks, unless a member comes or goes.
+/// Interval between checks. A change in a member's liveness triggers one earlier.
 const LOOK: Duration = Duration::from_millis(250);
-/// A loss must last so long to count. A process that was paused for a moment seems to have lost
-/// everybody when it goes on.
+/// Minimum duration of a loss. A briefly paused process sees all peers as lost when it resumes.
 const DOUBT: Duration = Duration::from_millis(200);
 
-/// Which voters can be reached. Learners don't count.
+/// Which voters are reachable. Learners are not counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Reach {
     voters: usize,
@@ -44,16 +44,16 @@ impl Reach {
     }
 }
 
-/// The voters that this member can reach, as far as it knows now.
+/// This member's current view of which voters are reachable.
 fn reach_of(server: &Server) -> Reach {
     let (consensus, presence) = (&server.consensus, server.members.presence());
     let silent = consensus.silent();
     Reach::of(&consensus.voters(), consensus.member_id(), |id| presence.seen(id).is_some() && !silent.contains(&id))
 }
 
-/// Whether nothing can be decided with those who can be reached.
+/// Whether the reachable voters cannot commit anything.
 async fn is_lost(server: &Server, reach: &Reach) -> bool {
-    // A new member may hear its leader before it knows any voter.
+    // A new member may hear from its leader before it knows any voter.
     if reach.is_majority() || reach.voters == 0 {
         return false;
     }
@@ -61,7 +61,7 @@ async fn is_lost(server: &Server, reach: &Reach) -> bool {
     leader == 0 || leader == server.consensus.member_id() || !server.read.has_quorum().await
 }
 
-/// Watches the majority until this member stops.
+/// Monitors the quorum until this member stops.
 pub async fn watch(server: &Server) {
     let mut seen = server.members.presence().watch();
     loop {
@@ -76,11 +76,11 @@ pub async fn watch(server: &Server) {
     }
 }
 
-/// Tells of the loss now and then, until there is a majority again that has a leader.
+/// Logs the loss periodically until there is a quorum and a leader again.
 async fn outlast(server: &Server, first: Reach) {
     let (began, me) = (Instant::now(), server.consensus.member_id());
     if server.consensus.believed_leader() == me {
-        // The words are those of etcd's Raft.
+        // The message is that of etcd's Raft library.
         tracing::warn!("{me:x} stepped down to follower since quorum is not active");
     }
     tell(server, &first);
@@ -91,7 +91,7 @@ async fn outlast(server: &Server, first: Reach) {
         if reach.is_majority() && server.consensus.status().leader != 0 {
             let (there, voters) = (reach.there(), reach.voters);
             let lasted = began.elapsed();
-            tracing::info!(?lasted, "the majority is back after {}: {there} of {voters} members can be reached", rounded(lasted));
+            tracing::info!(?lasted, "quorum restored after {}: {there} of {voters} voters reachable", rounded(lasted));
             return;
         }
         if reminder.is_due() {
@@ -103,18 +103,18 @@ async fn outlast(server: &Server, first: Reach) {
 fn tell(server: &Server, reach: &Reach) {
     let (there, voters, needed) = (reach.there(), reach.voters, reach.needed());
     if reach.is_majority() {
-        return tracing::warn!("{there} of {voters} members can be reached again, and have yet to elect a leader");
+        return tracing::warn!("{there} of {voters} voters reachable again; waiting for a leader election");
     }
     let (presence, table) = (server.members.presence(), &server.consensus.links().table);
     let missing = reach.missing.iter().map(|id| {
         let (name, urls) = (reach::name(server, *id), table.to_dial(*id).join(" and "));
         match presence.gone(*id) {
             Some(gone) => format!("{name} at {urls} for {}: {}", rounded(gone.since.elapsed()), gone.why),
-            None => format!("{name} at {urls}: it doesn't answer in time"),
+            None => format!("{name} at {urls}: timed out"),
         }
     });
     let missing = missing.collect::<Vec<_>>().join("; ");
-    tracing::warn!(missing, "no majority: {there} of {voters} members can be reached, {needed} are needed to write or to elect a leader");
+    tracing::warn!(missing, "quorum lost, no majority: {there} of {voters} voters reachable, {needed} needed to write or elect a leader");
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! openraft's side of a membership change: what is in effect, the one entry that changes it, and
-//! how far everybody has got.
+//! Membership changes at the openraft level: the effective membership, the single entry that
+//! changes it, and replication progress.
 //!
-//! The entry carries the command too, so that voters and member records change together or not at
-//! all. Two conditions go with it: the membership it was derived from is still the one in effect,
-//! and this member still leads the term in which it was decided.
+//! The entry also carries the command, so voters and member records change atomically. It has two
+//! preconditions: the membership it was derived from is still in effect, and this member is still
+//! the leader of the term in which the change was validated.
 
 use crate::server::consensus::Consensus;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -16,74 +16,72 @@ use rusd_storage::types::LogPosition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The membership in effect; it may not be committed yet.
+/// The effective membership, which may be uncommitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effective {
-    /// Position of the log entry that brought it; `None` before the cluster is founded.
+    /// Position of its log entry; `None` before the cluster is bootstrapped.
     pub at: Option<LogPosition>,
-    /// The voters. There is only one set, because each of our changes is a single step without
-    /// joint consensus.
+    /// The voters. There is only one set, because changes are single-step, without joint consensus.
     pub voters: BTreeSet<u64>,
-    /// Peer URLs of all members, learners too.
+    /// Peer URLs of all members, including learners.
     pub peer_urls: BTreeMap<u64, Vec<String>>,
 }
 
-/// What a change puts into effect.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// These voters and nodes. A node that was there before must keep its URLs.
+    /// Sets the voters and nodes. Existing nodes must keep their URLs.
     Members(Effective),
-    /// One node gets other peer URLs.
+    /// Changes one node's peer URLs.
     Moved(u64, Vec<String>),
 }
 
-/// Why nothing is known to have changed.
+/// Why a change is not known to have succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendFailure {
-    /// This member doesn't lead, so nothing was appended.
+    /// This member is not the leader; nothing was appended.
     #[error("not leader")]
     NotLeader,
-    /// Another change is under way, or this leader has just begun. Nothing was appended, and
-    /// another try may soon succeed.
-    #[error("another change is under way")]
+    /// Another change is in progress, or the leader was just elected. Nothing was appended; a retry
+    /// may succeed.
+    #[error("another membership change is in progress")]
     Busy,
-    /// The entry was appended, but its leader was lost, so its fate is unknown.
+    /// The entry was appended but leadership was lost, so the outcome is unknown.
     #[error("the leader was lost")]
     Unknown,
-    /// Consensus has ended.
+    /// Consensus has stopped.
     #[error("consensus has stopped")]
     Stopped,
 }
 
-/// How much of the log each member has, as openraft sees it. Only a leader knows this.
+/// Replication progress as openraft sees it. Available only on the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Entries in this leader's log, counted as etcd does.
+    /// The leader's last log index, 1-based as in etcd.
     pub last: u64,
-    /// How many of them each member is known to have. A member that isn't known to have any is
-    /// missing here.
+    /// Match index of each member that has one.
     pub matched: BTreeMap<u64, u64>,
 }
 
-/// What a single one of these numbers says depends on where the log begins. That of a cluster that
-/// was restored, or taken over from an etcd, begins at 2^32. So only their differences count.
+/// Only differences between these indexes are meaningful: the log of a cluster that was restored or
+/// migrated from etcd starts at 2^32.
 impl Progress {
-    /// Whether a member has the log up to `index`, counted as `last` is.
+    /// Whether a member has the log up to `index` (1-based, like `last`).
     pub fn has(&self, id: u64, index: u64) -> bool {
         self.matched.get(&id).is_some_and(|matched| *matched >= index)
     }
 
-    /// How many entries a member lacks; `None` if it isn't known to have any.
+    /// A member's replication lag in entries; `None` if it has no known match index.
     pub fn lack(&self, id: u64) -> Option<u64> {
         Some(self.last.saturating_sub(*self.matched.get(&id)?))
     }
 }
 
 impl Consensus {
-    /// Returns the membership that is in effect now.
+    /// Returns the effective membership.
     ///
     /// # Errors
-    /// Consensus has ended.
+    /// Consensus has stopped.
     pub async fn effective_membership(&self) -> Result<Effective, AppendFailure> {
         self.look(|state| {
             let effective = state.membership_state.effective();
@@ -97,8 +95,8 @@ impl Consensus {
         .ok_or(AppendFailure::Stopped)
     }
 
-    /// Appends the entry and waits until this member has applied it. `base` is the membership it
-    /// was derived from, `term` the one in which it was decided.
+    /// Appends the entry and waits until it is applied locally. `base` is the membership it was
+    /// derived from, `term` the term in which it was validated.
     ///
     /// # Errors
     /// See [`AppendFailure`].
@@ -117,14 +115,13 @@ impl Consensus {
         let answer = match next {
             Next::Members(next) => {
                 let nodes: BTreeMap<u64, Node> = next.peer_urls.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
-                let membership = Membership::new(vec![next.voters], nodes).expect("every voter has a node: it was one before");
+                let membership = Membership::new(vec![next.voters], nodes).expect("every voter is an existing node");
                 self.raft().append_membership(membership, payload, conditions).await
             }
             Next::Moved(id, peer_urls) => {
                 let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, Node { peer_urls })]));
                 let request = ChangeMembershipRequest::new(moved, true).with_preconditions(conditions);
-                // No voters change, so there is no joint step, and the one entry is the uniform
-                // one.
+                // The voters do not change, so there is no joint step, only the uniform entry.
                 let request = request.with_payload(Payload::default(), payload);
                 self.raft().change_membership_with_payload(request).await.map(|outcome| outcome.uniform)
             }
@@ -132,7 +129,7 @@ impl Consensus {
         answer.map(|ClientWriteResponse { log_id, .. }| position(&log_id)).map_err(failure)
     }
 
-    /// Returns how much of the log each member has; `None` unless this member leads.
+    /// Returns the replication progress; `None` unless this member is the leader.
     pub fn progress(&self) -> Option<Progress> {
         use openraft::async_runtime::WatchReceiver;
         let data = self.raft().data_metrics();
@@ -143,41 +140,41 @@ impl Consensus {
         Some(Progress { last, matched })
     }
 
-    /// Returns who hasn't answered this leader for longer than it may go on without a quorum. As
-    /// long as there is one, that is nobody.
+    /// Returns the voters that have not responded to this leader for an election timeout. Empty
+    /// while it has a quorum.
     pub fn silent(&self) -> Vec<u64> {
         let election = self.timeouts().election;
-        // A new leader has yet to hear the others.
+        // A new leader has not heard from the others yet.
         if self.leader_since().elapsed() < election || self.believed_leader() != self.member_id() || self.leads() {
             return Vec::new();
         }
         self.voters().into_iter().filter(|id| !self.links().metrics(*id).followed.is_within(election)).collect()
     }
 
-    /// Makes the state durable and purges log that nobody should need any more.
+    /// Makes the state durable and purges log that no member should need.
     ///
     /// # Errors
-    /// Consensus has ended.
+    /// Consensus has stopped.
     pub async fn make_snapshot(&self) -> Result<(), AppendFailure> {
         self.raft().trigger().snapshot().await.map_err(|_| AppendFailure::Stopped)
     }
 
-    /// Purges all of the log that the state on disk covers, also what is otherwise kept for members
-    /// that are a little behind.
+    /// Purges all log covered by the durable state, including the catch-up entries kept for lagging
+    /// members.
     pub async fn purge_log(&self) -> Result<(), AppendFailure> {
-        // The index is counted as etcd does, from 1.
+        // The snapshot index is 1-based, as in etcd.
         match self.snapshot_index().checked_sub(1) {
             Some(upto) => self.raft().trigger().purge_log(upto).await.map_err(|_| AppendFailure::Stopped),
             None => Ok(()),
         }
     }
 
-    /// Makes openraft replicate at once to a member that comes back, or comes for the first time,
-    /// instead of after its back-off. Ends with consensus.
+    /// Resets openraft's replication backoff whenever a member connects or reconnects. Runs until
+    /// consensus stops.
     pub async fn hurry_after_absence(self: Arc<Self>, presence: Arc<Presence>) {
         let mut changed = presence.watch();
         while let Some(Ok(())) = self.stopping().run_until_cancelled(changed.changed()).await {
-            // Its only error is that consensus has ended, which is noticed elsewhere.
+            // Fails only if consensus has stopped, which is handled elsewhere.
             let _ = self.raft().trigger().reset_backoff([]).await;
         }
     }
@@ -193,7 +190,7 @@ fn failure(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Append
             AppendFailure::Busy
         }
         ClientWriteError::ChangeMembershipError(error) => {
-            tracing::error!(%error, "openraft refuses a membership change that was checked");
+            tracing::error!(%error, "openraft rejected a validated membership change");
             AppendFailure::Busy
         }
     }

@@ -1,31 +1,30 @@
-//! openraft, as this member runs it: started, asked, and helped where it falls short.
+//! Raft consensus: starts and queries openraft, and supplies what it lacks.
 //!
-//! Who leads can be asked in several ways, and most answers may be old. The wrong choice is a stale
-//! read, or a write that is refused. Each line has a question, what answers it, and for how long
-//! the answer may be wrong.
+//! There are several ways to query leadership, and most can be stale. The wrong choice causes a
+//! stale read or a rejected write. Each item gives the question, the API and how stale it can be.
 //!
-//! - *May this read be answered?* `Read::linearizable`, and nothing below. It is never wrong: a
-//!   quorum confirms the leader after the question.
-//! - *Is this member the whole cluster?* [`Consensus::sole_term`]. It is never wrong.
-//! - *Does it know of a newer leader?* `confirms` of [`Consensus::vote`]. It is wrong if
-//!   others have elected one without it; a quorum of such answers is never wrong.
-//! - *Does it lead, and so have the leader's duties?* [`Consensus::leads`],
-//!   [`Consensus::until_it_leads`]. It is wrong for up to an election timeout after another one
-//!   was elected, so two members may do a duty at once.
-//! - *Who leads, as clients and metrics see it?* [`Consensus::status`]. It is wrong as long;
-//!   a follower names a dead leader for up to an election timeout.
-//! - *The same, in the header of each answer?* [`Consensus::leader`], [`Consensus::term`]. It
-//!   is wrong as long, and for a heartbeat more, since they take no lock.
-//! - *Who gets proposals and questions?* [`Consensus::believed_leader`], with its term
-//!   [`Consensus::believed_leadership`]. It is wrong as long as this member hears of no
-//!   other: a leader that is cut off believes in itself. So whoever is asked refuses unless
-//!   it leads.
-//! - *Since when, and when does that change?* [`Consensus::leader_since`],
-//!   [`Consensus::watch_leader`]. It is wrong as long as that.
-//! - *Has there been a leader since the start?* [`Consensus::had_a_leader`]. It is wrong for
-//!   a heartbeat after this member was first elected.
+//! - *May this read be served?* Only `Read::linearizable`. Never stale: a quorum confirms the
+//!   leader after the request arrives.
+//! - *Is this a single-member cluster?* [`Consensus::single_member_term`]. Never stale.
+//! - *Does this member know of a newer leader?* `confirms` of [`Consensus::vote`]. Stale if the
+//!   others elected one without it; a quorum of such responses is never stale.
+//! - *Should this member run the leader's background tasks?* [`Consensus::is_leader`],
+//!   [`Consensus::wait_until_leader`]. Stale for up to an election timeout after another leader is
+//!   elected, so two members may run a task at once.
+//! - *Which leader do clients and metrics see?* [`Consensus::status`]. Equally stale; a follower
+//!   reports a dead leader for up to an election timeout.
+//! - *Which leader goes into response headers?* [`Consensus::leader`], [`Consensus::term`].
+//!   Lock-free, and therefore stale for one more heartbeat.
+//! - *Where are proposals and leader RPCs sent?* [`Consensus::believed_leader`], or
+//!   [`Consensus::believed_leadership`] with the term. Stale until this member hears of another
+//!   leader: a partitioned leader still believes in itself. So the receiver rejects the request
+//!   unless it is the leader.
+//! - *Since when, and when does it change?* [`Consensus::leader_since`],
+//!   [`Consensus::watch_leader`]. As stale as the believed leader.
+//! - *Has there been a leader since startup?* [`Consensus::had_a_leader`]. Stale for one heartbeat
+//!   after this member is first elected.
 //!
-//! The clock of leases asks through `leases::Leadership`. To that a member leads only once it has
+//! The lease clock uses `leases::Leadership`, for which a member is the leader only once it has
 //! applied the first entry of its term.
 
 pub mod dead_leader;
@@ -63,7 +62,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-/// A running openraft, and what is known about leadership.
+/// A running openraft node and its leadership state.
 pub struct Consensus {
     raft: Raft,
     member_id: u64,
@@ -80,9 +79,9 @@ pub struct Consensus {
     leader_changes: AtomicU64,
     has_led: AtomicBool,
     failed: watch::Sender<Option<String>>,
-    /// The term at the start. A member never goes on leading a term of an earlier run.
+    /// The term at startup. A member never resumes leadership of a term from before a restart.
     first_term: u64,
-    /// A term whose leader has handed over or is dead, so that it keeps nobody from voting.
+    /// A term whose leader has transferred leadership or died, so leader stickiness does not apply.
     released_term: AtomicU64,
     /// When this member last won an election.
     elected: LastSeen,
@@ -91,13 +90,13 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// openraft itself; membership changes need it.
+    /// The openraft handle, for membership changes.
     pub(crate) fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// Looks at openraft's state, in its core; `None` once that has stopped. openraft's own
-    /// `with_raft_state` logs an error whenever the request that asked was given up meanwhile.
+    /// Runs `at` on the state in openraft's core; `None` once that has stopped. openraft's own
+    /// `with_raft_state` logs an error whenever the caller was cancelled.
     pub(crate) async fn look<T: Send + 'static>(&self, at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static) -> Option<T> {
         let (tell, told) = oneshot::channel();
         self.raft.external_request(|state| drop(tell.send(at(state)))).await.ok()?;
@@ -109,7 +108,7 @@ impl Consensus {
         self.member_id
     }
 
-    /// The newest vote this member has begun to save.
+    /// The latest vote this member has started to persist.
     pub fn vote(&self) -> &VoteCell {
         &self.vote
     }
@@ -119,7 +118,7 @@ impl Consensus {
         &self.links
     }
 
-    /// Tells requests when another attempt is worth it.
+    /// Wakes retrying requests after a leader change.
     pub fn turnover(&self) -> &Turnover {
         &self.turnover
     }
@@ -134,12 +133,12 @@ impl Consensus {
         self.standing.is_learner()
     }
 
-    /// The index of the last entry in this member's log, whether it is committed or not.
+    /// The index of the last entry in the local log, committed or not.
     pub fn last_index(&self) -> u64 {
         self.data.borrow_watched().last_log.as_ref().map_or(0, |id| id.index)
     }
 
-    /// The state of this member between two entries, with everything that it has acknowledged.
+    /// Pins this member's state between two entries. It includes every acknowledged write.
     ///
     /// # Errors
     /// Consensus has stopped.
@@ -148,37 +147,37 @@ impl Consensus {
         taken.await.map_err(|_| Error::Stopped)
     }
 
-    /// Sets whether this member's record calls it a learner; `None` if it has no record. A member
-    /// that waits to become a voter is no learner to clients.
+    /// Sets whether the member record marks this member as a learner; `None` if there is no record.
+    /// Clients see a pending voter as a voter.
     pub fn set_learner(&self, is_learner: Option<bool>) {
         self.standing.by_record(is_learner);
     }
 
-    /// Returns the term of the last entry this member applied, if it is the whole cluster. Nobody
-    /// was then ever told more than what it has applied.
+    /// Returns the term of the last applied entry if this is a single-member cluster. No client can
+    /// then have seen state newer than what it has applied.
     pub fn sole_term(&self) -> Option<u64> {
         self.sole.applied_term(self.member_id)
     }
 
-    /// The voters, unless the log may hold a change of them that isn't applied yet.
+    /// The voters, unless the log may hold an unapplied change to them.
     pub fn settled_voters(&self) -> Option<Arc<Voters>> {
         self.sole.voters()
     }
 
-    /// Applied index, counted as etcd does.
+    /// Applied index, 1-based as in etcd.
     pub fn applied_index(&self) -> u64 {
         self.waiters.applied_index()
     }
 
-    /// Index of the last snapshot, counted as etcd does.
+    /// Index of the last snapshot, 1-based as in etcd.
     pub fn snapshot_index(&self) -> u64 {
         self.data.borrow_watched().snapshot.as_ref().map_or(0, |id| id.index + 1)
     }
 
-    /// How many committed entries still wait to be applied.
+    /// Number of committed entries not yet applied.
     pub fn backlog(&self) -> u64 {
-        // What earlier runs have applied is known before openraft starts (`Waiters::recovered`).
-        // Otherwise a log that begins at 2^32 would seem to wait as a whole.
+        // The applied index is restored before openraft starts (`Waiters::recovered`). Otherwise a
+        // log that starts at 2^32 would appear entirely unapplied.
         let committed = self.data.borrow_watched().local_committed.as_ref().map_or(0, |id| id.index + 1);
         committed.saturating_sub(self.waiters.applied_index())
     }
@@ -188,29 +187,29 @@ impl Consensus {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Tells why openraft has stopped, once it has. The process must then leave service.
+    /// Yields the fatal error once openraft has stopped. The process must then stop serving.
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failed.subscribe()
     }
 
-    /// The voters of the membership in effect.
+    /// The voters of the effective membership.
     pub fn voters(&self) -> Vec<u64> {
         self.raft.voter_ids().collect()
     }
 
-    /// The timeouts between members.
+    /// The peer timeouts.
     pub fn timeouts(&self) -> Timeouts {
         self.links.timeouts
     }
 
-    /// Ends consensus, once. Leadership should have been handed over before.
+    /// Stops consensus; idempotent. Leadership should be transferred first.
     pub async fn shutdown(&self) {
         if self.stop.is_cancelled() {
             return;
         }
         self.stop.cancel();
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!("consensus did not end well: {error}");
+            tracing::warn!("consensus shutdown failed: {error}");
         }
     }
 }

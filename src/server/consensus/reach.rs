@@ -1,14 +1,14 @@
-//! What stands between this member and another one, in words that end the search.
+//! Peer connectivity diagnosis: explains why another member is unreachable.
 //!
-//! The errors of gRPC only say that there is no connection. So whoever waits for a member asks
-//! there once more, in the plain way of etcd's peers, and is told by the answer:
+//! gRPC errors only report that there is no connection. So a member that waits for a peer probes it
+//! again with etcd's plain HTTP peer API, and classifies the result:
 //!
-//! | what happens | what is said |
+//! | result | diagnosis |
 //! |---|---|
-//! | the system refuses, or finds no such name | that |
-//! | the handshake fails | whose certificate is refused by whom, or that only one side speaks TLS |
-//! | an etcd answers, a member of another cluster, or none at all | who answers |
-//! | the port is open, and nobody answers | that it may still be starting |
+//! | connection refused, or DNS failure | that error |
+//! | TLS handshake failure | which side rejects the certificate, or that only one side uses TLS |
+//! | a response from etcd, another cluster or another service | what is listening |
+//! | open port, no response | the peer may still be starting |
 
 use crate::identity::remote::{self, AskError};
 use crate::server::Server;
@@ -18,15 +18,15 @@ use rusd_network::membership::Verdict;
 use rusd_transport::{Dialer, port_is_open};
 use std::time::Duration;
 
-/// How long a member may take to say who it is. This only chooses the words of a log line.
+/// Timeout for the probe's response. It affects only the wording of a log line.
 const ANSWER: Duration = Duration::from_secs(2);
-/// How long a port may take to accept a connection.
+/// Timeout for the TCP connect.
 const CONNECT: Duration = Duration::from_secs(1);
-/// What a handshake says if the other side speaks no TLS.
+/// The handshake error when the peer does not use TLS.
 const NO_TLS: &str = "first record does not look like a TLS handshake";
 
-/// The name of a member; its id if it has none yet. Founders have names before they start:
-/// `--initial-cluster` gives them.
+/// A member's name, or its id if it has none yet. Initial members get their names from
+/// `--initial-cluster` before they start.
 pub fn name(server: &Server, id: u64) -> String {
     let members = server.state.members();
     let urls = server.consensus.links().table.urls(id);
@@ -36,8 +36,7 @@ pub fn name(server: &Server, id: u64) -> String {
     name.unwrap_or_else(|| format!("{id:x}"))
 }
 
-/// Names these members, each with its addresses and with what an attempt to speak to it has come
-/// to.
+/// Describes each of these members: name, URLs and probe result.
 pub async fn describe(server: &Server, ids: &[u64]) -> String {
     let links = server.consensus.links();
     let rejections = links.rejections.borrow().clone();
@@ -55,69 +54,69 @@ pub async fn describe(server: &Server, ids: &[u64]) -> String {
     told.join("; ")
 }
 
-/// Says what answers at each of these URLs.
+/// Probes each URL and describes the result.
 pub async fn by_url(dialer: &Dialer, urls: &[String], cluster_id: u64) -> String {
     let each = urls.iter().map(|url| async move { format!("at {url}: {}", said(dialer, url, cluster_id).await) });
     join_all(each).await.join(", ")
 }
 
-/// What it means that a member refuses this one.
+/// Describes a peer's rejection of this member.
 fn refused(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::OtherCluster => OTHER_CLUSTER,
-        Verdict::Removed => "it says that this member was removed from the cluster",
-        Verdict::Wiped => "it knows this member with another data directory",
-        Verdict::WipedHere => "this member knows it with another data directory",
-        Verdict::OtherHistory => "its data belong to another history of this cluster",
-        Verdict::OtherVersion => "it speaks no protocol that this release speaks; update the older one first",
-        Verdict::WrongTarget => "another member answers there; one of them has the wrong peer URL",
-        Verdict::Myself => "this member itself answers there; two members have the same peer URL",
+        Verdict::Removed => "it reports that this member was removed from the cluster",
+        Verdict::Wiped => "it knows this member with a different data directory",
+        Verdict::WipedHere => "this member knows it with a different data directory",
+        Verdict::OtherHistory => "its data belong to another history of this cluster (a different cluster incarnation)",
+        Verdict::OtherVersion => "incompatible peer protocol version; upgrade the older member first",
+        Verdict::WrongTarget => "a different member responds there; one of them has the wrong peer URL",
+        Verdict::Myself => "this member itself responds there; two members have the same peer URL",
         Verdict::Stranger | Verdict::Welcome => "it doesn't know this member",
     }
 }
 
 const OTHER_CLUSTER: &str =
-    "it belongs to another cluster; --initial-cluster and --initial-cluster-token must be the same for all founders";
+    "it belongs to another cluster; --initial-cluster and --initial-cluster-token must be the same on all initial members";
 
 async fn said(dialer: &Dialer, url: &str, cluster_id: u64) -> String {
     match tokio::time::timeout(ANSWER, remote::members(dialer, url)).await {
-        Ok(Ok(remote)) if remote.protocol.is_none() => "an etcd answers, and members of the two can't form one cluster".into(),
-        // Who doesn't know its cluster yet asks with 0.
+        Ok(Ok(remote)) if remote.protocol.is_none() => "the peer is etcd; etcd and rusd members cannot form one cluster".into(),
+        // The id is 0 while this member does not know its cluster.
         Ok(Ok(remote)) if cluster_id != 0 && remote.cluster_id != cluster_id => OTHER_CLUSTER.into(),
-        Ok(Ok(_)) => "it answers, and has yet to take up the connection".into(),
+        Ok(Ok(_)) => "it responds, but the peer connection is not established yet".into(),
         Ok(Err(error)) => unanswered(dialer, url, &error).await,
         Err(_) if port_is_open(&[url.to_owned()], CONNECT).await => {
-            "it takes connections and says nothing; it may still be starting".into()
+            "it accepts connections but does not respond; it may still be starting".into()
         }
-        Err(_) => format!("no answer within {ANSWER:?}; the host may be down, or a firewall drops what is sent there"),
+        Err(_) => format!("no response within {ANSWER:?}; the host may be down, or a firewall may be dropping packets"),
     }
 }
 
 async fn unanswered(dialer: &Dialer, url: &str, error: &AskError) -> String {
     let text = innermost(error);
     if text.contains(NO_TLS) {
-        return "it speaks no TLS, and its URL says https".into();
+        return "it does not use TLS, but its URL is https".into();
     }
     if text.starts_with("remote error: tls:") {
-        return format!("it doesn't accept this member's certificate ({text})");
+        return format!("it rejects this member's certificate ({text})");
     }
     if text.contains("tls:") || text.contains("x509:") {
-        return format!("its certificate isn't accepted here ({text})");
+        return format!("this member rejects its certificate ({text})");
     }
     if text.contains("lookup") {
         return format!("its name doesn't resolve ({text})");
     }
-    // Nothing was sent yet if the connection was refused.
+    // A refused connection reveals nothing about TLS.
     if text != "connection refused" && speaks_tls(dialer, url).await {
-        return "it speaks TLS, and its URL says http".into();
+        return "it uses TLS, but its URL is http".into();
     }
     match error {
-        AskError::Status(_) | AskError::NoClusterId | AskError::Json(_) => format!("no member answers, but something else ({text})"),
+        AskError::Status(_) | AskError::NoClusterId | AskError::Json(_) => format!("the service at this URL is not a cluster member ({text})"),
         _ => text,
     }
 }
 
-/// Whether the port at a plain URL speaks TLS, whatever it thinks of this member's certificate.
+/// Whether the port of an http URL serves TLS, whether or not it accepts this member's certificate.
 async fn speaks_tls(dialer: &Dialer, url: &str) -> bool {
     let Some(rest) = url.strip_prefix("http://") else { return false };
     match tokio::time::timeout(ANSWER, dialer.dial(&[format!("https://{rest}")])).await {
@@ -135,7 +134,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// Answers every connection with these bytes, and ends it.
+    /// Responds to every connection with these bytes, then closes it.
     async fn answering(answer: &'static [u8]) -> String {
         let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", port.local_addr().expect("it is bound"));
@@ -157,21 +156,21 @@ mod tests {
         let alert = b"\x15\x03\x03\x00\x02\x02\x28";
         let dialer = Dialer::default();
         for (answer, cluster, expected) in [
-            (&etcd[..], 10, "an etcd answers"),
-            (&rusd[..], 10, "it answers, and has yet to take up"),
+            (&etcd[..], 10, "the peer is etcd"),
+            (&rusd[..], 10, "it responds, but the peer connection is not established"),
             (&rusd[..], 11, "it belongs to another cluster"),
-            (&rusd[..], 0, "it answers"),
-            (&other[..], 10, "no member answers, but something else (status 404 Not Found)"),
-            (&alert[..], 10, "it speaks TLS, and its URL says http"),
+            (&rusd[..], 0, "it responds"),
+            (&other[..], 10, "the service at this URL is not a cluster member (status 404 Not Found)"),
+            (&alert[..], 10, "it uses TLS, but its URL is http"),
         ] {
             let text = said(&dialer, &answering(answer).await, cluster).await;
             assert!(text.starts_with(expected), "{text} instead of {expected}");
         }
         let plain = answering(other).await.replace("http:", "https:");
-        assert_eq!(said(&dialer, &plain, 10).await, "it speaks no TLS, and its URL says https");
+        assert_eq!(said(&dialer, &plain, 10).await, "it does not use TLS, but its URL is https");
         assert_eq!(by_url(&dialer, &["http://127.0.0.1:1".into()], 10).await, "at http://127.0.0.1:1: connection refused");
         let nowhere = said(&dialer, "http://nowhere.invalid:1", 10).await;
-        // A machine without DNS may take longer than that to find out.
-        assert!(nowhere.starts_with("its name doesn't resolve") || nowhere.starts_with("no answer"), "{nowhere}");
+        // Without DNS the lookup may time out instead.
+        assert!(nowhere.starts_with("its name doesn't resolve") || nowhere.starts_with("no response"), "{nowhere}");
     }
 }

@@ -1,22 +1,22 @@
-//! Whether this member serves its clients as a learner or as a voter.
+//! Learner status: whether this member serves clients as a learner or as a voter.
 //!
-//! | | told by openraft | told by the member's record |
+//! | | according to openraft | according to the member record |
 //! |---|---|---|
-//! | before the record is known here | counts | |
-//! | a learner | learner | learner |
-//! | a voter that was added and waits for its vote | learner | voter, as with etcd |
-//! | a voter | voter | voter |
+//! | no local record yet | used | |
+//! | learner | learner | learner |
+//! | pending voter | learner | voter, as in etcd |
+//! | voter | voter | voter |
 //!
-//! So the record counts as soon as there is one.
+//! The member record takes precedence once it exists.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Combines what openraft and the member's record say.
+/// Combines openraft's view with the member record.
 #[derive(Debug, Default)]
 pub struct Standing {
     signs: Mutex<Signs>,
-    /// The result of both, which every request reads without a lock.
+    /// The combined result, which every request reads without a lock.
     learner: AtomicBool,
 }
 
@@ -27,12 +27,12 @@ struct Signs {
 }
 
 impl Standing {
-    /// Sets whether openraft takes this member for a learner.
+    /// Sets whether openraft considers this member a learner.
     pub fn by_raft(&self, learner: bool) {
         self.note(|signs| signs.by_raft = learner);
     }
 
-    /// Sets whether the member's record calls it a learner; `None` if there is no record.
+    /// Sets whether the member record marks it as a learner; `None` if there is no record.
     pub fn by_record(&self, learner: Option<bool>) {
         self.note(|signs| signs.by_record = learner);
     }
@@ -61,9 +61,9 @@ mod tests {
         standing.by_raft(true);
         assert!(standing.is_learner(), "nothing else is known yet");
         standing.by_record(Some(false));
-        assert!(!standing.is_learner(), "a voter that waits for its vote");
+        assert!(!standing.is_learner(), "a pending voter");
         standing.by_raft(true);
-        assert!(!standing.is_learner(), "openraft hasn't given it its vote");
+        assert!(!standing.is_learner(), "still a learner in openraft");
         standing.by_raft(false);
         standing.by_record(Some(true));
         assert!(standing.is_learner());

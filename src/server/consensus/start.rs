@@ -1,4 +1,4 @@
-//! Starts openraft with etcd's settings, and founds the cluster.
+//! Starts openraft with etcd's settings and bootstraps the cluster.
 
 use crate::config::Config;
 use crate::identity::Identity;
@@ -23,16 +23,16 @@ use tokio_util::sync::CancellationToken;
 /// Why consensus can't start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    /// openraft refuses the times.
-    #[error("impossible heartbeat interval or election timeout: {0}")]
+    /// openraft rejects the timeouts.
+    #[error("invalid heartbeat interval or election timeout: {0}")]
     Config(String),
-    /// The stored log and state can't be continued.
-    #[error("can't continue the Raft log: {0}")]
+    /// The stored log and state cannot be recovered.
+    #[error("cannot recover the Raft log: {0}")]
     Storage(String),
-    /// This member is not among the founders.
-    #[error("can't found the cluster: {0}")]
+    /// This member is not one of the initial members.
+    #[error("cannot bootstrap the cluster: {0}")]
     Founders(String),
-    /// openraft has ended.
+    /// openraft has stopped.
     #[error("consensus has stopped")]
     Stopped,
 }
@@ -66,7 +66,7 @@ impl Consensus {
     /// `boot::tasks::beside_openraft` must run as long as it does.
     ///
     /// # Errors
-    /// The configuration is impossible, or the store can't be continued.
+    /// The configuration is invalid, or the store cannot be recovered.
     pub async fn start(
         config: &Config,
         identity: &Identity,
@@ -110,13 +110,13 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Founds the cluster. The `first` founder does so at once, the others only if it hasn't asked
-    /// for their vote in time, so that they don't split the vote. All founders must be
-    /// given the same `founders`. The call is repeated after a crash while log and vote are empty;
-    /// otherwise it does nothing.
+    /// Bootstraps the cluster. To avoid a split vote, the `first` member does so immediately and
+    /// the others only if it has not requested their vote in time. All must pass the same
+    /// `initial_members`. After a crash the call takes effect again if log and vote are empty;
+    /// otherwise it is a no-op.
     ///
     /// # Errors
-    /// This member is no founder, or openraft has stopped.
+    /// This member is not an initial member, or openraft has stopped.
     pub async fn initialize(&self, founders: BTreeMap<u64, Vec<String>>, first: bool) -> Result<(), StartError> {
         if !first {
             let mut leader = self.watch_leader();

@@ -1,5 +1,4 @@
-//! Who leads, as far as this member knows. The table in `mod.rs` says which question to ask, and
-//! when its answer may be wrong.
+//! The local view of Raft leadership. `mod.rs` lists which query to use and how stale each can be.
 
 use crate::server::consensus::Consensus;
 use crate::server::consensus::leadership::Leadership;
@@ -12,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The longest pause between two looks at whether a quorum has acknowledged a new leader.
+/// Maximum interval between checks that a quorum has acknowledged a new leader.
 const ACKNOWLEDGED: Duration = Duration::from_millis(20);
 
-/// What openraft believes; changes rarely.
+/// openraft's view of leadership; changes rarely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct View {
     pub term: u64,
@@ -27,12 +26,12 @@ pub(super) struct View {
     pub since: Instant,
 }
 
-/// The part of the view that every request reads. It takes no lock.
+/// Lock-free cache of the part of the view that every request reads.
 #[derive(Debug, Default)]
 pub(super) struct Glance {
     term: AtomicU64,
     leader: AtomicU64,
-    /// The leader that was there when somebody looked last. 0: look again.
+    /// The leader that was live at the last check; 0 forces a new check.
     present: AtomicU64,
 }
 
@@ -44,19 +43,19 @@ impl Glance {
     }
 }
 
-/// A moment's view of Raft, for Status and metrics.
+/// A point-in-time view of Raft, for Status and metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RaftStatus {
     /// Current term.
     pub term: u64,
-    /// Leader id, 0 = none; computed from the last quorum ack or the last contact, never from
-    /// openraft's belief alone.
+    /// Leader id, or 0. Based on the last quorum ack or leader contact, never on openraft's view
+    /// alone.
     pub leader: u64,
-    /// Committed index, counted as etcd does (openraft's + 1).
+    /// Commit index, 1-based as in etcd (openraft's + 1).
     pub committed: u64,
-    /// Applied index, counted as etcd does.
+    /// Applied index, 1-based as in etcd.
     pub applied: u64,
-    /// Whether this member is a learner to its clients.
+    /// Whether clients see this member as a learner.
     pub is_learner: bool,
 }
 
@@ -77,8 +76,8 @@ impl Consensus {
         self.glance.term.load(Ordering::Acquire)
     }
 
-    /// The leader, for response headers; 0 if there is none. It may have been lost since the last
-    /// heartbeat was due.
+    /// The leader, for response headers; 0 if there is none. May be stale by one heartbeat
+    /// interval.
     pub fn leader(&self) -> u64 {
         match self.glance.present.load(Ordering::Acquire) {
             0 => self.status().leader,
@@ -86,22 +85,22 @@ impl Consensus {
         }
     }
 
-    /// Keeps [`Self::leader`] up to date, so that no answer has to look whether the leader is
-    /// there, and tells of changes. Ends with consensus.
+    /// Keeps [`Self::leader`] fresh, so that responses need no liveness check, and logs leader
+    /// changes. Runs until consensus stops.
     pub async fn look_for_leader(self: Arc<Self>) {
         let (mut leadership, mut changed) = (Leadership::default(), self.watch_leader());
         let look = async {
             loop {
                 let RaftStatus { leader, term, .. } = self.status();
                 leadership.log_changes(self.member_id, leader, term);
-                // After a start a member names its former leader for a while without having heard
-                // it. Peers fence themselves by this figure, so that must not count.
+                // After a restart a member briefly reports its former leader without having heard
+                // from it. That must not count, because peers use this number for fencing.
                 let serves = leader == self.member_id || (leader != 0 && self.links.contact.leader.is_within(self.timeouts().election));
                 let serving_voters = if serves { self.raft.voter_ids().count() as u64 } else { 0 };
                 self.links.serving_voters.store(serving_voters, Ordering::Relaxed);
                 self.glance.present.store(leader, Ordering::Release);
                 if self.believed_leader() != leader {
-                    // Another one was elected meanwhile.
+                    // Another leader was elected meanwhile.
                     self.glance.present.store(0, Ordering::Release);
                 }
                 let _ = tokio::time::timeout(self.timeouts().heartbeat, changed.changed()).await;
@@ -121,22 +120,23 @@ impl Consensus {
         RaftStatus { term: view.term, leader, committed: committed.max(applied), applied, is_learner: self.is_learner() }
     }
 
-    /// Whether this member leads, and a quorum has said so lately.
+    /// Whether this member is the leader, recently confirmed by a quorum.
     pub fn leads(&self) -> bool {
         self.status().leader == self.member_id
     }
 
-    /// Whether a quorum has followed this member, or this member a leader, since the process began.
+    /// Whether, since startup, this member has heard from a leader or been acknowledged as one by a
+    /// quorum.
     pub fn had_a_leader(&self) -> bool {
         self.links.contact.leader.at().is_some() || self.has_led.load(Ordering::Relaxed)
     }
 
-    /// Returns at once or as soon as this member [leads](Self::leads).
+    /// Waits until this member [is the leader](Self::is_leader).
     pub async fn until_it_leads(&self) {
         let mut leader = self.watch_leader();
         while !self.leads() {
             if *leader.borrow_and_update() == self.member_id {
-                // Only the quorum's answer is missing, and nobody announces that.
+                // Only the quorum's ack is missing. There is no notification for it, so poll.
                 tokio::time::sleep(self.timeouts().heartbeat.min(ACKNOWLEDGED)).await;
             } else if leader.changed().await.is_err() {
                 return std::future::pending().await;
@@ -144,8 +144,8 @@ impl Consensus {
         }
     }
 
-    /// Whether the leader of this view is really there. openraft goes on believing in a leader that
-    /// is cut off, so the age of the last contact decides.
+    /// Whether the view's leader is live. openraft keeps reporting a partitioned leader, so the
+    /// time since the last contact decides.
     fn has_leader(&self, view: &View) -> bool {
         if view.leader == 0 {
             return false;
@@ -159,7 +159,7 @@ impl Consensus {
         self.links.contact.leader.is_within(election) || view.since.elapsed() < election
     }
 
-    /// The leader that openraft believes in, to which proposals go; 0 if there is none.
+    /// The leader according to openraft, to which proposals are sent; 0 if there is none.
     pub fn believed_leader(&self) -> u64 {
         self.glance.leader.load(Ordering::Acquire)
     }
@@ -180,7 +180,8 @@ impl Consensus {
         self.leader.subscribe()
     }
 
-    /// Follows openraft's metrics, which change rarely. When they end, openraft has stopped.
+    /// Tracks openraft's server metrics, which change rarely. The channel closes when openraft
+    /// stops.
     pub async fn follow(self: Arc<Self>) {
         let mut server = self.raft.server_metrics();
         loop {
@@ -199,7 +200,7 @@ impl Consensus {
                 () = self.stop.cancelled() => return,
             }
         }
-        // At a shutdown both happen at once, and openraft's end is no failure.
+        // At shutdown both happen at once, and openraft stopping is not a failure.
         if self.stop.is_cancelled() {
             return;
         }
@@ -222,7 +223,7 @@ impl Consensus {
             if new.leader != 0 {
                 self.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
-            // Requests go by this, and a log may make its writer wait.
+            // Publish before logging: requests depend on this, and logging may block.
             self.leader.send_replace(new.leader);
             tracing::info!(leader = format!("{:x}", new.leader), term = new.term, "leader changed");
         }

@@ -1,4 +1,4 @@
-//! Requests that wait for their entry to be applied on this member.
+//! Proposal wait list: a waiter is a request that waits until its entry is applied locally.
 
 use parking_lot::Mutex;
 use rusd_storage::command::ApplyResult;
@@ -15,13 +15,13 @@ const SHARDS: usize = 16;
 /// Why a proposal has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
-    /// This member doesn't lead. Nothing was appended, so the proposal may be made again.
+    /// This member is not the leader. Nothing was appended, so a retry is safe.
     NotLeader,
-    /// The backlog is full, and nothing was appended.
+    /// Admission control rejected the proposal; nothing was appended.
     TooManyRequests,
     /// No member could apply the entry, so it was not appended and never will be.
     Unfit,
-    /// Consensus has ended.
+    /// Consensus has stopped.
     Stopped,
 }
 
@@ -45,33 +45,33 @@ impl Hasher for SequenceHasher {
 
 type Shard = HashMap<u64, oneshot::Sender<Outcome>, BuildHasherDefault<SequenceHasher>>;
 
-/// The waiting requests of this process, and how far it has applied.
+/// The waiters of this process, and its applied index.
 pub struct Waiters {
     origin: u64,
     next: AtomicU64,
     shards: [Mutex<Shard>; SHARDS],
     count: AtomicUsize,
-    /// Applied index, counted as etcd does (openraft's + 1).
+    /// Applied index, 1-based as in etcd (openraft's + 1).
     applied: watch::Sender<u64>,
     applied_now: AtomicU64,
     era: watch::Sender<Era>,
-    /// The term of the era, for those who need nothing else of it.
+    /// The epoch's term, for subscribers that need nothing else.
     applied_term: watch::Sender<u64>,
 }
 
-/// A point in the history of applied entries. It serves to judge later whether a proposal was lost.
+/// A point in the sequence of applied entries, used to determine later whether a proposal was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Era {
     /// Term of the last applied entry.
     pub term: u64,
-    /// How many snapshots were installed. The entries in a snapshot are applied without telling
-    /// their proposers.
+    /// Number of snapshots installed. Entries in a snapshot are applied without notifying their
+    /// waiters.
     installs: u64,
 }
 
 impl Waiters {
-    /// `origin` must be random for each start of the process, and not 0, so that results of an
-    /// earlier run never reach new requests.
+    /// `origin` must be nonzero and random per process start, so that results from before a restart
+    /// never reach new requests.
     pub fn new(origin: u64) -> Arc<Self> {
         Arc::new(Self {
             origin,
@@ -85,45 +85,44 @@ impl Waiters {
         })
     }
 
-    /// The number that names this process in its proposals.
+    /// Identifies this process in its proposals.
     pub fn origin(&self) -> u64 {
         self.origin
     }
 
-    /// How many requests wait.
+    /// Number of waiting requests.
     pub fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Whether no request waits.
+    /// Whether no request is waiting.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Applied index, counted as etcd does.
+    /// Applied index, 1-based as in etcd.
     pub fn applied_index(&self) -> u64 {
         self.applied_now.load(Ordering::Acquire)
     }
 
-    /// Sets the position that earlier runs of this process have applied.
+    /// Sets the applied position recovered at startup.
     pub fn recovered(&self, applied: Option<LogPosition>) {
         if let Some(applied) = applied {
             self.advanced(applied);
         }
     }
 
-    /// Resolves once `index` (counted as etcd does) is applied and published.
+    /// Resolves once `index` (1-based) is applied and published.
     pub async fn wait_applied(&self, index: u64) {
         if self.applied_index() >= index {
             return;
         }
         let mut applied = self.applied.subscribe();
-        // The sender lives in self, so that waiting can't fail.
+        // Cannot fail: `self` owns the sender.
         let _ = applied.wait_for(|applied| *applied >= index).await;
     }
 
-    /// Returns the current era. It must be taken before a proposal is made, and is meant for
-    /// [`Self::lost`].
+    /// Returns the current epoch, for [`Self::lost`]. Must be read before proposing.
     pub fn era(&self) -> Era {
         *self.era.borrow()
     }
@@ -133,10 +132,10 @@ impl Waiters {
         self.applied_term.subscribe()
     }
 
-    /// Resolves once a proposal that was made in `era` for a leader of `term` is known to be lost.
-    /// That is so when an entry of a later term is applied here: no other entry of `term` will
-    /// follow, and each one that was applied has told its proposer. It never resolves if a snapshot
-    /// was installed since `era`, because the proposal may be in the snapshot.
+    /// Resolves once a proposal sent in `epoch` to the leader of `term` is known to be lost, that
+    /// is, once an entry of a later term is applied: no more entries of `term` follow, and every
+    /// applied one has notified its waiter. Never resolves if a snapshot was installed since
+    /// `epoch`, because the snapshot may contain the proposal.
     pub async fn lost(&self, era: Era, term: u64) {
         let mut now = self.era.subscribe();
         let later = now.wait_for(|now| now.term > term || now.installs != era.installs).await.map(|now| now.installs == era.installs);
@@ -145,14 +144,14 @@ impl Waiters {
         }
     }
 
-    /// Resolves once a snapshot was installed after `era` was taken. Proposers on this member are
-    /// never told about the entries in it.
+    /// Resolves once a snapshot is installed after `epoch`. Local waiters are never notified of the
+    /// entries in it.
     pub async fn installed_since(&self, era: Era) {
-        // The sender lives in self, so that waiting can't fail.
+        // Cannot fail: `self` owns the sender.
         let _ = self.era.subscribe().wait_for(|now| now.installs != era.installs).await;
     }
 
-    /// Registers a request. Dropping the waiter forgets it.
+    /// Registers a request. Dropping the waiter deregisters it.
     pub fn register(self: &Arc<Self>) -> Waiter {
         let sequence = self.next.fetch_add(1, Ordering::Relaxed);
         self.count.fetch_add(1, Ordering::Relaxed);
@@ -173,12 +172,12 @@ impl Waiters {
     fn complete(&self, sequence: u64, outcome: Outcome) {
         let sender = self.shard(sequence).lock().remove(&sequence);
         if let Some(sender) = sender {
-            // An error means that nobody waits any more.
+            // An error means that the waiter was dropped.
             let _ = sender.send(outcome);
         }
     }
 
-    /// Tells the waiter that its proposal has failed.
+    /// Notifies the waiter that its proposal has failed.
     pub fn fail(&self, sequence: u64, failure: Unanswered) {
         self.complete(sequence, Err(failure));
     }
@@ -193,7 +192,7 @@ impl ResultSink for Waiters {
 
     fn advanced(&self, applied: LogPosition) {
         self.applied_now.fetch_max(applied.index + 1, Ordering::Release);
-        // While nobody waits this is one lock and no wake-up.
+        // Without subscribers this costs one lock and no wake-up.
         self.applied.send_modify(|index| *index = (*index).max(applied.index + 1));
         if self.era.borrow().term < applied.term {
             self.era.send_modify(|era| era.term = applied.term);
@@ -202,7 +201,7 @@ impl ResultSink for Waiters {
     }
 
     fn installed(&self, applied: LogPosition) {
-        // This comes first, so that nobody takes the new term for a proof of a loss.
+        // Must come first, so that no waiter mistakes the new term for proof of a loss.
         self.era.send_modify(|era| era.installs += 1);
         self.advanced(applied);
     }
@@ -212,8 +211,8 @@ impl Losses for Waiters {
     fn lost(&self, token: u64, loss: Loss) {
         match loss {
             Loss::NotLeader => self.fail(token, Unanswered::NotLeader),
-            // Another leader cut the entry from this log, but it may live on in other logs. Only
-            // later entries tell, so the waiter goes on listening.
+            // Another leader truncated the entry from this log, but it may survive in other logs.
+            // Only later entries settle that, so the waiter keeps waiting.
             Loss::Discarded => {}
             Loss::Stopped => self.fail(token, Unanswered::Stopped),
         }
@@ -228,23 +227,23 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// Returns the outcome if it is there already.
+    /// Returns the outcome if it is already available.
     pub fn outcome_by_now(&mut self) -> Option<Result<ApplyResult, Unanswered>> {
         self.receiver.try_recv().ok()
     }
 
-    /// The number that goes into the proposal beside the origin.
+    /// The sequence number that identifies the proposal, together with the origin.
     pub fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// Waits for the result. The future may be dropped and the method called again. Once it has
-    /// answered, [`Self::rearm`] must be called first.
+    /// Waits for the result. Cancel-safe. After it has returned, call [`Self::rearm`] before
+    /// calling it again.
     pub async fn outcome(&mut self) -> Outcome {
         (&mut self.receiver).await.unwrap_or(Err(Unanswered::Stopped))
     }
 
-    /// Must be called after a refusal, before the same proposal is made again.
+    /// Must be called after a rejection, before retrying the proposal.
     pub fn rearm(&mut self) {
         self.receiver = self.waiters.arm(self.sequence);
     }
@@ -299,7 +298,7 @@ mod tests {
         let lost = waiters.lost(era, 3);
         tokio::pin!(lost);
         waiters.advanced(term(3));
-        assert!(futures::poll!(&mut lost).is_pending(), "its own term goes on");
+        assert!(futures::poll!(&mut lost).is_pending(), "still the same term");
         waiters.advanced(term(4));
         lost.await;
         let lost = waiters.lost(waiters.era(), 4);

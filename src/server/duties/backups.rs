@@ -1,8 +1,8 @@
-//! Writes a backup from time to time, if there is a directory for them (`--rusd-backup-dir`): the
-//! leader does, or every member that is told to.
+//! Scheduled backups to `--rusd-backup-dir`, written by the leader or, if so configured, by every
+//! member.
 //!
-//! When the next one is due follows from the newest that is there, so restarts and new leaders
-//! don't make more of them.
+//! The next backup is scheduled from the newest one in the directory, so restarts and leader
+//! changes cause no extra backups.
 
 use crate::backup::shelf::{Kept, Shelf, ShelfError};
 use crate::server::{Error, Server};
@@ -12,22 +12,22 @@ use rusd_storage::measure::Counter;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause after a backup that failed, if the interval isn't shorter.
+/// Delay after a failed backup, capped at the backup interval.
 const RETRY: Duration = Duration::from_secs(5 * 60);
 
-/// How the backups of this member go, for who reads metrics.
+/// Backup metrics of this member.
 #[derive(Debug, Default)]
 pub struct Backups {
-    /// The newest one.
+    /// The newest backup.
     newest: Mutex<Option<Kept>>,
-    /// How many were written since the start.
+    /// Backups written since startup.
     pub made: Counter,
-    /// How many failed since the start.
+    /// Backups failed since startup.
     pub failed: Counter,
 }
 
 impl Backups {
-    /// When the newest backup was begun, and its size.
+    /// Start time and size of the newest backup.
     pub fn newest(&self) -> Option<(DateTime<Utc>, u64)> {
         self.newest.lock().as_ref().map(|kept| (kept.time, kept.bytes))
     }
@@ -39,11 +39,11 @@ enum BackupError {
     Shelf(#[from] ShelfError),
     #[error(transparent)]
     Server(#[from] Error),
-    #[error("its thread has ended")]
+    #[error("the backup thread exited")]
     Gone,
 }
 
-/// Goes on until it is broken off.
+/// Runs until cancelled.
 pub async fn run(server: &Arc<Server>) {
     let config = &server.config.backups;
     let Some(directory) = config.directory.clone() else { return };
@@ -63,33 +63,32 @@ pub async fn run(server: &Arc<Server>) {
         let due = newest.as_ref().map_or(Duration::ZERO, |kept| left(kept.time, config.interval));
         *server.backups.newest.lock() = newest;
         if !due.is_zero() {
-            // Another member may lead by then.
+            // The leader may have changed by then.
             tokio::time::sleep(due).await;
             continue;
         }
         match back_up(server, &shelf).await {
             Ok(kept) => {
                 server.backups.made.inc();
-                tracing::info!(path = %kept.path.display(), bytes = kept.bytes, "wrote a backup, and read it back");
+                tracing::info!(path = %kept.path.display(), bytes = kept.bytes, "backup written and verified");
                 *server.backups.newest.lock() = Some(kept);
             }
             Err(error) => {
                 server.backups.failed.inc();
-                tracing::error!(%error, "no backup was written");
+                tracing::error!(%error, "backup failed");
                 tokio::time::sleep(RETRY.min(config.interval)).await;
             }
         }
     }
 }
 
-/// The newest one, if the directory can be read.
+/// The newest backup, if the directory is readable.
 async fn newest(shelf: &Arc<Shelf>) -> Option<Kept> {
     let shelf = shelf.clone();
     tokio::task::spawn_blocking(move || shelf.all().ok()?.pop()).await.ok()?
 }
 
-/// How long it takes until a backup is older than `interval`. One from the future is as good as
-/// none.
+/// Time until a backup is older than `interval`. A backup dated in the future counts as overdue.
 fn left(time: DateTime<Utc>, interval: Duration) -> Duration {
     (Utc::now() - time).to_std().map_or(Duration::ZERO, |age| interval.saturating_sub(age))
 }

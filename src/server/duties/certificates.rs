@@ -1,10 +1,8 @@
-//! Tells in time that a certificate must be renewed. Once it has ended, nobody who verifies it can
-//! connect, and a cluster falls apart.
+//! Certificate expiry monitoring. Peers and clients that verify an expired certificate cannot
+//! connect, which breaks the cluster.
 //!
-//! ```text
-//! 30 days, 7 days, 1 day before the end -> a warning each -> the end -> an error, and again each
-//! day
-//! ```
+//! A warning is logged 30 days, 7 days and 1 day before expiry, and an error at expiry and daily
+//! after it.
 
 use rusd_transport::tls::{Acceptor, Connector, InUse};
 use std::collections::BTreeMap;
@@ -12,25 +10,25 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio_util::sync::CancellationToken;
 
-/// Pause between two looks at the certificates, unless one of them ends before. Nobody tells that a
-/// file was replaced or a clock was set, and a look takes microseconds.
+/// Interval between checks, unless a certificate expires sooner. There is no notification for a
+/// replaced file or a clock change, and a check takes microseconds.
 const LOOK: Duration = Duration::from_secs(10);
 const DAY: i64 = 24 * 60 * 60;
-/// How long before its end a certificate is warned of.
+/// Seconds before expiry at which a warning is logged.
 const EARLY: [i64; 3] = [30 * DAY, 7 * DAY, DAY];
 
-/// The certificates on which connections of this member depend.
+/// The certificates that this member's connections depend on.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates {
-    /// The certificates of its ports, each with the side that it is for: `client` or `peer`.
+    /// The listeners' certificates, each with its side: `client` or `peer`.
     pub shown: Vec<(&'static str, Arc<Acceptor>)>,
-    /// The certificates that count when it calls other members.
+    /// The certificates for outgoing peer connections.
     pub calling: Option<Arc<Connector>>,
 }
 
 impl Certificates {
-    /// Returns how many seconds each certificate of a port is still valid; negative once it has
-    /// expired. Files that were replaced count at once.
+    /// Returns the seconds until each listener certificate expires; negative once it has. Replaced
+    /// files take effect immediately.
     pub fn left_secs(&self) -> impl Iterator<Item = (&'static str, i64)> {
         let now = SystemTime::now();
         self.shown.iter().filter_map(move |(side, acceptor)| {
@@ -40,7 +38,7 @@ impl Certificates {
         })
     }
 
-    /// Warns at once and then whenever it is time, until `stop`.
+    /// Logs warnings at startup and whenever they are due, until `stop`.
     pub async fn watch(self, stop: CancellationToken) {
         let mut warned = Warned::default();
         loop {
@@ -53,7 +51,7 @@ impl Certificates {
         }
     }
 
-    /// Returns each certificate once, with the sides that it is for.
+    /// Returns each certificate once, with the sides that use it.
     fn in_use(&self) -> BTreeMap<InUse, &'static str> {
         let called =
             self.shown.iter().flat_map(|(side, acceptor)| acceptor.in_use().into_iter().map(move |certificate| (certificate, *side)));
@@ -71,13 +69,13 @@ fn now_secs() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed())
 }
 
-/// Returns when to look again: as soon as a certificate has ended, for the log must say so then.
+/// Returns the delay until the next check, shortened so that an expiry is logged when it happens.
 fn pause(left_secs: impl Iterator<Item = i64>) -> Duration {
     let next_end = left_secs.filter_map(|left| u64::try_from(left).ok()).min();
     next_end.map_or(LOOK, |left| LOOK.min(Duration::from_secs(left + 1)))
 }
 
-/// Returns how often somebody must have been told of a certificate that is valid for so long.
+/// Returns how many notices are due in total for a certificate with this much validity left.
 fn times(left_secs: i64) -> i64 {
     match left_secs {
         0.. => EARLY.iter().map(|early| i64::from(left_secs <= *early)).sum(),
@@ -85,11 +83,11 @@ fn times(left_secs: i64) -> i64 {
     }
 }
 
-/// How often somebody was told of each certificate.
+/// Number of notices logged per certificate.
 #[derive(Default)]
 struct Warned(BTreeMap<InUse, i64>);
 
-/// What is to be told.
+/// A notice to log.
 #[derive(Debug, PartialEq, Eq)]
 struct Notice {
     certificate: InUse,
@@ -104,13 +102,12 @@ impl Warned {
         for (certificate, &sides) in certificates {
             let left_secs = certificate.ends.0 - now_secs;
             let is_same_file = |other: &InUse| other.file == certificate.file && other.vouches == certificate.vouches;
-            // A CA that was replaced stays in the file until all that it has signed is renewed, and
-            // then does no harm.
+            // A rotated CA stays in the file until everything it signed is renewed; its expiry is
+            // then harmless.
             let has_successor = certificate.vouches && certificates.keys().any(|other| is_same_file(other) && other.ends.0 >= now_secs);
             let times = if has_successor { times(left_secs).min(EARLY.len() as i64 + 1) } else { times(left_secs) };
             let known = before.get(certificate).copied();
-            // Who was told that a certificate ends wants to know that the new one counts; or that
-            // it was the clock.
+            // After a warning, also log that the certificate was renewed or the clock corrected.
             let warned = || before.iter().any(|(old, times)| *times > 0 && is_same_file(old) && !certificates.contains_key(old));
             if times > known.unwrap_or(0) || times == 0 && (known.is_some_and(|known| known > 0) || known.is_none() && warned()) {
                 notices.push(Notice { certificate: certificate.clone(), sides, left_secs });
@@ -128,26 +125,26 @@ impl Notice {
         match (*left_secs, *vouches) {
             (..0, false) => tracing::error!(
                 side, %file, subject, ends,
-                "this member's certificate has expired: nobody who verifies it can connect; replace its files, no restart is needed"
+                "this member's certificate has expired: clients and peers that verify it cannot connect; replace its files, no restart is needed"
             ),
             (..0, true) => tracing::error!(
                 side, %file, subject, ends,
-                "a CA's certificate has expired: whoever needs it to be trusted is refused; take it out of the file once nobody does"
+                "a CA certificate has expired: certificates that depend on it are rejected; remove it from the file once none do"
             ),
-            _ if times(*left_secs) == 0 => tracing::info!(side, %file, subject, ends, days, "this certificate counts now"),
+            _ if times(*left_secs) == 0 => tracing::info!(side, %file, subject, ends, days, "a valid certificate is in use"),
             (_, false) => tracing::warn!(
                 side, %file, subject, ends, days,
-                "this member's certificate ends soon, in {left}; replace its files, no restart is needed"
+                "this member's certificate ends soon: it expires in {left}; replace its files, no restart is needed"
             ),
             (_, true) => tracing::warn!(
                 side, %file, subject, ends, days,
-                "a CA's certificate ends soon, in {left}; add its successor to the file, and renew what it has signed"
+                "a CA certificate expires in {left}; add its successor to the file and renew the certificates it signed"
             ),
         }
     }
 }
 
-/// Writes a time that is left, in the unit in which people would say it.
+/// Formats a remaining time in a human-friendly unit.
 fn rounded(secs: i64) -> String {
     match secs {
         0..120 => format!("{secs} seconds"),
@@ -163,13 +160,13 @@ mod tests {
 
     const NOTHING: [i64; 0] = [];
 
-    /// Its name tells which file it is in.
+    /// A certificate in the given file.
     fn certificate(file: &str, vouches: bool, ends_secs: i64) -> (InUse, &'static str) {
         (InUse { file: file.into(), vouches, subject: "CN=a".into(), ends: (ends_secs, String::new()) }, "peer")
     }
 
-    /// Looks every ten seconds, from so long before the end to so long after it. Returns what was
-    /// left when something was told.
+    /// Checks every 10 s from `before` expiry until `after` it. Returns the remaining validity at
+    /// each notice.
     fn notices(certificates: &BTreeMap<InUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
         let (mut warned, end) = (Warned::default(), certificates.keys().map(|one| one.ends.0).min().expect("there is one"));
         let looks = (end - before..=end + after).step_by(10);
@@ -187,8 +184,8 @@ mod tests {
         let end = 2_000_000_000;
         let own = BTreeMap::from([certificate("a", false, end)]);
         assert_eq!(notices(&own, 40 * DAY, DAY + 100), [30 * DAY, 7 * DAY, DAY, -10, -DAY - 10]);
-        assert_eq!(notices(&own, 50, 100), [50, -10], "who starts late is told at once, and once");
-        // A CA whose successor is there is no reason to worry for ever.
+        assert_eq!(notices(&own, 50, 100), [50, -10], "a late start warns immediately, and only once");
+        // A CA with a successor is not reported forever.
         let cas = BTreeMap::from([certificate("ca", true, end), certificate("ca", true, end + 1000 * DAY)]);
         assert_eq!(notices(&cas, 8 * DAY, 5 * DAY), [8 * DAY, 7 * DAY, DAY, -10]);
     }
@@ -199,7 +196,7 @@ mod tests {
         let set = |ends: i64| BTreeMap::from([certificate("a", false, ends)]);
         let mut look = |ends: i64, now: i64| warned.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
         assert_eq!(look(now + 100 * DAY, now), NOTHING);
-        assert_eq!(look(now + 2 * DAY, now), [2 * DAY], "it was replaced by one that ends sooner");
+        assert_eq!(look(now + 2 * DAY, now), [2 * DAY], "replaced by one that expires sooner");
         assert_eq!(look(now + 90 * DAY, now), [90 * DAY], "it was renewed");
         assert_eq!(look(now + 90 * DAY, now), NOTHING);
         assert_eq!(look(now + 90 * DAY, now + 91 * DAY), [-DAY], "the clock has jumped");

@@ -1,16 +1,16 @@
-//! The cluster version: the lowest etcd version of all members, decided by whoever leads, through
-//! the log.
+//! Cluster version monitor. The cluster version is the lowest etcd version of all members; the
+//! leader decides it and replicates it through the log.
 //!
-//! | when | what |
+//! | condition | new version |
 //! |---|---|
-//! | there is none | the leader's own, or lower if a member that it can reach says so |
-//! | all members can be reached and are newer | their lowest |
-//! | the same, and a downgrade is under way | its target, which is one minor version lower |
-//! | otherwise | it stays |
+//! | not set yet | the lowest among the leader and the reachable members |
+//! | all members reachable and newer | their lowest |
+//! | all reachable, downgrade in progress | the downgrade target, one minor version lower |
+//! | otherwise | unchanged |
 //!
-//! A downgrade ends when somebody cancels it, or when all members are of its target. No rusd
-//! becomes an older etcd by itself, so that happens where a snapshot of a newer etcd, which was
-//! being downgraded, was restored.
+//! A downgrade ends when an operator cancels it or all members run the target version. rusd never
+//! turns into an older etcd, so the latter happens after restoring a snapshot of a newer etcd that
+//! was being downgraded.
 
 use crate::names::{ETCD_VERSION, major_minor};
 use crate::server::Server;
@@ -20,12 +20,12 @@ use rusd_network::Presence;
 use rusd_storage::command::{self, proposal};
 use std::time::Duration;
 
-/// Pause between two looks while there is no version.
+/// Interval between checks while no version is set.
 const UNDECIDED: Duration = Duration::from_millis(20);
-/// Pause between two looks once there is a version (etcd's monitorVersionInterval).
+/// Interval between checks once a version is set (etcd's monitorVersionInterval).
 const DECIDED: Duration = Duration::from_secs(4);
 
-/// Decides the version whenever this member leads. It never returns.
+/// Updates the version while this member is the leader. Never returns.
 pub async fn decide(server: &Server, presence: &Presence) {
     loop {
         server.consensus.until_it_leads().await;
@@ -33,15 +33,15 @@ pub async fn decide(server: &Server, presence: &Presence) {
         if let Some(version) = next(&now, under_way(&server.state), &versions(server, presence)) {
             let command = proposal::Command::SetClusterVersion(command::SetClusterVersion { version });
             if let Err(error) = server.propose.submit(command, &Principal::member()).await {
-                tracing::debug!(%error, "the cluster version wasn't set");
+                tracing::debug!(%error, "failed to set the cluster version");
             }
         }
         tokio::time::sleep(if server.state.cluster_version().is_empty() { UNDECIDED } else { DECIDED }).await;
     }
 }
 
-/// Looks every `--downgrade-check-time` whether a downgrade is done, and ends it. It never returns,
-/// unless that time is zero.
+/// Checks every `--downgrade-check-time` whether a downgrade is complete, and ends it. Returns only
+/// if that interval is zero.
 pub async fn end_downgrades(server: &Server, presence: &Presence) {
     let pause = server.config.downgrade_check_time;
     while !pause.is_zero() {
@@ -58,7 +58,7 @@ pub async fn end_downgrades(server: &Server, presence: &Presence) {
     }
 }
 
-/// Says in the log of this member what the cluster has agreed on. It ends with the state.
+/// Logs changes of the cluster version and downgrade state. Runs until the state is dropped.
 pub async fn tell(server: &Server) {
     let mut changed = server.state.members_changed();
     let (mut known, mut downgrade) = (server.state.cluster_version(), None);
@@ -93,7 +93,7 @@ pub async fn tell(server: &Server) {
     }
 }
 
-/// Returns the versions of all members, in no order; `None` for a member that can't be reached.
+/// Returns the versions of all members, unordered; `None` for an unreachable member.
 fn versions(server: &Server, presence: &Presence) -> Vec<Option<MajorMinor>> {
     let own = major_minor(ETCD_VERSION);
     let of = |id| if id == server.identity.member_id { own } else { presence.seen(id).map(|seen| seen.etcd_version) };
@@ -121,7 +121,7 @@ mod tests {
         let (old, new) = (Some((3, 7)), Some((3, 8)));
         assert_eq!(next("", None, &[new, old, None]).as_deref(), Some("3.7.0"));
         assert_eq!(next("3.7.0", None, &[new, old]), None);
-        assert_eq!(next("3.7.0", None, &[new, None]), None, "who can't be reached may be old");
+        assert_eq!(next("3.7.0", None, &[new, None]), None, "an unreachable member may be old");
         assert_eq!(next("3.7.0", None, &[new, new]).as_deref(), Some("3.8.0"));
         assert_eq!(next("3.8.0", None, &[new, old]), None);
         assert_eq!(next("", None, &[None]), None);
@@ -132,7 +132,7 @@ mod tests {
         let (older, old, new) = (Some((3, 6)), Some((3, 7)), Some((3, 8)));
         let target = older;
         assert_eq!(next("3.7.0", target, &[old, old]).as_deref(), Some("3.6.0"));
-        assert_eq!(next("3.7.0", target, &[old, None]), None, "who can't be reached may be newer");
+        assert_eq!(next("3.7.0", target, &[old, None]), None, "an unreachable member may be newer");
         assert_eq!(next("3.6.0", target, &[old, old]), None, "it stays though all members are newer");
         assert_eq!(next("3.6.0", None, &[old, old]).as_deref(), Some("3.7.0"), "until it is cancelled");
         assert_eq!(next("3.7.0", target, &[new, new]), None, "two steps down are too many");

@@ -1,5 +1,5 @@
-//! Auto compaction, driven by the leader: keeps some hours, or some revisions, of history. What
-//! compactions have hidden is then removed from the disk on each member.
+//! Auto compaction, driven by the leader: retains a period or a number of revisions of history.
+//! Each member then garbage-collects the compacted records from its disk.
 
 use crate::config::Retention;
 use crate::server::leases::Leadership;
@@ -14,17 +14,17 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// How often mode `revision` compacts.
+/// Compaction interval in `revision` mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Samples are never taken more often than this, however short the retention is. Compacting more
-/// often costs more than it frees.
+/// Minimum sampling interval, however short the retention. Compacting more often costs more than it
+/// frees.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Pause between two looks for dead records.
+/// Interval between checks for compacted records.
 const SWEEP_LOOK: Duration = Duration::from_millis(100);
 
-/// Compacts while this member leads; others only keep their samples.
+/// Compacts while this member is the leader; followers only sample revisions.
 pub struct Compactor {
     retention: Retention,
     history: Arc<dyn History>,
@@ -37,7 +37,7 @@ impl Compactor {
         Self { retention, history, leadership }
     }
 
-    /// Works until cancelled.
+    /// Runs until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
         let work = async {
             match self.retention {
@@ -83,8 +83,8 @@ impl Compactor {
         let mut done = 0;
         loop {
             tokio::time::sleep(REVISION_INTERVAL).await;
-            // If revisions have jumped (`--bump-revision`), this may lie in the gap. All of that is
-            // compacted already, which counts as done.
+            // After `--bump-revision` this may fall into the gap, which is already compacted and
+            // counts as done.
             let target = self.history.revision() - keep;
             if target > 0 && target != done && self.compact(target).await {
                 done = target;
@@ -94,7 +94,7 @@ impl Compactor {
 
     /// Compacts. Returns whether this revision needs no further attempt.
     async fn compact(&self, revision: i64) -> bool {
-        // A member that doesn't lead only pauses: it tries again at the next sample.
+        // Not the leader: retry at the next sample.
         let Some(term) = self.leadership.leads() else { return false };
         match self.leadership.submit_in_term(proposal::Command::Compact(Compact { revision }), term).await {
             Ok(_) => {
@@ -110,7 +110,7 @@ impl Compactor {
     }
 }
 
-/// Removes compacted records from the store, in steps so small that no put waits for them.
+/// Garbage-collects compacted records, in batches small enough not to delay puts.
 pub async fn sweep(server: Arc<Server>, stop: CancellationToken) {
     let (batch, pause) = (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
     while stop.run_until_cancelled(tokio::time::sleep(SWEEP_LOOK)).await.is_some() {

@@ -1,22 +1,22 @@
-//! Checks whether all members have the same history. The leader does so all the time, and a member
-//! may do so when it starts.
+//! Corruption detection: compares the members' KV hashes. The leader checks periodically, and a
+//! member can check at startup.
 //!
-//! | check | when | costs |
+//! | check | when | cost |
 //! |---|---|---|
-//! | hashes of compactions | `--compact-hash-check-time`, always on | nothing: they are there |
-//! | hash of all history | `--corrupt-check-time` | reads everything, in small steps |
-//! | the same at start | feature gate `InitialCorruptCheck` | reads everything once |
+//! | compaction hashes | `--compact-hash-check-time`, always on | none: already computed |
+//! | full history hash | `--corrupt-check-time` | reads everything, in small steps |
+//! | the same at startup | feature gate `InitialCorruptCheck` | reads everything once |
 //!
-//! By default all history is hashed so rarely that this takes a thousandth of a core.
+//! By default the full hash runs so rarely that it uses 0.1% of a core.
 //!
-//! Hashes are compared only at one revision and one compact revision, since both decide what is
-//! hashed. A member that differs from a majority of all members gets etcd's CORRUPT alarm. Where no
-//! hash has a majority, the alarm names no member (id 0), and it is raised only after members that
-//! had nothing to compare got a while to answer. A difference counts once it has been found twice.
+//! Hashes are compared only at the same revision and compact revision, since both determine what is
+//! hashed. A member that differs from a majority of all members gets etcd's CORRUPT alarm. If no
+//! hash has a majority, the alarm names no member (id 0), and is raised only after members without
+//! a comparable hash have had time to respond. A mismatch must be seen twice.
 //!
-//! The alarm stops writes and no reads: clients can raise it, too. A member that it names compares
-//! itself with the others, and answers no reads only if its history is indeed another one
-//! ([`OwnHistory`]).
+//! The alarm blocks writes but not reads, because clients can raise it too. A member named by the
+//! alarm compares itself with its peers, and rejects reads only if it really has diverged
+//! ([`LocalCorruption`]).
 
 use crate::server::Server;
 use crate::server::requests::principal::Principal;
@@ -28,46 +28,46 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at whether a check is due.
+/// Interval at which the task polls for due checks.
 const LOOK: Duration = Duration::from_millis(250);
-/// The shortest pause between two full checks when no flag says how often.
+/// Minimum interval between full checks when no flag sets one.
 const OWN_PACE_MIN: Duration = Duration::from_secs(300);
-/// The pause is also at least this many times as long as the last check took. With [`STEP_REST`]
-/// that makes a thousandth of a core.
+/// The default interval is also at least this multiple of the last check's duration. With
+/// [`STEP_SLEEP_FACTOR`] that gives 0.1% of a core.
 const OWN_PACE: u32 = 200;
-/// A paced hash rests this many times as long as it works.
+/// A paced hash sleeps this many times as long as it works.
 const STEP_REST: u32 = 4;
-/// How long a member may take to reach the revision it is asked for.
+/// Time a member has to reach the requested revision.
 const REACH: Duration = Duration::from_secs(5);
-/// How long a peer may take to answer. A paced hash of a full store is slow on purpose.
+/// Timeout of the hash RPC. A paced hash of a full store is deliberately slow.
 const ANSWER: Duration = Duration::from_secs(600);
-/// How long a peer may take to answer a member whose start waits for it.
+/// Timeout of the hash RPC in the startup check.
 const ANSWER_INITIAL: Duration = Duration::from_secs(60);
 
-/// The form in which this release hashes records. In form 0 the record that `snapshot restore
-/// --bump-revision` leaves had a value. Members are updated one after the other, and must not take
-/// each other for corrupt meanwhile.
+/// Version of the record hashing format. In format 0 the record left by `snapshot restore
+/// --bump-revision` had a value. Members must not report each other as corrupt during a rolling
+/// upgrade.
 const FORM: u32 = 1;
 
-/// What this member has found out about its own history, when an alarm said that it is wrong.
+/// This member's own verdict on a CORRUPT alarm that names it.
 #[derive(Debug, Default)]
 pub struct OwnHistory {
     is_wrong: AtomicBool,
 }
 
 impl OwnHistory {
-    /// Whether most members have another history.
+    /// Whether this member has diverged from the majority.
     pub fn is_wrong(&self) -> bool {
         self.is_wrong.load(Ordering::Relaxed)
     }
 }
 
-/// One member's answer: (hash, compact revision).
+/// One member's (hash, compact revision).
 type Hashed = (u32, i64);
 
-/// Returns this member's hash at a revision, once it has reached that revision. Returns `None` if
-/// it doesn't get there in time, or if the revision is compacted.
-pub async fn own(state: &Arc<State>, question: pb::HashQuestion) -> Option<Hashed> {
+/// Waits for the revision and returns the local hash at it; `None` on timeout or if the revision is
+/// compacted.
+pub async fn local_hash(state: &Arc<State>, question: pb::HashQuestion) -> Option<Hashed> {
     let (revision, paced) = (question.revision, question.paced);
     if revision <= 0 {
         return None;
@@ -96,27 +96,27 @@ pub async fn own(state: &Arc<State>, question: pb::HashQuestion) -> Option<Hashe
     }
 }
 
-/// Answers the question of a peer.
-pub async fn answer(state: &Arc<State>, question: pb::HashQuestion) -> pb::HashAnswer {
+/// Serves a peer's hash request.
+pub async fn serve_hash(state: &Arc<State>, question: pb::HashQuestion) -> pb::HashAnswer {
     if question.form != FORM {
         return pb::HashAnswer::default();
     }
-    match own(state, question).await {
+    match local_hash(state, question).await {
         Some((hash, compact_revision)) => pb::HashAnswer { known: true, hash, compact_revision, form: FORM },
         None => pb::HashAnswer::default(),
     }
 }
 
-/// What a comparison found.
+/// Result of comparing hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Found {
-    /// All members that could be compared have the same hash. `members` counts them, this one
-    /// included; `waiting` is as in `Undecided`.
+    /// All comparable members have the same hash. `members` counts them, including this one;
+    /// `waiting` is as in `Undecided`.
     Equal { members: usize, waiting: bool },
     /// These members differ from a majority of all members.
     Different(Vec<u64>),
-    /// There are differences, and no hash has a majority. `waiting`: a member gave nothing to
-    /// compare, and its answer may still decide.
+    /// Hashes differ and none has a majority. `waiting`: a member returned no comparable hash, and
+    /// may still decide the result.
     Undecided { waiting: bool },
 }
 
@@ -131,8 +131,8 @@ impl Found {
     }
 }
 
-/// Compares `own` with those answers that have the same compact revision, and tells who differs. A
-/// majority is one of all members that were asked, as in etcd.
+/// Compares `own` with the responses that have the same compact revision. As in etcd, a majority is
+/// counted over all members asked.
 fn compare(me: u64, own: Hashed, others: &[(u64, Option<Hashed>)]) -> Found {
     let comparable = others.iter().filter_map(|(id, answer)| Some((*id, answer.filter(|answer| answer.1 == own.1)?.0)));
     let all: Vec<(u64, u32)> = comparable.chain([(me, own.0)]).collect();
@@ -148,28 +148,28 @@ fn compare(me: u64, own: Hashed, others: &[(u64, Option<Hashed>)]) -> Found {
     }
 }
 
-async fn ask(server: &Server, id: u64, question: pb::HashQuestion, patience: Duration) -> Option<Hashed> {
+async fn request_hash(server: &Server, id: u64, question: pb::HashQuestion, patience: Duration) -> Option<Hashed> {
     let question = pb::HashQuestion { form: FORM, ..question };
-    let ask = |mut client: Client, request| async move { client.hash(request).await };
-    let answer = server.consensus.links().call(id, Purpose::Forward, Some(patience), question, ask).await.ok()?;
+    let send = |mut client: Client, request| async move { client.hash(request).await };
+    let answer = server.consensus.links().call(id, Purpose::Forward, Some(patience), question, send).await.ok()?;
     (answer.known && answer.form == FORM).then_some((answer.hash, answer.compact_revision))
 }
 
-async fn others(server: &Server, question: pb::HashQuestion, patience: Duration) -> Vec<(u64, Option<Hashed>)> {
+async fn peer_hashes(server: &Server, question: pb::HashQuestion, patience: Duration) -> Vec<(u64, Option<Hashed>)> {
     let me = server.identity.member_id;
     // A member that has never started has no history.
     let came = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
     let others = came.map(|member| member.id).filter(|id| *id != me);
-    join_all(others.map(|id| async move { (id, ask(server, id, question, patience).await) })).await
+    join_all(others.map(|id| async move { (id, request_hash(server, id, question, patience).await) })).await
 }
 
-/// Asks all members for their hash and compares; `None` if this member has none itself.
+/// Requests and compares all members' hashes; `None` if there is no local hash.
 async fn round(server: &Server, question: pb::HashQuestion) -> Option<Found> {
-    let (own, others) = tokio::join!(own(&server.state, question), others(server, question, ANSWER));
+    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, ANSWER));
     Some(compare(server.identity.member_id, own?, &others))
 }
 
-/// A check that is repeated regularly.
+/// Schedule of a periodic check.
 struct Due {
     every: Duration,
     next: Instant,
@@ -187,7 +187,7 @@ impl Due {
     }
 }
 
-/// Makes the checks that are due whenever this member leads. It never returns.
+/// Runs the due checks while this member is the leader. Never returns.
 pub async fn watch(server: &Server) {
     let by_flag = server.config.corrupt_check_time;
     let mut full = Due::new(if by_flag.is_zero() { OWN_PACE_MIN } else { by_flag });
@@ -233,10 +233,9 @@ impl Kind {
     }
 }
 
-/// Makes one check, and a second one when the first has found something. A compaction reaches the
-/// members one after the other, so while a missing answer may still decide it, the check is
-/// repeated for at most [`REACH`]. Once a difference was found, the histories count as equal only
-/// when all members say so.
+/// Runs one check, and a second to confirm a mismatch. Members apply a compaction at different
+/// times, so while a missing response may decide the result, the check is retried for up to
+/// [`CATCH_UP_TIMEOUT`]. After a mismatch, the hashes count as equal only if all members agree.
 async fn check(server: &Server, kind: Kind) {
     let deadline = Instant::now() + REACH;
     let Some(mut question) = kind.question(&server.state) else { return };
@@ -246,14 +245,14 @@ async fn check(server: &Server, kind: Kind) {
         let revision = question.revision;
         let waits = match found {
             Found::Equal { members, waiting } if !differed || !waiting => {
-                tracing::debug!(?kind, members, revision, "the members have the same history");
+                tracing::debug!(?kind, members, revision, "corruption check passed: hashes match");
                 return;
             }
             Found::Equal { waiting, .. } | Found::Undecided { waiting } => waiting && Instant::now() < deadline,
             Found::Different(_) => false,
         };
         if !differed {
-            tracing::warn!(?kind, whose = found.names(), revision, waits, "members have different histories");
+            tracing::warn!(?kind, whose = found.names(), revision, waits, "hash mismatch between members");
             differed = true;
         }
         if waits {
@@ -262,8 +261,8 @@ async fn check(server: &Server, kind: Kind) {
         } else if before.replace(found).is_some() {
             break;
         }
-        // The hash of a compaction can be asked for until ten newer ones exist, so only a full
-        // check needs a newer revision.
+        // A compaction's hash stays available until ten newer ones exist, so only a full check
+        // needs a newer revision.
         if let Kind::Full { .. } = kind {
             let Some(newer) = kind.question(&server.state) else { return };
             question = newer;
@@ -276,7 +275,7 @@ async fn check(server: &Server, kind: Kind) {
             }
         }
         Some(Found::Undecided { .. }) => raise(server, 0).await,
-        Some(Found::Equal { .. }) | None => tracing::warn!(?kind, "the difference can't be seen any more: not everybody answers"),
+        Some(Found::Equal { .. }) | None => tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond"),
     }
 }
 
@@ -287,15 +286,15 @@ async fn raise(server: &Server, id: u64) {
     let member = format!("{id:x}");
     tracing::error!(
         member,
-        "this member's history differs from the others': raising the CORRUPT alarm, nothing can be written until it is disarmed"
+        "data corruption: the member's hash differs from its peers'; raising the CORRUPT alarm, writes are rejected until it is disarmed"
     );
     let alarm = command::Alarm { action: Action::Activate as i32, member_id: id, r#type: AlarmType::Corrupt as i32 };
     if let Err(error) = server.propose.submit(proposal::Command::Alarm(alarm), &Principal::member()).await {
-        tracing::warn!(member, %error, "the CORRUPT alarm wasn't raised, the next check will");
+        tracing::warn!(member, %error, "failed to raise the CORRUPT alarm; the next check will retry");
     }
 }
 
-/// Finds out whether the alarm is right whenever it names this member. It never returns.
+/// Verifies any CORRUPT alarm that names this member. Never returns.
 pub async fn examine(server: &Server) {
     let me = server.identity.member_id;
     let is_accused = || server.state.is_alarmed(me, AlarmType::Corrupt);
@@ -304,7 +303,7 @@ pub async fn examine(server: &Server) {
             let is_wrong = differs(server, &is_accused).await;
             server.own_history.is_wrong.store(is_wrong, Ordering::Relaxed);
             if is_wrong {
-                tracing::error!("most members have another history than this one: it answers no reads until the CORRUPT alarm is disarmed");
+                tracing::error!("data corruption: this member's hash differs from the majority's; rejecting reads until the CORRUPT alarm is disarmed");
             }
             while is_accused() {
                 tokio::time::sleep(LOOK).await;
@@ -315,8 +314,8 @@ pub async fn examine(server: &Server) {
     }
 }
 
-/// Compares until it is clear whether this member's history differs from a majority's, or nobody
-/// wants to know it any more.
+/// Compares hashes until it is clear whether this member differs from a majority, or `is_wanted`
+/// returns false.
 async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
     let mut before = None;
     while is_wanted() {
@@ -329,18 +328,17 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
             _ => {}
         }
         before = found;
-        // Others may have to come back first, and to hash everything again and again is work.
+        // Back off: peers may be down for a while, and a full hash is expensive.
         tokio::time::sleep(LOOK.max(began.elapsed() * STEP_REST)).await;
     }
     false
 }
 
-/// Whether a member that starts may serve. It may not if more of its peers have another history
-/// than have the same one.
+/// The startup check. Fails if more peers have a different hash than have the same one.
 pub async fn initial_is_fine(server: &Server) -> bool {
     let revision = server.state.store().revision();
     let question = pb::HashQuestion { revision, ..Default::default() };
-    let (own, others) = tokio::join!(own(&server.state, question), others(server, question, ANSWER_INITIAL));
+    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, ANSWER_INITIAL));
     let Some(own) = own else { return true };
     let comparable = || others.iter().filter_map(|(id, answer)| Some((*id, answer.filter(|answer| answer.1 == own.1)?.0)));
     let different: Vec<String> = comparable().filter(|(_, hash)| *hash != own.0).map(|(id, _)| format!("{id:x}")).collect();
@@ -367,13 +365,13 @@ mod tests {
         assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5)]), Found::Equal { members: 3, waiting: false });
         assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5)]), Found::Different(vec![3]));
         assert_eq!(of(8, &[(2, 7, 5), (3, 7, 5)]), Found::Different(vec![1]), "the leader itself");
-        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 4)]), Found::Equal { members: 2, waiting: true }, "another compact revision says nothing");
+        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 4)]), Found::Equal { members: 2, waiting: true }, "a different compact revision is not comparable");
         assert_eq!(of(7, &[(2, 8, 5)]), Found::Undecided { waiting: false });
         assert_eq!(of(7, &[(2, 8, 5), (3, 9, 5)]), Found::Undecided { waiting: false });
         assert_eq!(of(7, &[(2, 8, 5), (3, 7, 4)]), Found::Undecided { waiting: true }, "the third is about to compact");
         assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5), (4, 7, 4), (5, 8, 4)]), Found::Undecided { waiting: true }, "two of five");
         assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5), (4, 9, 5), (5, 8, 5)]), Found::Different(vec![4, 5]));
-        assert_eq!(compare(1, (7, 5), &[(2, None), (3, None)]), Found::Equal { members: 1, waiting: true }, "nobody to compare with");
+        assert_eq!(compare(1, (7, 5), &[(2, None), (3, None)]), Found::Equal { members: 1, waiting: true }, "no peer to compare with");
     }
 
     struct Nobody;
@@ -389,7 +387,7 @@ mod tests {
         let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(Nobody)).expect("a store");
         for (form, known) in [(0, false), (FORM, true), (FORM + 1, false)] {
             let question = pb::HashQuestion { revision: 1, form, ..Default::default() };
-            assert_eq!(answer(&opened.state, question).await.known, known, "form {form}");
+            assert_eq!(serve_hash(&opened.state, question).await.known, known, "form {form}");
         }
     }
 }

@@ -1,6 +1,5 @@
-//! What a member does of its own accord while it runs: each duty is a loop of its own. Duties of
-//! the leader begin each turn with `Consensus::until_it_leads`; they are broken off when the member
-//! stops.
+//! Background tasks, each an independent loop that is cancelled when the member stops. Leader-only
+//! tasks start each iteration with `Consensus::wait_until_leader`.
 
 pub mod backups;
 pub mod certificates;

@@ -1,5 +1,6 @@
-//! A member publishes its name, its client URLs and its data dir's id through the log, and serves
-//! clients only after that. A leader also publishes the names of founders that haven't started yet.
+//! Publishes the member's attributes (name, client URLs, data directory id) through the Raft log;
+//! it serves clients only afterwards. The leader also publishes the names of initial members that
+//! have not started yet.
 
 use crate::identity::Founder;
 use crate::server::requests::principal::Principal;
@@ -9,26 +10,26 @@ use rusd_storage::command::{self, proposal};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Pause between two tries. A try itself waits for a leader.
+/// Delay between attempts. Each attempt itself waits for a leader.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long founders have to publish their names themselves.
+/// Time that initial members get to publish their own names.
 const NAME_AFTER: Duration = Duration::from_secs(1);
 
-/// Why a member can't be published, however often it tries.
+/// A permanent failure to publish.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
-    /// The cluster knows this member with another data dir.
+    /// The cluster knows this member with a different data directory.
     #[error("the cluster knows this member with another data dir")]
     Wiped,
-    /// The cluster doesn't know this member, or no longer does.
-    #[error("the cluster refuses this member: {0}")]
+    /// The member is unknown to the cluster, or was removed.
+    #[error("the cluster rejects this member: {0}")]
     Refused(Rejection),
     /// This member is stopping.
     #[error("server stopped")]
     Stopped,
 }
 
-/// Proposes this member's record until it is applied here.
+/// Proposes this member's record until it is applied locally.
 pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), PublishError> {
     let record = command::PublishMember {
         id: server.identity.member_id,
@@ -53,10 +54,10 @@ pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), 
     }
 }
 
-/// Publishes the names of founders that haven't done so themselves after a moment.
-/// `--initial-cluster` names all founders, and etcd shows the names even of those that have never
-/// been up. The first log entry, common to all founders, can't hold names, since it holds only what
-/// the cluster id is made of.
+/// Publishes the names of initial members that have not done so within the grace period. etcd lists
+/// every name in `--initial-cluster`, even of members that never started. The first log entry,
+/// identical on all initial members, cannot carry names: it holds only the inputs of the cluster
+/// id.
 pub async fn name_founders(server: &Server, founders: &[Founder]) {
     tokio::time::sleep(NAME_AFTER).await;
     loop {
@@ -69,10 +70,10 @@ pub async fn name_founders(server: &Server, founders: &[Founder]) {
         }
         let nameless = |founder: &&Founder| members.iter().any(|member| member.id == founder.id && member.name.is_empty());
         let Some(founder) = founders.iter().find(nameless) else { return };
-        // This record names no data dir, so it is rejected if the founder publishes itself first.
+        // This record has no data directory id, so it is rejected if the member publishes first.
         let record = command::PublishMember { id: founder.id, name: founder.name.clone(), ..command::PublishMember::default() };
         if let Err(error) = server.propose.submit(proposal::Command::PublishMember(record), &Principal::member()).await {
-            tracing::debug!(%error, "a founder wasn't named");
+            tracing::debug!(%error, "failed to publish an initial member's name");
             tokio::time::sleep(NAME_AFTER).await;
         }
     }

@@ -1,6 +1,6 @@
-//! The member checks itself all the time, for a thousandth of a core: it compares its index with
-//! the records on disk, see [`Store::check_step`]. If they contradict each other the member leaves
-//! service, because whatever it would answer next might be wrong.
+//! Background scrub: continuously compares the index with the records on disk
+//! ([`Store::check_step`]), using 0.1% of a core. On a mismatch the member stops serving, because
+//! any further response could be wrong.
 //!
 //! [`Store::check_step`]: rusd_storage::mvcc::Store::check_step
 
@@ -12,16 +12,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How fast the check goes.
+/// Rate limit of the scrub.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// After a step the check rests this many times as long as the step took.
+    /// After each step, sleep this many times as long as the step took.
     pub rest: u32,
-    /// The longest rest after a step. On a slow disk a step consists mostly of waiting, which costs
-    /// no CPU.
+    /// Maximum sleep after a step. On a slow disk a step is mostly I/O wait, which costs no CPU.
     pub rest_max: Duration,
-    /// The shortest time from the beginning of one pass over everything to the beginning of the
-    /// next.
+    /// Minimum time between the starts of two full passes.
     pub pass: Duration,
 }
 
@@ -31,13 +29,13 @@ impl Default for Pace {
     }
 }
 
-/// Checks until `stop`, or until the store is out of service for whatever reason.
+/// Runs until `stop`, or until the store fails for any reason.
 pub async fn run(engine: Engine, state: Arc<State>, pace: Pace, stop: CancellationToken) {
     let failure = engine.failure();
     let mut check = Check::default();
-    let (mut rest, mut next_pass) = (pace.rest_max, Instant::now() + pace.pass);
-    while stop.run_until_cancelled(tokio::time::sleep(rest)).await.is_some() && failure.borrow().is_none() {
-        // The store is taken anew for each step, because an installed snapshot replaces it.
+    let (mut delay, mut next_pass) = (pace.rest_max, Instant::now() + pace.pass);
+    while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() && failure.borrow().is_none() {
+        // Fetch the store for each step, because a snapshot install replaces it.
         let store = state.store();
         let step = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
@@ -47,24 +45,24 @@ pub async fn run(engine: Engine, state: Arc<State>, pace: Pace, stop: Cancellati
         let done = match step.await {
             Ok((so_far, done, took)) => {
                 check = so_far;
-                rest = (took * pace.rest).min(pace.rest_max);
+                delay = (took * pace.rest).min(pace.rest_max);
                 done
             }
             Err(error) if error.is_panic() => {
                 check = Check::default();
-                Err(StorageError::Contradiction("it can't even be walked through".into()))
+                Err(StorageError::Contradiction("traversing the index panicked".into()))
             }
             Err(_) => return,
         };
         match done {
             Ok(false) => {}
             Ok(true) => {
-                rest = rest.max(next_pass.saturating_duration_since(Instant::now()));
-                next_pass = Instant::now() + rest + pace.pass;
+                delay = delay.max(next_pass.saturating_duration_since(Instant::now()));
+                next_pass = Instant::now() + delay + pace.pass;
             }
             Err(error) => {
                 engine.measures().checks.failures.inc();
-                tracing::error!(%error, "this member's check of itself has failed: it leaves service");
+                tracing::error!(%error, "self-check failed; this member stops serving");
                 return engine.fail(&error);
             }
         }

@@ -1,5 +1,4 @@
-//! Looks after the space on the disk: tells when it gets short, and gives back what the store
-//! doesn't need.
+//! Disk space management: low-space warnings, the NOSPACE alarm and online defragmentation.
 
 use crate::server::consensus::log_purging::ample_bytes;
 use crate::server::requests::quota;
@@ -10,46 +9,45 @@ use rusd_storage::engine::{Engine, Space, Usage, megabytes};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at the disk.
+/// Interval between disk checks.
 const LOOK: Duration = Duration::from_millis(250);
-/// Other members that are away for less than this may be restarting.
+/// A member that has been unreachable for less than this may be restarting.
 const GONE: Duration = Duration::from_secs(30);
-/// A warning comes when this many times the space is free at which the alarm is raised, and once
-/// more each time when that has halved.
+/// Warn when free space falls below this multiple of the alarm threshold, and again each time it
+/// halves.
 const WARNING: u64 = 4;
 
-/// A warning comes when so many tenths of the quota are used, and with the next one.
+/// Warn at this many tenths of the quota, and again at the next tenth.
 const QUOTA_WARNING: u64 = 8;
 
-/// Pause between two looks at the size of the file.
+/// Interval between checks of the file size.
 const RECLAIM_LOOK: Duration = Duration::from_secs(2);
-/// After each part of the work of making the file smaller, this many times as long passes. With
-/// longer pauses so much would be written meanwhile that the new file were as large as the old one.
+/// After each defragmentation step, sleep this many times as long as it took. With longer sleeps,
+/// concurrent writes would make the new file as large as the old one.
 const REST: u32 = 2;
-/// After all of that work this many times as long passes, or once as long if the file is much too
-/// large again, by writes or by a compaction.
+/// After a defragmentation, wait this many times as long as it took; only once as long if writes or
+/// a compaction have severely fragmented the file again.
 const LONG_REST: u32 = 9;
-/// Who writes more than this between two looks needs the disk and the CPU for that. The file then
-/// may grow to three times of what it holds, and so much more.
+/// Above this many bytes written per poll the member is busy and needs its disk and CPU. The file
+/// may then grow to three times its live size plus [`BUSY_SPARE_BYTES`].
 const BUSY_BYTES: u64 = 2 << 20;
 const BUSY_SPARE_BYTES: u64 = 128 << 20;
-/// How often a purge of the log is asked for, and the pause in between.
+/// Number of purge attempts, and the delay between them.
 const PURGE_TURNS: usize = 50;
 const PURGE_TURN: Duration = Duration::from_millis(50);
 const TRIM_TURNS: usize = 10;
-/// Pause if the file hardly got smaller, because much was written meanwhile.
+/// Cooldown after concurrent writes kept the file from shrinking much.
 const IN_VAIN: Duration = Duration::from_secs(30);
-/// A file may be so much larger than one and a half times of what it holds, and a quarter of that
-/// on a disk that is low.
+/// Slack allowed above 1.5 times the file's live size; a quarter of it when disk space is low.
 const SPARE_BYTES: u64 = 32 << 20;
 
-/// Measures the store and its disk, warns, and raises the NOSPACE alarm when either has no more
-/// room. Others may fill the disk, so this doesn't wait for writes.
+/// Measures the store and its disk, warns, and raises the NOSPACE alarm when either is full. Polls,
+/// because other processes can also fill the disk.
 pub async fn watch(server: &Server) {
     let (mut free_at_warning, mut fullness, mut need) = (u64::MAX, 0, Need::default());
     loop {
         let engine = server.engine.clone();
-        // A disk may hang.
+        // The disk may hang.
         let space = blocking(move || {
             engine.check_space();
             engine.space()
@@ -69,17 +67,17 @@ pub async fn watch(server: &Server) {
     }
 }
 
-/// Decides whether the cluster can do without this member's disk. If one of three is full, only its
-/// member falls behind, as with etcd.
+/// Decides whether the quorum depends on this member's disk. If one disk of three is full, only
+/// that member falls behind, as in etcd.
 #[derive(Default)]
 struct Need {
-    /// Since when too few others were there.
+    /// Since when too few other voters have been available.
     since: Option<Instant>,
 }
 
 impl Need {
-    /// Whether a low disk of this member must stop the writes of all: too many others are low, too,
-    /// or are gone for long.
+    /// Whether low disk space here must stop all writes, because too many other voters are also low
+    /// or have long been unreachable.
     fn must_stop_writes(&mut self, server: &Server) -> bool {
         let (me, presence) = (server.identity.member_id, server.members.presence());
         let voters: Vec<u64> = server.state.members().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
@@ -94,7 +92,8 @@ impl Need {
     }
 }
 
-/// Warns if much less is free than at the last warning; returns what was free at the newest one.
+/// Warns if free space has halved since the last warning. Returns the free space at the latest
+/// warning.
 fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
     if space.free >= WARNING * space.low() {
         return u64::MAX;
@@ -107,8 +106,7 @@ fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
         free = space.free,
         total = space.total,
         alarm,
-        "the disk is getting full: {} of {} are free, and writes are refused when less than {} are. \
-         Delete other files on the disk of {}, or run {}",
+        "low disk space: {} of {} free; writes are rejected below {}. Delete other files on the disk of {}, or run {}",
         megabytes(space.free),
         megabytes(space.total),
         megabytes(alarm),
@@ -118,8 +116,7 @@ fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
     space.free
 }
 
-/// Warns when more tenths of the quota are used than at the last warning; returns what is to be
-/// remembered.
+/// Warns if quota usage has reached a new tenth. Returns the value for the next call.
 fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
     let size = server.state.held_bytes();
     let tenths = size.saturating_mul(10) / limit.max(1);
@@ -130,8 +127,7 @@ fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
         tracing::warn!(
             current_size_bytes = size,
             quota_size_bytes = limit,
-            "the database is getting full: it has {} and may have {} (--quota-backend-bytes). \
-             Before it refuses writes, run {}, or raise the quota of all members",
+            "database is approaching its quota: {} of {} used (--quota-backend-bytes). Before writes are rejected, run {}, or raise the quota on all members",
             megabytes(size),
             megabytes(limit),
             quota::less_history(server),
@@ -140,8 +136,8 @@ fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
     tenths
 }
 
-/// Makes the file smaller whenever much of it isn't needed, with pauses, so that others hardly
-/// notice.
+/// Defragments in the background when much of the file is unused, throttled to limit the impact on
+/// requests.
 pub async fn reclaim(server: &Server) {
     let log_bytes = || server.engine.metrics().log_bytes.get();
     let (mut written, mut last) = (log_bytes(), None::<Reclaimed>);
@@ -156,9 +152,9 @@ pub async fn reclaim(server: &Server) {
         }
         let begun = Instant::now();
         let requests = Arc::clone(&server.requests);
-        // The longer it takes while much is written, the more of it is in vain.
+        // Under heavy writes, the longer it takes the less it gains.
         let factor = if is_busy { 0 } else { REST };
-        // Whoever wants a defragmentation waits for this one.
+        // Do not throttle while a Defragment RPC waits for this run.
         let rest = move |took: Duration| {
             if requests.defragmenting.get() == 0 {
                 std::thread::sleep(took * factor);
@@ -171,34 +167,34 @@ pub async fn reclaim(server: &Server) {
         match outcome {
             Ok(()) => {
                 let (before, after, used) = (before.file_bytes, after.file_bytes, after.frame_bytes);
-                tracing::info!(before, after, used, took = ?begun.elapsed(), "made the file smaller");
+                tracing::info!(before, after, used, took = ?begun.elapsed(), "background defragmentation finished");
             }
-            // On a disk without room that would be said again and again.
-            Err(error) if last.is_some_and(|last| last.failed) => tracing::debug!(%error, "the file still wasn't made smaller"),
-            Err(error) => tracing::warn!(%error, "the file wasn't made smaller"),
+            // On a full disk this would flood the log.
+            Err(error) if last.is_some_and(|last| last.failed) => tracing::debug!(%error, "background defragmentation failed again"),
+            Err(error) => tracing::warn!(%error, "background defragmentation failed"),
         }
         let in_vain = gained <= before.file_bytes.saturating_sub(before.frame_bytes) / 4;
-        // Only what has happened meanwhile can leave a new file much too large.
+        // Only concurrent changes can leave a new file severely fragmented.
         let was_busy = is_busy || (!fails && is_much_too_fat(after) && !server.engine.is_low());
         last = Some(Reclaimed { at: Instant::now(), took: begun.elapsed(), failed: fails, in_vain, was_busy });
     }
 }
 
-/// How it went last time.
+/// Outcome of the last background defragmentation.
 struct Reclaimed {
     at: Instant,
     took: Duration,
     failed: bool,
-    /// The file hardly got smaller.
+    /// The file barely shrank.
     in_vain: bool,
-    /// Much was written, from its beginning or only later.
+    /// There were heavy writes at some point during the run.
     was_busy: bool,
 }
 
 impl Reclaimed {
-    /// How long after it the next try may begin.
+    /// Delay before the next run may start.
     fn rest(&self, is_busy: bool, usage: Usage) -> Duration {
-        // What was written meanwhile has spoiled it, and now nothing is.
+        // Concurrent writes spoiled the last run, and they have stopped.
         if self.was_busy && !is_busy {
             return Duration::ZERO;
         }
@@ -215,18 +211,18 @@ fn is_fat(usage: Usage, disk_is_low: bool) -> bool {
     usage.file_bytes > usage.frame_bytes / 2 * 3 + if disk_is_low { SPARE_BYTES / 4 } else { SPARE_BYTES }
 }
 
-/// Moves what counts into a smaller file. After each part of the work `rest` is called with the
-/// time that it took.
+/// Copies the live data into a smaller file. `delay` is called after each step with the step's
+/// duration.
 async fn shrink(engine: &Engine, rest: impl Fn(Duration) + Send + 'static) -> Result<(), StorageError> {
     let engine = engine.clone();
     let moved = blocking(move || engine.relocate(&rest)).await;
-    moved.unwrap_or(Err(StorageError::Ended("its thread has ended")))
+    moved.unwrap_or(Err(StorageError::Ended("the defragmentation thread exited")))
 }
 
-/// Purges applied log until a copy has room, for which openraft needs some turns. Who lacks that
-/// log gets a snapshot.
+/// Purges applied log until a copy fits on the disk, which takes openraft several attempts. Members
+/// that need that log get a snapshot.
 async fn purge_log(server: &Server) {
-    // In vain if all of the log isn't enough; and who lacks it would need a snapshot for nothing.
+    // If purging the whole log is not enough, it would only force needless snapshots.
     if server.engine.lacks_for_a_copy() > server.engine.log_bytes() / 4 * 5 {
         return;
     }
@@ -239,8 +235,7 @@ async fn purge_log(server: &Server) {
     }
 }
 
-/// Gives those who look after the log a moment to purge what is no longer worth keeping, so that it
-/// isn't copied.
+/// Gives the log purger time to drop log beyond the retention size, so that it is not copied.
 async fn trim_log(server: &Server) {
     let (consensus, catchup) = (&server.consensus, server.config.snapshot_catchup_entries);
     let is_needed = consensus.is_lacking(&server.state, server.members.presence(), consensus.applied_index().saturating_sub(catchup));
@@ -255,7 +250,7 @@ async fn trim_log(server: &Server) {
     }
 }
 
-/// Makes the file as small as can be, at once.
+/// Defragments immediately, without throttling.
 ///
 /// # Errors
 /// The disk has failed or is full, or the store is out of service.
@@ -263,8 +258,7 @@ pub async fn defragment(server: &Server) -> Result<(), Error> {
     let before = server.engine.usage();
     trim_log(server).await;
     purge_log(server).await;
-    // Who waits gives up after five seconds, as `etcdctl` does. So this thread doesn't rest, and
-    // others share the disk with it for a moment.
+    // `etcdctl` times out after 5 s, so do not throttle; requests briefly compete for the disk.
     shrink(&server.engine, |_| ()).await?;
     let after = server.engine.usage();
     tracing::info!(before = before.file_bytes, after = after.file_bytes, used = after.frame_bytes, "defragmented");

@@ -1,29 +1,29 @@
-//! Which revision this member had when, for `rusd undo --before=5m`: no etcd stores times. They are
-//! remembered while the process runs, and tell nothing of keys.
+//! Maps time to revisions, for `rusd undo --before=5m`; etcd's data model has no timestamps. The
+//! samples are kept in memory only and reveal nothing about keys.
 //!
-//! Few notes reach far back, because old ones lie ever further apart. After some hours of writes
-//! they are 5 seconds apart in the last 40 minutes, 10 in those before, and so on.
+//! Old samples are thinned exponentially, so few of them reach far back. After some hours of writes
+//! they are 5 s apart for the last 40 minutes, 10 s apart for the 40 before, and so on.
 
 use crate::server::Server;
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// Pause between two notes.
+/// Interval between samples.
 const EVERY: Duration = Duration::from_secs(5);
-/// This many take 24 KiB.
+/// Takes 24 KiB.
 const NOTES_MAX: usize = 1024;
 
-/// The notes, the oldest first. Times are those since the start of the machine, which nobody sets.
+/// (time, revision) samples, oldest first. Times are from the monotonic clock.
 #[derive(Default)]
 pub struct Times(Mutex<Vec<(Instant, i64)>>);
 
 impl Times {
-    /// Notes that `revision` is the newest one.
+    /// Records `revision` as current at `at`.
     fn add(&self, at: Instant, revision: i64) {
         let mut notes = self.0.lock();
         if notes.len() == NOTES_MAX {
             let mut place = 0;
-            // The very first stays: it tells since when there are notes.
+            // Keep the first sample: it marks when sampling started.
             notes.retain(|_| {
                 place += 1;
                 place > NOTES_MAX / 2 || place % 2 == 1
@@ -36,29 +36,31 @@ impl Times {
         self.0.lock().last().map(|(_, revision)| *revision)
     }
 
-    /// Returns a revision that was the newest one at least `ago`, or that of the first note, and
-    /// how long at most it took to make all that follow. `None` before the first note.
+    /// Returns a revision that was current at least `ago` (or else the first sample's), and an
+    /// upper bound on the time in which all later revisions were written. `None` before the first
+    /// sample.
     pub fn since(&self, ago: Duration) -> Option<(i64, Duration)> {
         let (now, notes) = (Instant::now(), self.0.lock());
         let age = |(at, _): &(Instant, i64)| now.saturating_duration_since(*at);
         let place = notes.iter().rposition(|note| age(note) >= ago).unwrap_or(0);
         let (note, next) = (notes.get(place)?, notes.get(place + 1));
-        // Notes are only taken of what is new, so nothing had followed when the next one was due.
+        // Only new revisions are sampled, so nothing was written until one interval before the next
+        // sample.
         Some((note.1, age(note).min(next.map_or(Duration::ZERO, age) + EVERY)))
     }
 
-    /// How long ago each revision was the newest one, the oldest first.
+    /// Age and revision of each sample, oldest first.
     pub fn ages(&self) -> Vec<(Duration, i64)> {
         let now = Instant::now();
         self.0.lock().iter().map(|(at, revision)| (now.saturating_duration_since(*at), *revision)).collect()
     }
 }
 
-/// Takes notes whenever something has been written.
+/// Samples the revision whenever it has changed.
 pub async fn note(server: &Server) {
     loop {
         let is_new = server.times.newest() != Some(server.state.store().revision());
-        // A member that still catches up would take an old revision for the newest one.
+        // A member that is catching up would record a stale revision as current.
         if is_new && server.read.linearizable().await.is_ok() {
             let revision = server.state.store().revision();
             server.times.add(Instant::now(), revision);
@@ -74,10 +76,10 @@ fn what_was_written_lately_took_no_longer_than_between_two_notes() {
     assert_eq!(times.since(secs(5)), None);
     let near = |found: Option<(i64, Duration)>| found.map(|(revision, took)| (revision, took.as_secs()));
     for (ago, revision) in [(100, 7), (40, 8), (7, 9), (2, 10)] {
-        times.add(now.checked_sub(secs(ago)).expect("the machine runs for longer"), revision);
+        times.add(now.checked_sub(secs(ago)).expect("uptime is long enough"), revision);
     }
     assert_eq!(near(times.since(secs(5))), Some((9, 7)));
-    // The eighth revision was followed by the ninth, more than half a minute later.
+    // Revision 9 followed revision 8 more than 30 s later.
     assert_eq!(near(times.since(secs(30))), Some((8, 12)));
     assert_eq!(near(times.since(secs(500))), Some((7, 45)));
 }
@@ -91,5 +93,5 @@ fn notes_are_few_and_reach_back_to_the_first() {
     assert!(notes.len() <= NOTES_MAX && notes.is_sorted());
     assert_eq!((notes[0].1, notes[notes.len() - 1].1), (0, i64::from(count) - 1));
     let newest = &notes[notes.len() - NOTES_MAX / 4..];
-    assert!(newest.windows(2).all(|pair| pair[1].1 == pair[0].1 + 1), "the newest lie close together");
+    assert!(newest.windows(2).all(|pair| pair[1].1 == pair[0].1 + 1), "the newest samples are not thinned");
 }

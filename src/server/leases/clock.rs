@@ -1,8 +1,8 @@
-//! The deadlines of all leases during one term, and which of them are due. They count only while
-//! this member leads that term.
+//! Lease expiry clock: the deadlines of all leases during one term. They are valid only while this
+//! member is the leader of that term.
 //!
-//! All moments here are told by this clock, which stands still while no quorum is heard: see
-//! [`Clock::advance`].
+//! All instants here are in this clock's time, which stops while there is no quorum: see
+//! [`LeaseClock::advance`].
 
 use super::{LeaseState, TICK, Term, secs};
 use rusd_storage::command::{lease_checkpoint, state};
@@ -12,92 +12,87 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How many revokes may be decided and not yet settled. So at most this many are decided in a tick,
-/// which makes 1000 a second.
+/// Maximum number of unsettled revokes. This also caps the expiries per tick, at 1000 per second.
 const REVOKES_MAX: usize = 500;
-/// A revoke of unknown fate is proposed again this long after it was decided.
+/// A revoke with an unknown outcome is retried this long after the expiry.
 const REVOKE_RETRY: Duration = Duration::from_secs(7);
-/// A revoke that certainly isn't in the log is proposed again after this time.
+/// Delay before retrying a revoke that was certainly not appended.
 const REFUSED_RETRY: Duration = Duration::from_millis(500);
-/// The remaining time of a lease that nobody renews goes into the log at least this often.
+/// An idle lease is checkpointed (its remaining TTL is written to the log) at least this often.
 const CHECKPOINT_INTERVAL_MAX: Duration = Duration::from_secs(300);
-/// It doesn't go into the log more often than this.
+/// Minimum interval between checkpoints of one lease.
 const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// A leader that resumes from a checkpoint adds its election timeout, but at least this much. So
-/// this is all that a checkpoint may leave out: the next leader may have other flags.
+/// A leader that resumes from a checkpoint adds its election timeout, but at least this much. A
+/// checkpoint may subtract no more, because the next leader may have other flags.
 const EXTENSION_MIN: Duration = Duration::from_secs(1);
-/// How many leases one entry about remaining times holds.
+/// Maximum number of leases per checkpoint entry.
 const CHECKPOINT_BATCH: usize = 1000;
-/// How many such entries a leader writes when it goes. Its successor must not have
-/// to wait for more.
+/// Maximum number of checkpoint entries written by a departing leader, which bounds its successor's
+/// wait.
 const PARTING_BATCHES: usize = 50;
-/// A lease that somebody asks to renew doesn't end for so long, because its remaining time must be
-/// taken out of the log first.
+/// A lease with a pending keep-alive does not expire for this long, while its checkpoint is
+/// cleared.
 const CLEARING: Duration = Duration::from_secs(2);
-/// A new leader with at least this many leases spreads their ends over time.
+/// A new leader with at least this many leases spreads their expiries over time.
 const SPREAD_FROM: usize = 1000;
-/// How many leases may end in a second when they are spread.
+/// Expiry rate when expiries are spread.
 const SPREAD_PER_SECOND: u32 = 750;
 
 pub(super) struct Clock {
-    /// What a new leader adds to the time of each lease: an election timeout.
+    /// What a new leader adds to each TTL: one election timeout.
     extension: Duration,
-    /// The newest term seen here; deadlines are set only if it is ours.
+    /// The latest term seen; deadlines are set only if this member is its leader.
     term: Term,
-    /// The time by this clock when it was last looked at.
+    /// This clock's time at its last advance.
     now: Instant,
-    /// The real time at that moment.
+    /// The real time at the last advance.
     looked: Instant,
-    /// Whether a quorum was heard at that moment.
+    /// Whether there was a quorum at the last advance.
     heard: bool,
     pub leases: HashMap<i64, Deadline>,
-    /// (due, id) of the next step for each lease that ends. Entries that no longer match their
-    /// lease are skipped.
+    /// Heap of (due, id) for each lease's next expiry step. Stale entries are skipped.
     pub ends: BinaryHeap<Reverse<(Instant, i64)>>,
-    /// (due, id) of the next checkpoint of each lease, with the same rule.
+    /// Heap of (due, id) for each lease's next checkpoint. Stale entries are skipped.
     checkpoints: BinaryHeap<Reverse<(Instant, i64)>>,
-    /// Leases that somebody wants to renew, and whose remaining times must be taken out
-    /// of the log first.
+    /// Leases with a pending keep-alive whose checkpoint must be cleared first.
     clears: Vec<i64>,
-    /// Whether an entry that does so is under way. The next one takes all that have
-    /// gathered meanwhile.
+    /// Whether a clearing entry is in flight. The next one batches all leases queued meanwhile.
     clearing: bool,
-    /// How many attempts to revoke haven't ended.
+    /// Number of revoke attempts in flight.
     revokes: usize,
     pub reconciled: Instant,
 }
 
-/// What the log holds of a lease's remaining time.
+/// Whether the log holds a checkpoint for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Checkpoint {
-    /// The log holds no remaining time.
+    /// There is no checkpoint.
     None,
-    /// An entry about it is under way. There is never a second one, so that they can't
-    /// overtake each other.
+    /// A checkpoint entry is in flight. There is at most one, so they cannot be reordered.
     Proposing,
-    /// The log holds a remaining time, or may hold one.
+    /// There is, or may be, a checkpoint.
     Set,
 }
 
-/// What is decided about the end of a lease.
+/// Expiry state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Nothing is decided. The lease ends when its time is over.
+    /// Not expired yet; the lease expires at its deadline.
     Open,
-    /// The end was decided at this moment, and an attempt to revoke the lease is under way.
+    /// Declared expired at this instant; a revoke is in flight.
     Revoking(Instant),
-    /// The end is decided, and the next attempt to revoke the lease comes at this moment.
+    /// Declared expired; the revoke is retried at this instant.
     Again(Instant),
 }
 
-/// How an attempt to revoke a lease ended.
+/// Outcome of a revoke attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
     /// The lease is gone.
     Gone,
-    /// The revoke isn't in the log.
+    /// The revoke was not appended.
     Refused,
-    /// The revoke may be in the log, and may be applied at any time from now on.
+    /// The revoke may be in the log, and may be applied at any time.
     Unknown,
 }
 
@@ -108,22 +103,21 @@ pub(super) struct Deadline {
     pub at: Instant,
     end: End,
     checkpoint: Checkpoint,
-    /// When the remaining time goes into the log, unless the lease is renewed before.
+    /// When the next checkpoint is due, unless the lease is renewed first.
     checkpoint_at: Instant,
-    /// The moment at which the lease stands among [`Clock::checkpoints`]. Renewals leave it there.
+    /// The lease's key in [`LeaseClock::checkpoints`]. Renewals do not move it.
     queued: Option<Instant>,
-    /// Tells whoever waits for this lease that its revoke, or an entry about its remaining
-    /// time, has settled.
+    /// Notifies waiting keep-alives when the lease's revoke or checkpoint entry has settled.
     settled: Option<CancellationToken>,
 }
 
-/// How long a lease may be silent until its remaining time goes into the log. Clients renew after a
-/// third of the TTL, and then nothing is written for them.
+/// Time without a keep-alive before a lease is first checkpointed. Clients renew after a third of
+/// the TTL, so healthy leases cause no writes.
 fn silence(ttl: Duration) -> Duration {
     (ttl * 3 / 5 + TICK).min(CHECKPOINT_INTERVAL_MAX)
 }
 
-/// How long it takes until the remaining time of a lease that is silent goes into the log again.
+/// Interval between further checkpoints of an idle lease.
 fn interval(ttl: Duration) -> Duration {
     (ttl / 5).clamp(CHECKPOINT_INTERVAL_MIN, CHECKPOINT_INTERVAL_MAX)
 }
@@ -137,9 +131,9 @@ impl Deadline {
         self.settled.take().into_iter().for_each(|settled| settled.cancel());
     }
 
-    /// The remaining time for the log, if it tells anything there. It leaves out what every new
-    /// leader adds, so that a lease gains little by each change of leaders. An older release adds
-    /// only its own `extension`. 0 would mean that there is nothing in the log.
+    /// The remaining TTL to checkpoint, if a checkpoint is useful. It subtracts what every new
+    /// leader adds, so that a lease gains little per leader change; an older release adds only its
+    /// own `extension`. Never 0, which means no checkpoint.
     fn remaining_ttl_secs(&self, now: Instant, extension: Duration) -> Option<i64> {
         let left = self.at.saturating_duration_since(now);
         let told = left.saturating_sub(extension.min(EXTENSION_MIN));
@@ -148,7 +142,7 @@ impl Deadline {
         tells_something.then_some(secs)
     }
 
-    /// When something has to be done about the end of this lease.
+    /// When the next expiry step of this lease is due.
     fn due(&self) -> Option<Instant> {
         match self.end {
             End::Open => Some(self.at),
@@ -161,9 +155,9 @@ impl Deadline {
 pub(super) enum Renewal {
     Renewed(i64),
     Gone,
-    /// The lease ends as soon as its revoke is applied.
+    /// The lease has expired; its revoke is not applied yet.
     Ends(CancellationToken),
-    /// An entry about the remaining time must settle first, which takes a moment.
+    /// A checkpoint entry must settle first, which is quick.
     Soon(CancellationToken),
 }
 
@@ -186,9 +180,8 @@ impl Clock {
         }
     }
 
-    /// Turns to a newer term and forgets the older one. Returns true if deadlines must be set for
-    /// the new term. A caller that read `term` earlier than another one may come later; its call
-    /// changes nothing.
+    /// Switches to a newer term and discards the old one's state. Returns true if deadlines must be
+    /// set for the new term. A call with a stale `term`, from a racing caller, is ignored.
     pub fn turn_to(&mut self, term: Term) -> bool {
         let newer = term.number > self.term.number || (term.number == self.term.number && term.ours && !self.term.ours);
         if newer {
@@ -197,14 +190,14 @@ impl Clock {
         newer && term.ours
     }
 
-    /// The number of the term, if this member leads it.
+    /// The term, if this member is its leader.
     pub fn term(&self) -> Option<u64> {
         self.term.ours.then_some(self.term.number)
     }
 
-    /// Takes the time. `heard` says whether a quorum was heard at or after `now`. From a look
-    /// without a quorum to the next one with a quorum no time passes here, because nobody could
-    /// renew a lease meanwhile.
+    /// Advances the clock. `has_quorum` is whether there was a quorum at or after `now`. No time
+    /// passes between a call without a quorum and the next call with one, because clients could not
+    /// renew meanwhile.
     pub fn advance(&mut self, now: Instant, heard: bool) {
         if self.heard {
             self.now += now.saturating_duration_since(self.looked);
@@ -212,19 +205,18 @@ impl Clock {
         (self.looked, self.heard) = (now, heard);
     }
 
-    /// The time by this clock when it was last looked at.
+    /// This clock's time at its last advance.
     pub fn now(&self) -> Instant {
         self.now
     }
 
-    /// Whether a quorum was heard at the last look. Without one nothing is decided and
-    /// nothing is promised.
+    /// Whether there was a quorum at the last advance. Without one, leases are neither expired nor
+    /// renewed.
     pub fn heard(&self) -> bool {
         self.heard
     }
 
-    /// Starts the deadline of a lease that was just granted. The id may be that of an earlier
-    /// lease that is gone.
+    /// Starts the deadline of a newly granted lease. The id may be reused from an earlier lease.
     pub fn start(&mut self, lease: &state::Lease) {
         let ttl = secs(lease.ttl_secs);
         self.start_with(lease, ttl, silence(ttl));
@@ -242,8 +234,8 @@ impl Clock {
         self.schedule_checkpoint(lease.id, pause);
     }
 
-    /// Returns the deadline of a lease that exists. If nobody announced its grant, the
-    /// deadline starts now.
+    /// Returns the deadline of an existing lease. If its grant was not observed, the deadline
+    /// starts now.
     pub fn know(&mut self, lease: &state::Lease) -> &mut Deadline {
         if self.leases.get(&lease.id).is_none_or(|deadline| deadline.granted != lease.granted) {
             self.start(lease);
@@ -251,8 +243,7 @@ impl Clock {
         self.leases.get_mut(&lease.id).expect("just started")
     }
 
-    /// The remaining time of the lease goes into the log after `pause`, unless the lease is
-    /// renewed before.
+    /// Schedules a checkpoint after `delay`, unless the lease is renewed first.
     fn schedule_checkpoint(&mut self, id: i64, pause: Duration) {
         let Some(deadline) = self.leases.get_mut(&id) else { return };
         deadline.checkpoint_at = self.now + pause;
@@ -262,9 +253,9 @@ impl Clock {
         }
     }
 
-    /// Sets the deadlines of a new leader. Each lease gets its whole TTL, or its checkpointed rest,
-    /// plus the extension. If there are many leases, no more than 750 end in a second. Remaining
-    /// times go into the log soon, because leaders may crash often.
+    /// Sets a new leader's deadlines: each lease's full or checkpointed TTL, plus the extension.
+    /// With many leases, at most 750 expire per second. Checkpoints are scheduled early, because
+    /// leaders may crash repeatedly.
     pub fn promote(&mut self, leases: &[state::Lease]) {
         let extension = self.extension;
         let left = |lease: &state::Lease| match lease.remaining_ttl_secs {
@@ -274,7 +265,7 @@ impl Clock {
         let mut ends: Vec<(Duration, &state::Lease)> = leases.iter().map(|lease| (left(lease), lease)).collect();
         ends.sort_unstable_by_key(|(left, lease)| (*left, lease.id));
         let spread = ends.len() >= SPREAD_FROM;
-        // The earliest moment the next end may have, so that ends keep a distance of 1/750 s.
+        // Earliest time for the next expiry, keeping expiries 1/750 s apart.
         let mut free = Duration::ZERO;
         for (left, lease) in ends {
             let left = if spread { left.max(free) } else { left };
@@ -283,8 +274,8 @@ impl Clock {
         }
     }
 
-    /// Decides the end of the leases whose time is over, and returns them. A decision is never
-    /// taken back in this term; the comment of the parent module says why.
+    /// Declares overdue leases expired and returns them. This is irrevocable within the term; the
+    /// parent module explains why.
     pub fn take_expired(&mut self) -> Vec<i64> {
         let mut expired = Vec::new();
         while self.revokes < REVOKES_MAX {
@@ -298,14 +289,13 @@ impl Clock {
         expired
     }
 
-    /// Returns the grant that is to be revoked, if an attempt to do so is still called for.
-    /// While it waited for its turn a client may have revoked the lease, and granted another
-    /// one under its id.
+    /// Returns the grant to revoke, if the attempt is still needed. While it was queued, a client
+    /// may have revoked the lease and reused its id.
     pub fn revoking(&self, id: i64) -> Option<u64> {
         self.leases.get(&id).filter(|deadline| matches!(deadline.end, End::Revoking(_))).map(|deadline| deadline.granted)
     }
 
-    /// Records how an attempt ended that `take_expired` asked for.
+    /// Records the outcome of a revoke requested by `take_expired`.
     pub fn revoke_ended(&mut self, id: i64, attempt: Attempt) {
         self.revokes -= 1;
         let Some(deadline) = self.leases.get_mut(&id) else { return };
@@ -323,8 +313,7 @@ impl Clock {
         self.ends.push(Reverse((again, id)));
     }
 
-    /// Returns the remaining times that are due to be written to the log: those of leases
-    /// that are silent.
+    /// Returns the checkpoints that are due, which are those of idle leases.
     pub fn take_checkpoint(&mut self) -> Vec<lease_checkpoint::Item> {
         let mut items = Vec::new();
         while items.len() < CHECKPOINT_BATCH {
@@ -345,8 +334,8 @@ impl Clock {
         items
     }
 
-    /// Returns the remaining times of all leases, for a successor, in parts for one entry each. If
-    /// there are too many leases, those that have the smallest part of their time left come first.
+    /// Returns checkpoints of all leases for a successor, in batches of one entry each. If there
+    /// are too many, leases with the smallest fraction of their TTL left take priority.
     pub fn take_remaining(&mut self) -> Vec<Vec<lease_checkpoint::Item>> {
         let left = |deadline: &Deadline| deadline.remaining_ttl_secs(self.now, self.extension);
         let told = self.leases.iter().filter_map(|(id, deadline)| Some((left(deadline)?, deadline.ttl_secs, *id)));
@@ -364,8 +353,8 @@ impl Clock {
         told.chunks(CHECKPOINT_BATCH).map(|part| part.iter().map(item).collect()).collect()
     }
 
-    /// Returns leases whose remaining times must be taken out of the log, unless an entry that does
-    /// so is under way. [`Self::clear_ended`] must follow.
+    /// Returns the leases whose checkpoints must be cleared, unless a clearing entry is in flight.
+    /// [`Self::clear_ended`] must follow.
     pub fn take_clears(&mut self) -> Vec<i64> {
         if self.clearing {
             return Vec::new();
@@ -380,7 +369,8 @@ impl Clock {
         !self.clearing && !self.clears.is_empty()
     }
 
-    /// Must be called when an entry of [`Self::take_clears`] has settled, or its fate is unknown.
+    /// Must be called when an entry from [`Self::take_clears`] has settled, or its outcome is
+    /// unknown.
     pub fn clear_ended(&mut self, ids: &[i64], left: Checkpoint) {
         self.clearing = false;
         for id in ids {
@@ -391,17 +381,16 @@ impl Clock {
         }
     }
 
-    /// Must be called when the remaining time of a lease was written to the log, or may have
-    /// been. It must be cleared there before a renewal is answered, because the next leader would
-    /// count on from it.
+    /// Must be called when a lease's checkpoint was, or may have been, written. It must be cleared
+    /// before a renewal is acknowledged, because the next leader would resume from it.
     pub fn checkpoint_ended(&mut self, id: i64) {
         let Some(deadline) = self.leases.get_mut(&id) else { return };
         if deadline.checkpoint == Checkpoint::Proposing {
             deadline.checkpoint = Checkpoint::Set;
             deadline.settle();
         } else {
-            // The id was granted anew meanwhile. What was written is about the earlier lease, but
-            // members of older releases have stored it with this one.
+            // The id was reused meanwhile. The checkpoint is for the earlier lease, but members on
+            // older releases have stored it with this one.
             deadline.checkpoint = Checkpoint::Proposing;
             self.clears.push(id);
         }
@@ -414,8 +403,8 @@ impl Clock {
         };
         let now = self.now;
         let deadline = self.know(&lease);
-        // The time is over, though no tick has decided the end yet. etcd, too, lets a keep-alive
-        // wait for the revoke then.
+        // The lease may be overdue before a tick has declared it expired. etcd also makes the
+        // keep-alive wait for the revoke then.
         if deadline.end != End::Open || deadline.at <= now {
             return Renewal::Ends(deadline.settled());
         }

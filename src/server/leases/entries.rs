@@ -1,4 +1,4 @@
-//! The log entries that the clock of leases proposes: revokes, and remaining times.
+//! Log entries proposed by the lease clock: revokes and checkpoints.
 
 use super::clock::{Attempt, Checkpoint};
 use super::{Error, Leases};
@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// Pause after an entry that failed, before those who waited for it ask for another one.
+/// Delay after a failed entry, before its waiters trigger another.
 const AGAIN: Duration = Duration::from_millis(50);
-/// Ids below this were chosen by clients, who may grant them again. Those that a server chooses are
-/// random and nearly always larger; for their leases nothing is written that older releases don't
-/// know, so that the way back to these stays open.
+/// Smaller ids were chosen by clients, which may reuse them. Server-chosen ids are random and
+/// almost always larger; their leases use only commands that older releases know, so a downgrade
+/// stays possible.
 const CHOSEN_BY_CLIENTS: i64 = 1 << 32;
-/// How long a leader that goes writes down how much time its leases have left.
+/// Time a departing leader spends checkpointing its leases.
 const PARTING: Duration = Duration::from_millis(500);
 
 impl Leases {
-    /// Makes one attempt to revoke a lease whose end is decided.
+    /// Makes one attempt to revoke an expired lease.
     pub(super) async fn revoke(self: Arc<Self>, id: i64, term: u64) {
         let Ok(_permit) = self.in_flight.acquire().await else { return };
         let attempt = self.try_revoke(id, term).await;
@@ -36,13 +36,13 @@ impl Leases {
                 None => return Attempt::Refused,
             }
         };
-        // Consensus refuses a proposal without a quorum, too, but notices it later.
+        // Consensus also rejects proposals without a quorum, but notices the loss later.
         if !self.leadership.is_followed(term) {
             return Attempt::Refused;
         }
         let names_grant = id < CHOSEN_BY_CLIENTS && granted != 0 && self.leadership.all_know_grants();
-        // The state may know of a newer grant that this clock hasn't been told of yet. This comes
-        // last, when it is known who knows what.
+        // The state may hold a newer grant that the clock has not observed yet. Check this last,
+        // after the members' protocol versions.
         if self.state.lease(id, false).is_some_and(|(lease, _)| lease.granted != granted) {
             return Attempt::Refused;
         }
@@ -58,20 +58,20 @@ impl Leases {
             Err(Error::Rejected(Rejection::LeaseNotFound)) => Attempt::Gone,
             Err(Error::NotLeader | Error::TooManyRequests) => Attempt::Refused,
             Err(error) => {
-                debug!(%error, lease = id, "the revoke of an expired lease failed");
+                debug!(%error, lease = id, "failed to revoke an expired lease");
                 Attempt::Unknown
             }
         }
     }
 
-    /// Writes remaining times to the log. If the entry fails, they may be there all the same.
+    /// Writes checkpoints to the log. They may be there even if the proposal fails.
     pub(super) async fn checkpoint(self: Arc<Self>, items: Vec<lease_checkpoint::Item>, term: u64) {
         let ids: Vec<i64> = items.iter().map(|item| item.id).collect();
         let items = self.of_current_grants(items);
         if !items.is_empty()
             && let Err(error) = self.write(items, term).await
         {
-            warn!(%error, "the remaining times of leases may not be in the log");
+            warn!(%error, "lease checkpoint failed; its outcome is unknown");
         }
         let mut clock = self.clock.lock();
         if clock.term() == Some(term) {
@@ -80,8 +80,8 @@ impl Leases {
         self.hurry_clears(&clock);
     }
 
-    /// Drops the items of leases that were revoked, which the clock notices only later. The others
-    /// name their grant, because a revoke and a new grant may still precede them in the log.
+    /// Drops the items of revoked leases, which the clock notices only later. The others carry
+    /// their grant index, because a revoke and a new grant may still precede them in the log.
     fn of_current_grants(&self, mut items: Vec<lease_checkpoint::Item>) -> Vec<lease_checkpoint::Item> {
         // An imported lease has no grant index. Any later grant of its id follows this index, which
         // must be read before the lease is looked up.
@@ -91,14 +91,13 @@ impl Leases {
         items
     }
 
-    /// Takes remaining times out of the log. Whoever wants to renew one of these
-    /// leases waits for it.
+    /// Clears checkpoints through the log. Keep-alives for these leases wait for it.
     pub(super) async fn clear(self: Arc<Self>, ids: Vec<i64>, term: u64) {
         let items = ids.iter().map(|id| lease_checkpoint::Item { id: *id, remaining_ttl_secs: 0, granted: 0 }).collect();
         let left = match self.write(items, term).await {
             Ok(()) => Checkpoint::None,
             Err(error) => {
-                debug!(%error, "remaining times of leases weren't cleared");
+                debug!(%error, "failed to clear lease checkpoints");
                 tokio::time::sleep(AGAIN).await;
                 Checkpoint::Set
             }
@@ -114,16 +113,16 @@ impl Leases {
         self.leadership.submit_in_term(proposal::Command::LeaseCheckpoint(LeaseCheckpoint { items }), term).await.map(drop)
     }
 
-    /// Writes down how much time each lease has left, for whoever leads next: a member that stops,
-    /// or hands leadership over, calls this last. It does nothing on a member that doesn't lead,
-    /// and takes no longer than `PARTING`.
+    /// Checkpoints all leases for the next leader. Called last before shutdown or a leader
+    /// transfer. A no-op on followers; takes at most `FINAL_CHECKPOINT_TIMEOUT`.
     pub async fn part(self: &Arc<Self>) {
         let (parts, term) = {
             let Ok(mut clock) = self.leading_clock() else { return };
             (clock.take_remaining(), clock.term())
         };
         let Some(term) = term else { return };
-        // Tasks write them, because an entry that is under way must be followed to its end.
+        // Spawn tasks, because an in-flight entry must be tracked to completion even after the
+        // timeout.
         let written: Vec<_> = parts.into_iter().map(|items| tokio::spawn(self.clone().checkpoint(items, term))).collect();
         let _ = tokio::time::timeout(PARTING, futures::future::join_all(written)).await;
     }

@@ -1,4 +1,4 @@
-//! What the clocks for leases and auto compaction know about leadership.
+//! Leadership queries for the lease clock and the auto compactor.
 
 use crate::server::leases::{Leadership, Term};
 use crate::server::{Error, Server};
@@ -7,23 +7,23 @@ use rusd_storage::command::{LEASE_GRANTS_SINCE, MemberRecord, Response, proposal
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-/// Leadership as Raft and the applied state tell it. Without a member nobody leads.
+/// Leadership according to Raft and the applied state. Never the leader until a server is set.
 ///
-/// The clock of leases needs the member's consensus, and consensus needs the clock, since that
-/// hears of each applied entry. So the clock comes first, and hears of the member later. The
-/// reference is weak, because the member holds the clock.
+/// The lease clock needs consensus, and consensus needs the clock, which observes every applied
+/// entry. So the clock is created first and the server is set later. The reference is weak, because
+/// the server owns the clock.
 #[derive(Default)]
 pub struct RaftLeadership(OnceLock<Weak<Server>>);
 
 impl RaftLeadership {
-    /// Tells whether this member leads.
+    /// Creates an instance bound to `server`.
     pub fn of(server: &Arc<Server>) -> Self {
         let leadership = Self::default();
         leadership.know(server);
         leadership
     }
 
-    /// Sets the member whose leadership this tells. Only the first call counts.
+    /// Binds the server. Only the first call has an effect.
     pub fn know(&self, server: &Arc<Server>) {
         let _ = self.0.set(Arc::downgrade(server));
     }
@@ -34,8 +34,8 @@ impl RaftLeadership {
 }
 
 impl Leadership for RaftLeadership {
-    /// The applied position carries the term we lead as soon as that term's first entry is applied,
-    /// and not before: until then leases may lack what an earlier leader committed.
+    /// The applied position has this leader's term only once that term's first entry is applied.
+    /// Until then the leases may lack changes committed by an earlier leader.
     fn term(&self) -> Term {
         let Some(server) = self.server() else { return Term::default() };
         let (leader, number) = server.consensus.believed_leadership();
@@ -57,7 +57,7 @@ impl Leadership for RaftLeadership {
         consensus.sole_term().filter(|applied| *applied == term && leader == consensus.member_id())
     }
 
-    /// A read's round proves leadership by a quorum; many callers share one.
+    /// A ReadIndex batch proves leadership by quorum, and is shared by many callers.
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let server = self.server().ok_or(Error::Stopped)?;
@@ -65,8 +65,7 @@ impl Leadership for RaftLeadership {
                 return Err(Error::NotLeader);
             }
             server.read.confirmed().await?;
-            // A follower's read rounds are answered, too, so the proof counts only if this member
-            // still leads.
+            // ReadIndex also succeeds on a follower, so check that this member is still the leader.
             self.leads().map(|_| ()).ok_or(Error::NotLeader)
         })
     }
@@ -89,9 +88,8 @@ impl Leadership for RaftLeadership {
         })
     }
 
-    /// Both what members have published and what they say now count. What is published tells that a
-    /// member kept the grants in mind from there on; and one may have been put back to an older
-    /// release since.
+    /// Checks both the published and the live protocol versions. The published one shows that a
+    /// member has tracked grants since then; the live one, that it has not been downgraded.
     fn all_know_grants(&self) -> bool {
         self.server().is_some_and(|server| {
             let now = |member: &MemberRecord| server.members.presence().seen(member.id).map_or(LEASE_GRANTS_SINCE, |seen| seen.protocol);

@@ -1,50 +1,46 @@
-//! The leader's clock for leases. The replicated lessor knows leases and keys, never time; what
-//! time means is decided here alone.
+//! Lease expiry and keep-alives on the leader. The replicated lessor stores leases and their keys
+//! but has no clock; all timing is decided here.
 //!
 //! ```text
-//!  becomes leader (own first entry applied)
-//!              -> every lease extended: TTL (or checkpointed rest) + one election timeout
-//!  keep-alive  -> leadership confirmed by a quorum younger than the leader's lease?
-//!              -> new deadline, from memory (if the log holds a remaining time: cleared through
-//!                 the log first, then answered)
-//!  silence     -> nobody has renewed a lease for longer than clients wait: its remaining time
-//!                 goes into the log now and then
-//!  leaves      -> stops, or hands leadership over: the remaining times go into the log
-//!  deadline    -> decided: revoke proposed *in the term it was decided in*; from now on
-//!                 keep-alives wait for it
+//!  elected    -> once the term's first entry is applied, every lease is extended to its
+//!                TTL (or checkpointed TTL) + one election timeout
+//!  keep-alive -> a quorum confirms leadership -> new deadline, in memory
+//!                (an existing checkpoint is first cleared through the log)
+//!  idle       -> no keep-alive for longer than clients normally wait: the remaining TTL is
+//!                checkpointed to the log periodically
+//!  step down  -> on shutdown or leader transfer, all leases are checkpointed
+//!  deadline   -> declared expired: a revoke is proposed *in that same term*, and keep-alives
+//!                wait for it
 //! ```
 //!
-//! Without the remaining times each restart and each change of leader would give every lease its
-//! whole time again, and where they come often, the lock of a dead owner would never end. Leases
-//! that are renewed in time cost no entry, but for a few after a change of leaders.
+//! Without checkpoints, every restart and leader change would reset each lease to its full TTL, and
+//! with frequent ones a dead owner's lock would never be released. Leases renewed on time cost no
+//! entries, except a few after a leader change.
 //!
-//! Why no promise breaks: a keep-alive that arrives at `t` is answered only after a quorum has
-//! confirmed the leader later than `t`. So a successor starts its clock after `t`, and counts the
-//! whole TTL, or at least what was left at a later checkpoint. Neither depends on the election
-//! timeout, which may differ between members and between starts.
+//! Safety: a keep-alive that arrives at `t` is acknowledged only after a quorum has confirmed the
+//! leader later than `t`. So a successor starts its clock after `t`, with the full TTL or at least
+//! what remained at a later checkpoint. Neither depends on the election timeout, which may differ
+//! between members and across restarts.
 //!
-//! A clock belongs to a term, not to a moment in which a quorum is heard: a leader that hears none
-//! for a while may go on in the same term, and so may all that it has put into the log. What can
-//! come between a decision and its revoke, and what follows:
+//! A clock belongs to a term, not to a period with a quorum: a leader that loses its quorum may
+//! resume in the same term, and its appended entries may still commit. These events can fall
+//! between an expiry and its revoke:
 //!
-//! - **No quorum is heard, then the same term goes on.** The clock stands still, keeps deadlines
-//!   and decisions, and decides and promises nothing. Nobody could renew meanwhile, so everybody
-//!   has the time left that they had. Nobody gains a new TTL by it, however often it happens.
-//! - **A keep-alive meets a decided end.** It waits until the lease is gone, and says so. The
-//!   revoke may be applied at any moment, so no other answer could be kept.
-//! - **A revoke is refused, so nothing is in the log.** The end stays decided, and the revoke is
-//!   proposed again soon: the lease's time was over. A decision that could be taken back would have
-//!   to be known to be in no queue.
-//! - **A revoke has an unknown fate.** It is proposed again later, because it may still be applied.
-//! - **Another term begins, led by whomever.** Deadlines and decisions are forgotten. What waits to
-//!   be proposed for the old term is dropped, or refused by consensus. A new leader's clock starts
-//!   when its own first entry is applied, and by then each revoke of an earlier term is applied or
-//!   lost for ever.
-//! - **This member restarts.** All is forgotten likewise, because it never leads on in a term that
-//!   it led before (`enable_leader_restore`).
-//! - **A client revokes the lease and grants its id anew.** The new one has a deadline of its own,
-//!   because the decision was about another lease. A revoke that waits for its turn is dropped, and
-//!   a revoke or a checkpoint that is under way names the grant that it is about.
+//! - **Quorum is lost, then the same term resumes.** The clock stops, keeps its deadlines and
+//!   expiries, and neither expires nor renews anything. Clients could not renew meanwhile, so each
+//!   lease keeps the time it had left. None gains a new TTL, however often this happens.
+//! - **A keep-alive finds an expired lease.** It waits until the lease is gone and reports that.
+//!   The revoke may be applied at any time, so no other response would be safe.
+//! - **The revoke is rejected, so nothing was appended.** The lease stays expired and the revoke is
+//!   retried soon. Undoing an expiry would require proof that no revoke is queued anywhere.
+//! - **The revoke's outcome is unknown.** It is retried later, because it may still be applied.
+//! - **A new term starts, under any leader.** Deadlines and expiries are discarded. Queued
+//!   proposals for the old term are dropped, or rejected by consensus. A new leader's clock starts
+//!   when its first entry is applied; by then every earlier revoke is applied or lost for good.
+//! - **This member restarts.** The same state is discarded, because it never resumes leadership of
+//!   an earlier term (`enable_leader_restore`).
+//! - **A client revokes the lease and reuses its id.** The new lease gets its own deadline. A
+//!   queued revoke is dropped, and an in-flight revoke or checkpoint names the grant it applies to.
 
 mod clock;
 mod entries;
@@ -63,27 +59,27 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Longest TTL, seconds.
+/// Maximum TTL, in seconds.
 pub const TTL_MAX_SECS: i64 = 9_000_000_000;
-/// How often expiry is looked at.
+/// Interval between expiry checks.
 const TICK: Duration = Duration::from_millis(500);
-/// How many revokes may be proposed and not yet applied.
+/// Maximum number of revokes proposed but not yet applied.
 const REVOKES_IN_FLIGHT: usize = 16;
-/// How often all leases are looked through for those whose grant nobody announced.
+/// Interval between full scans for leases whose grant was not observed.
 const RECONCILE: Duration = Duration::from_secs(5);
-/// How long a keep-alive waits until this member has applied all that is committed.
+/// How long a keep-alive waits for this member to apply all committed entries.
 const APPLIED: Duration = Duration::from_millis(300);
-/// If one question asks for several leases, some of them may have to wait. The others are renewed
-/// once more if their answers have become older than this.
+/// In a batch, some leases may have to wait. The others are renewed again if their renewals have
+/// become older than this.
 pub const FRESH: Duration = Duration::from_millis(100);
-/// How long [`Until::Soon`] waits for entries about remaining times.
+/// How long [`RenewWait::Soon`] waits for checkpoint entries.
 const SOON: Duration = Duration::from_millis(300);
 
-/// What the clock needs to know about the replicated state.
+/// The clock's view of the replicated state.
 pub trait LeaseState: Send + Sync + 'static {
     /// All leases.
     fn leases(&self) -> Vec<state::Lease>;
-    /// One lease, with its keys if asked.
+    /// One lease, optionally with its keys.
     fn lease(&self, id: i64, keys: bool) -> Option<(state::Lease, Vec<bytes::Bytes>)>;
     /// The index of the last applied log entry.
     fn applied_index(&self) -> u64;
@@ -101,75 +97,74 @@ impl LeaseState for rusd_storage::apply::State {
     }
 }
 
-/// The newest term a member knows of.
+/// The latest term a member knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Term {
     /// The number of the term.
     pub number: u64,
-    /// Whether this member leads the term and has applied its own first entry of it. That stays so
-    /// until another term begins, even while no quorum is heard.
+    /// Whether this member is the term's leader and has applied its first entry. Stays true until a
+    /// new term starts, even without a quorum.
     pub ours: bool,
 }
 
-/// What the clock needs of the cluster.
+/// The clock's interface to consensus.
 pub trait Leadership: Send + Sync + 'static {
-    /// The newest term this member knows of.
+    /// The latest term this member knows.
     fn term(&self) -> Term;
-    /// Whether a quorum has followed this member in that term until less than an election timeout
-    /// ago. It answers without waiting.
+    /// Whether a quorum has acknowledged this member as leader of `term` within the last election
+    /// timeout. Does not wait.
     fn is_followed(&self, term: u64) -> bool;
-    /// The term this member leads with a quorum behind it, once its own first entry of that
-    /// term is applied.
+    /// The current term, if this member is its leader, has a quorum and has applied its first
+    /// entry.
     fn leads(&self) -> Option<u64> {
         let term = self.term();
         (term.ours && self.is_followed(term.number)).then_some(term.number)
     }
-    /// Like [`Self::leads`], for a member that is the whole cluster and so needs no
-    /// round to prove it.
+    /// Like [`Self::leader_term`], for a single-member cluster, which needs no quorum confirmation.
     fn leads_alone(&self) -> Option<u64> {
         None
     }
-    /// Returns after a round that proves leadership.
+    /// Confirms leadership with a quorum.
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>>;
-    /// Like [`Self::confirm`]; it also waits until all that was committed before the call
-    /// is applied here. `apply_timeout` limits only that second wait, since the round takes a round
-    /// trip; then the error is [`Error::TimeoutApplied`].
+    /// Like [`Self::confirm`], then waits until everything committed before the call is applied
+    /// locally. `apply_timeout` limits only that second wait, since confirmation needs a round
+    /// trip; it fails with [`Error::TimeoutApplied`].
     fn catch_up(&self, _apply_timeout: Option<Duration>) -> BoxFuture<'_, Result<(), Error>> {
         self.confirm()
     }
-    /// Proposes only if this member still leads `term`; never forwarded.
+    /// Proposes only if this member is still the leader of `term`; never forwards.
     fn submit_in_term(&self, command: proposal::Command, term: u64) -> BoxFuture<'_, Result<Response, Error>>;
-    /// Whether all members understand a revoke that names its grant.
+    /// Whether all members support revokes that carry a grant index.
     fn all_know_grants(&self) -> bool {
         true
     }
 }
 
-/// What TimeToLive answers.
+/// The result of TimeToLive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeToLive {
-    /// Seconds left, rounded down; may be 0 or less while the revoke is on its way.
+    /// Seconds left, rounded down; may be 0 or negative while the revoke is in flight.
     pub ttl_secs: i64,
     /// The TTL that was granted.
     pub granted_ttl_secs: i64,
-    /// Attached keys, if asked for.
+    /// Attached keys, if requested.
     pub keys: Vec<bytes::Bytes>,
 }
 
-/// How many of several leases must be answered for. One whose time is over can only be answered for
-/// once it is gone, which may take seconds, and the others needn't wait for that.
+/// Which leases of a batch a renewal waits for. An expired lease has no result until it is revoked,
+/// which may take seconds and should not block the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// Those are answered for that don't have to wait.
+    /// Does not wait for expired leases.
     Soon,
-    /// The first one is answered for at least.
+    /// Waits for at least the first lease.
     First,
-    /// All are answered for.
+    /// Waits for all leases.
     All,
 }
 
 impl Until {
-    /// Whether these answers are enough.
+    /// Whether these results suffice.
     fn is_met(self, answers: &[Option<i64>]) -> bool {
         match self {
             Self::Soon => true,
@@ -179,46 +174,46 @@ impl Until {
     }
 }
 
-/// Answers questions about leases with the leader's clock, wherever the leader is.
+/// Serves lease requests from the leader's clock, local or remote.
 pub trait LeaderLeases: Send + Sync + 'static {
-    /// Renews leases. Answers with the TTL of each id in order: 0 for one that is gone, and `None`
-    /// for one that has to wait for its end.
+    /// Renews leases. Returns each id's TTL in order: 0 if the lease is gone, `None` if its revoke
+    /// is pending.
     fn renew(&self, ids: Vec<i64>, until: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>>;
-    /// Renews one lease if that can be done without waiting for anything; else returns `None`.
+    /// Renews one lease if that needs no waiting; otherwise returns `None`.
     fn renew_at_once(&self, _id: i64) -> Option<i64> {
         None
     }
-    /// Tells the remaining time of a lease; `None` if there is no such lease.
+    /// Returns a lease's remaining TTL; `None` if there is no such lease.
     fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>>;
 }
 
-/// The leader's clock for leases. On a member that doesn't lead it stands still and knows nothing.
+/// The leader's lease clock and its tasks. Idle on followers.
 pub struct Leases {
     state: Arc<dyn LeaseState>,
     leadership: Arc<dyn Leadership>,
     request_timeout: Duration,
     clock: Mutex<Clock>,
-    /// Somebody wants to renew leases whose remaining times must be taken out of the log first.
+    /// Signals that keep-alives are waiting for checkpoints to be cleared.
     clears: Notify,
     in_flight: Arc<Semaphore>,
-    /// Keep-alives answered while this member led.
+    /// Keep-alives served as the leader.
     pub renewed: Counter,
-    /// Leases revoked since their time was over, while this member led.
+    /// Expired leases revoked as the leader.
     pub expired: Counter,
 }
 
-/// What leases that couldn't be renewed wait for.
+/// What the leases that could not be renewed yet are waiting for.
 #[derive(Default)]
 struct Waiting {
-    /// Tells that the first of them can be looked at again. It may also have ended without our
-    /// revoke, by a client's or another leader's, so it must be looked at now and then.
+    /// Fires when the first of them can be retried. A client or another leader may also revoke it,
+    /// so it must be polled as well.
     first: Option<CancellationToken>,
-    /// Tells this for the first one that waits for an entry about its remaining time only.
+    /// The same for the first lease that waits only for a checkpoint entry.
     soon: Option<CancellationToken>,
 }
 
 impl Leases {
-    /// Creates a clock that stands still until [`Leases::run`].
+    /// Creates a clock that is idle until [`Leases::run`].
     pub fn new(
         state: Arc<dyn LeaseState>,
         leadership: Arc<dyn Leadership>,
@@ -237,13 +232,13 @@ impl Leases {
         })
     }
 
-    /// Starts the clock of a lease as soon as its grant is applied. The result sink must call this
-    /// for every applied entry. Without it the clock finds new leases by itself within seconds,
-    /// which only makes them live longer.
+    /// Starts a lease's deadline when its grant is applied. The result sink must call this for
+    /// every applied entry. Otherwise the clock finds new leases within seconds, which only makes
+    /// them live longer.
     pub fn observe(&self, result: &ApplyResult) {
         if let Ok(Response::LeaseGrant { id, ttl_secs, granted, .. }) = result
-            // This asks for the current term, because the first grant of a term may come before the
-            // first tick, and must not be extended as an old lease is.
+            // Check the current term: a term's first grant may precede the first tick, and must not
+            // be extended like an existing lease.
             && let Some(mut clock) = self.own_clock()
         {
             clock.start(&state::Lease { id: *id, ttl_secs: *ttl_secs, remaining_ttl_secs: 0, granted: *granted });
@@ -263,11 +258,11 @@ impl Leases {
         }
     }
 
-    /// Returns the ids of all leases, soonest end first; `None` unless this member leads.
+    /// Returns all lease ids, earliest deadline first; `None` unless this member is the leader.
     pub fn by_remaining(&self) -> Option<Vec<i64>> {
         drop(self.own_clock()?);
-        // The state knows which leases exist; the clock forgets a revoked one later. The ids are
-        // sorted outside of the lock, because apply may wait for it.
+        // List leases from the state, since the clock notices revokes late. Sort outside the lock,
+        // because apply may wait for it.
         let leases = self.state.leases();
         let mut ids: Vec<(bool, Option<Instant>, i64)> = {
             let clock = self.clock.lock();
@@ -278,24 +273,24 @@ impl Leases {
         Some(ids.into_iter().map(|(_, _, id)| id).collect())
     }
 
-    /// Returns the clock of the term this member leads, whether it hears a quorum or not. If the
-    /// term is new, the deadlines are set first.
+    /// Returns the clock if this member is the leader of the current term, with or without a
+    /// quorum. In a new term, sets the deadlines first.
     fn own_clock(&self) -> Option<MutexGuard<'_, Clock>> {
-        // The term is read before the lock is taken, because reading it may wait for apply.
+        // Read the term before locking, because reading it may wait for apply.
         let term = self.leadership.term();
         let mut clock = self.clock.lock();
         if clock.turn_to(term) {
             clock.promote(&self.state.leases());
         }
         let term = clock.term()?;
-        // The time is taken first. Should this process sleep in between, nothing is promised from a
-        // moment at which others may have led.
+        // Read the time before checking the quorum. If the process is paused in between, no renewal
+        // counts from a time when there may have been another leader.
         let now = Instant::now();
         clock.advance(now, self.leadership.is_followed(term));
         Some(clock)
     }
 
-    /// Like [`Self::own_clock`], for whoever decides or promises something. That needs a quorum.
+    /// Like [`Self::own_clock`], but requires a quorum, as expiring and renewing do.
     fn leading_clock(&self) -> Result<MutexGuard<'_, Clock>, Error> {
         self.own_clock().filter(|clock| clock.heard()).ok_or(Error::NotLeader)
     }
@@ -319,7 +314,7 @@ impl Leases {
         }
     }
 
-    /// Takes in leases that were granted unannounced, and forgets those that are gone.
+    /// Adds leases whose grant was not observed, and drops those that are gone.
     fn reconcile(&self) {
         let leases = self.state.leases();
         let Some(mut clock) = self.own_clock() else { return };
@@ -328,14 +323,14 @@ impl Leases {
             clock.know(lease);
         }
         if clock.leases.len() > leases.len() {
-            // A lease may have been granted since the list was made, so the state is asked again.
+            // A lease may have been granted since the listing, so check the state again.
             let known: std::collections::HashSet<i64> = leases.iter().map(|lease| lease.id).collect();
             clock.leases.retain(|id, _| known.contains(id) || self.state.lease(*id, false).is_some());
         }
         clock.shrink();
     }
 
-    /// Sees to it that remaining times are taken out of the log, if somebody waits for that.
+    /// Wakes the task that clears checkpoints, if any keep-alive waits for that.
     fn hurry_clears(&self, clock: &Clock) {
         if clock.wants_clears() {
             self.clears.notify_one();
@@ -352,8 +347,8 @@ impl Leases {
         }
     }
 
-    /// Renews what can be renewed from memory. Whether a lease is gone can only be told by a state
-    /// that has `caught_up` since the request came. Returns what the others wait for.
+    /// Renews what can be renewed from memory, and returns what the rest wait for. A lease is
+    /// reported as gone only if the state has `caught_up` since the request arrived.
     fn try_renew(&self, ids: &[i64], answers: &mut [Option<i64>], caught_up: bool) -> Result<Waiting, Error> {
         let mut clock = self.leading_clock()?;
         let mut waiting = Waiting::default();
@@ -367,7 +362,7 @@ impl Leases {
                     *answer = Some(0);
                     continue;
                 }
-                // Nothing tells when its grant is applied, if there is one.
+                // Its grant may be unapplied; there is no notification for that.
                 Renewal::Gone => CancellationToken::new(),
                 Renewal::Ends(settled) => settled,
                 Renewal::Soon(settled) => waiting.soon.get_or_insert(settled).clone(),
@@ -382,15 +377,14 @@ impl Leases {
         let mut answers: Vec<Option<i64>> = vec![None; ids.len()];
         let (begun, mut oldest) = (Instant::now(), None);
         loop {
-            // A disk that hangs holds up what is applied here, while the other members go on, and
-            // so does the time of leases. Leases that are known here are renewed all the same, or
-            // their owners would lose them because of this disk.
+            // A hung disk stalls apply here, while the other members and lease time move on. Renew
+            // the leases known here anyway, or their owners would lose them because of this disk.
             let caught_up = match self.leadership.catch_up(Some(APPLIED)).await {
                 Err(Error::TimeoutApplied) => self.leadership.confirm().await.map(|()| false)?,
                 caught_up => caught_up.map(|()| true)?,
             };
             if oldest.is_some_and(|oldest: Instant| oldest.elapsed() > FRESH) {
-                // A client that is told "5 seconds" counts from when it hears so.
+                // A client counts the TTL from when it receives the response.
                 answers.iter_mut().filter(|answer| answer.is_some_and(|ttl_secs| ttl_secs > 0)).for_each(|answer| *answer = None);
                 oldest = None;
             }
@@ -436,7 +430,7 @@ impl LeaderLeases for Leases {
         let mut clock = self.clock.lock();
         let now = Instant::now();
         let term = self.leadership.leads_alone()?;
-        // The deadlines of a new term aren't set yet.
+        // The new term's deadlines are not set yet.
         if clock.term() != Some(term) {
             return None;
         }
@@ -460,7 +454,7 @@ impl LeaderLeases for Leases {
     }
 }
 
-/// A TTL as a duration; those the log may hold are at most [`TTL_MAX_SECS`].
+/// A TTL as a duration. TTLs in the log are at most [`TTL_MAX_SECS`].
 fn secs(ttl_secs: i64) -> Duration {
     Duration::from_secs(ttl_secs.clamp(0, TTL_MAX_SECS) as u64)
 }

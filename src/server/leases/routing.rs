@@ -1,10 +1,9 @@
-//! Brings keep-alives to the leader. They are answered here if this member leads; else many of them
-//! go to the leader in one call.
+//! Routes keep-alives to the leader: served locally on the leader, otherwise forwarded in batches.
 //!
-//! While a call is under way, new keep-alives collect and make up the next one. Renewing twice is
-//! harmless, so a call that failed is made again, to whoever leads then, until the request's time
-//! is up. So is the question for a lease whose time is over: the leader doesn't let the others of
-//! the call wait until it is gone. Nobody waits for a leader that has been replaced.
+//! Keep-alives that arrive while an RPC is in flight form the next batch. Renewal is idempotent, so
+//! a failed RPC is retried against the current leader until the request times out. A request for an
+//! expired lease is also retried, since the leader does not block the rest of the batch until that
+//! lease is revoked. Requests never wait for a deposed leader.
 
 use crate::server::Error;
 use crate::server::leases::{LeaderLeases, TimeToLive, Until};
@@ -17,23 +16,22 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// How many ids make a call full. The last question in it may bring some more.
+/// Number of ids at which a batch is full. Its last request may exceed this.
 const BATCH_MAX: usize = 4096;
-/// How many calls may be under way. There is a second one only if the last one takes long: a leader
-/// of an older release lets all leases of a call wait for those that are about to end.
+/// A further RPC is started only if the last one is slow: a leader on an older release blocks a
+/// whole batch on its expiring leases.
 const CALLS_MAX: usize = 8;
-/// A call that takes longer than this counts as slow.
+/// An RPC that takes longer counts as slow.
 const SLOW: Duration = Duration::from_millis(50);
-/// How many keep-alives may wait; more are refused.
+/// Maximum number of queued keep-alives; more are rejected.
 const WAITING_MAX: usize = 65_536;
-/// Pause before the next attempt. It doubles while a lease is about to end.
+/// Initial retry delay. It doubles while a lease waits for its revoke.
 const RETRY: Duration = Duration::from_millis(50);
-/// The longest pause between two attempts. Leases that are about to end may be thousands, and wait
-/// for a second or more.
+/// Maximum retry delay. Thousands of expired leases may wait for a second or more.
 const RETRY_MAX: Duration = Duration::from_millis(400);
 
-/// Routes to the leader: `here` answers [`Error::NotLeader`] unless this member leads, `there` asks
-/// the member that does.
+/// Routes to the leader: `local` returns [`Error::NotLeader`] unless this member is the leader, and
+/// `remote` forwards to it.
 pub struct LeaseRouting {
     here: Arc<dyn LeaderLeases>,
     there: Arc<dyn LeaderLeases>,
@@ -45,22 +43,22 @@ pub struct LeaseRouting {
 #[derive(Default)]
 struct Gathered {
     waiting: VecDeque<Question>,
-    /// How many leases these questions are about.
+    /// Total number of lease ids in the queued requests.
     ids: usize,
     calls: usize,
     last_call: Option<Instant>,
 }
 
-/// The new TTL of each lease, without those that must be waited for.
+/// Each lease's new TTL; `None` for those that must be retried.
 type Renewed = Result<Vec<Option<i64>>, NoRenewal>;
 
-/// Leases to be renewed, and who wants to know what became of them.
+/// Leases to renew, and the channel for the result.
 struct Question {
     ids: Vec<i64>,
     asker: oneshot::Sender<Renewed>,
 }
 
-/// Why a call has renewed nothing. Another attempt may succeed.
+/// Why an RPC renewed nothing. A retry may succeed.
 #[derive(Clone, Copy)]
 enum NoRenewal {
     NoLeader,
@@ -68,19 +66,19 @@ enum NoRenewal {
 }
 
 impl LeaseRouting {
-    /// The comment of the type explains `here` and `there`.
+    /// See the type's documentation for `local` and `remote`.
     pub fn new(here: Arc<dyn LeaderLeases>, there: Arc<dyn LeaderLeases>, turnover: Turnover, request_timeout: Duration) -> Arc<Self> {
         Arc::new(Self { here, there, turnover, request_timeout, gathered: Mutex::default() })
     }
 
-    /// Returns what callers use. Its calls keep `self` alive, because they outlive the caller
-    /// that made them.
+    /// Returns the handle for callers. Its RPCs keep `self` alive, because they outlive the caller
+    /// that started them.
     pub fn leader_leases(self: &Arc<Self>) -> Arc<dyn LeaderLeases> {
         Arc::new(Routed(self.clone()))
     }
 
-    /// Waits for a leader's answer, here or there, as long as no other one leads.
-    async fn answer<T>(&self, known: Known, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    /// Waits for a local or remote leader's response, unless the leader changes first.
+    async fn unless_leader_changes<T>(&self, known: Known, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.turnover.unless_replaced(known, asked).await.unwrap_or(Err(Error::NotLeader))
     }
 
@@ -89,7 +87,7 @@ impl LeaseRouting {
         let (mut pause, mut failure) = (RETRY, NoRenewal::NoLeader);
         loop {
             let known = self.turnover.known();
-            match self.answer(known, self.here.renew(ids.clone(), until)).await {
+            match self.unless_leader_changes(known, self.here.renew(ids.clone(), until)).await {
                 Err(Error::NotLeader) => {}
                 answer => return answer,
             }
@@ -125,26 +123,26 @@ impl LeaseRouting {
         Ok(receiver)
     }
 
-    /// Carries what has gathered to the leader, until nothing is left.
+    /// Forwards batches to the leader until the queue is empty.
     async fn call(self: Arc<Self>) {
         while let Some(questions) = self.next_call() {
             let ids: Vec<i64> = questions.iter().flat_map(|question| question.ids.iter().copied()).collect();
-            let asked = ids.len();
-            let renewed = self.answer(self.turnover.known(), self.there.renew(ids, Until::Soon));
+            let count = ids.len();
+            let renewed = self.unless_leader_changes(self.turnover.known(), self.there.renew(ids, Until::Soon));
             let mut result = match tokio::time::timeout(self.request_timeout, renewed).await {
-                Ok(Ok(answers)) if answers.len() == asked => Ok(answers.into_iter()),
+                Ok(Ok(answers)) if answers.len() == count => Ok(answers.into_iter()),
                 Ok(Err(Error::Timeout)) | Err(_) => Err(NoRenewal::Timeout),
                 Ok(_) => Err(NoRenewal::NoLeader),
             };
             for Question { ids, asker } in questions {
                 let answers = result.as_mut().map(|answers| answers.take(ids.len()).collect()).map_err(|failure| *failure);
-                // An error means that nobody waits for this answer any more.
+                // An error means that the caller is gone.
                 let _ = asker.send(answers);
             }
         }
     }
 
-    /// Takes the questions for the next call; `None` ends the caller.
+    /// Takes the next batch; on `None` the forwarding task must exit.
     fn next_call(&self) -> Option<Vec<Question>> {
         let mut gathered = self.gathered.lock();
         let (mut questions, mut ids) = (Vec::new(), 0);
@@ -167,11 +165,11 @@ impl LeaseRouting {
         let attempts = async {
             loop {
                 let known = self.turnover.known();
-                match self.answer(known, self.here.time_to_live(id, keys)).await {
+                match self.unless_leader_changes(known, self.here.time_to_live(id, keys)).await {
                     Err(Error::NotLeader) => {}
                     answer => return answer,
                 }
-                match self.answer(known, self.there.time_to_live(id, keys)).await {
+                match self.unless_leader_changes(known, self.there.time_to_live(id, keys)).await {
                     Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.turnover.pause(known, RETRY).await,
                     answer => return answer,
                 }
@@ -195,7 +193,7 @@ impl LeaderLeases for Routed {
     }
 }
 
-/// Stands for a leader that can't be reached: it answers everything with [`Error::NoLeader`].
+/// An unreachable leader: every request fails with [`Error::NoLeader`].
 pub struct NoLink;
 
 impl LeaderLeases for NoLink {
@@ -212,8 +210,8 @@ mod tests {
     use super::*;
     use tokio::sync::watch;
 
-    /// Answers twice the id after a while; 13 is always about to end, and the first
-    /// `fail` calls fail.
+    /// Returns twice the id after a delay. Lease 13 is always expiring, and the first `fail` calls
+    /// fail.
     #[derive(Default)]
     struct Leader {
         calls: Mutex<Vec<usize>>,
@@ -222,7 +220,7 @@ mod tests {
 
     impl LeaderLeases for Leader {
         fn renew(&self, ids: Vec<i64>, until: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
-            assert_eq!(until, Until::Soon, "nobody waits for the leases of others");
+            assert_eq!(until, Until::Soon, "a batch never waits for expired leases");
             let number = {
                 let mut calls = self.calls.lock();
                 calls.push(ids.len());
@@ -259,7 +257,7 @@ mod tests {
         LeaseRouting::new(Arc::new(Follower), there, turnover, Duration::from_secs(7)).leader_leases()
     }
 
-    /// Member 1 hangs. Member 2 refuses until its first entry, of term 2, is applied.
+    /// Member 1 hangs. Member 2 rejects requests until its first entry, of term 2, is applied.
     struct Successor {
         leader: watch::Sender<u64>,
         term: watch::Sender<u64>,
@@ -295,9 +293,9 @@ mod tests {
             }
         };
         let (renewed, left, ()) = futures::join!(renew(&routed, 1), routed.time_to_live(1, false), election);
-        assert_eq!(renewed.expect("the successor answers"), Some(5));
-        assert!(left.expect("the successor answers").is_some());
-        assert_eq!(begun.elapsed(), 2 * step, "the clock is paused, so this counts pauses only");
+        assert_eq!(renewed.expect("the successor responds"), Some(5));
+        assert!(left.expect("the successor responds").is_some());
+        assert_eq!(begun.elapsed(), 2 * step, "time is paused, so only delays count");
     }
 
     async fn renew(routed: &Arc<dyn LeaderLeases>, id: i64) -> Result<Option<i64>, Error> {
@@ -312,10 +310,10 @@ mod tests {
         let answers = futures::future::join_all(all).await;
         for (n, answer) in answers.into_iter().enumerate() {
             let twice = 2 * (n as i64 + 100);
-            assert_eq!(answer.expect("the leader answers"), [Some(twice), Some(-twice)]);
+            assert_eq!(answer.expect("the leader responds"), [Some(twice), Some(-twice)]);
         }
         assert!(leader.calls.lock().len() <= 2, "{:?}", leader.calls.lock());
-        assert!(routed.time_to_live(1, false).await.expect("the leader answers").is_some());
+        assert!(routed.time_to_live(1, false).await.expect("the leader responds").is_some());
     }
 
     #[tokio::test(start_paused = true)]
@@ -326,10 +324,10 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(100)).await;
             for _ in 0..20 {
                 let begun = Instant::now();
-                assert_eq!(renew(&routed, 1).await.expect("the leader answers"), Some(2));
+                assert_eq!(renew(&routed, 1).await.expect("the leader responds"), Some(2));
                 assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
             }
-            assert_eq!(routed.renew(vec![1, 13, 2], Until::First).await.expect("the leader answers"), [Some(2), None, Some(4)]);
+            assert_eq!(routed.renew(vec![1, 13, 2], Until::First).await.expect("the leader responds"), [Some(2), None, Some(4)]);
         };
         let (late, ()) = futures::join!(late, healthy);
         assert!(late.iter().all(|answer| matches!(answer, Err(Error::Timeout))));

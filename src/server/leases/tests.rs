@@ -1,4 +1,4 @@
-//! Tests what the clock promises, with tokio's paused time and a simulated log.
+//! Tests the lease clock's guarantees, with tokio's paused time and a simulated log.
 
 mod checkpoints;
 mod leaders;
@@ -10,27 +10,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 const ELECTION: Duration = Duration::from_secs(1);
 
-/// State, leadership and log in one.
+/// Fake state, leadership and log.
 #[derive(Default)]
 struct Cluster {
     leases: Mutex<BTreeMap<i64, state::Lease>>,
-    /// How many grants there were.
+    /// Number of grants so far.
     grants: AtomicU64,
     term: Mutex<Term>,
-    /// No quorum is heard: nothing is accepted, and what was accepted before is applied later.
+    /// No quorum: new proposals are rejected, and earlier ones are applied later.
     unheard: AtomicBool,
     /// (term, command) as proposed.
     log: Mutex<Vec<(u64, proposal::Command)>>,
-    /// Proposals end without an answer; they are in the log, but nothing applies them.
+    /// Proposals time out; they are in the log but not applied.
     stuck: AtomicBool,
     lost: Mutex<Vec<proposal::Command>>,
-    /// There are more requests than can be taken.
+    /// Proposals are rejected with `TooManyRequests`.
     busy: AtomicBool,
-    /// This is the only member.
+    /// The cluster has a single member.
     alone: AtomicBool,
-    /// One member is of an older release.
+    /// One member runs an older release.
     old_member: AtomicBool,
-    /// Whether nothing is applied here any more.
+    /// Local apply is stalled.
     behind: AtomicBool,
     confirmed: AtomicUsize,
     in_flight: AtomicUsize,
@@ -46,7 +46,7 @@ impl Cluster {
     fn lead(&self, term: u64) {
         *self.term.lock() = Term { number: term, ours: true };
     }
-    /// Somebody else leads now.
+    /// Another member becomes the leader.
     fn depose(&self) {
         let mut term = self.term.lock();
         *term = Term { number: term.number + 1, ours: false };
@@ -178,7 +178,7 @@ impl Scene {
         Ok(self.renew_all(vec![id]).await?[0])
     }
     async fn renew_all(&self, ids: Vec<i64>) -> Result<Vec<i64>, Error> {
-        Ok(self.leases.renew(ids, Until::All).await?.into_iter().map(|ttl| ttl.expect("all are answered for")).collect())
+        Ok(self.leases.renew(ids, Until::All).await?.into_iter().map(|ttl| ttl.expect("every lease has a result")).collect())
     }
     async fn left(&self, id: i64) -> i64 {
         self.leases.time_to_live(id, false).await.expect("leads").expect("exists").ttl_secs
@@ -219,7 +219,7 @@ async fn the_list_holds_what_there_is_soonest_end_first() {
     for (id, ttl_secs) in [(1, 30), (2, 10), (3, 20)] {
         scene.grant(id, ttl_secs);
     }
-    // Revoked by a client: the clock isn't told.
+    // Revoked by a client: the clock is not notified.
     scene.cluster.leases.lock().remove(&3);
     assert_eq!(scene.leases.by_remaining(), Some(vec![2, 1]));
 }
@@ -237,7 +237,7 @@ async fn keep_alives_never_touch_the_log() {
     after(1.5).await;
     let asked = scene.leases.time_to_live(7, false).await.expect("leads").expect("exists");
     assert_eq!((asked.ttl_secs, asked.granted_ttl_secs), (3, 5));
-    assert!(scene.leases.clock.lock().ends.len() < 100, "stale ends are swept");
+    assert!(scene.leases.clock.lock().ends.len() < 100, "stale heap entries are dropped");
 }
 
 #[tokio::test(start_paused = true)]
@@ -251,17 +251,17 @@ async fn alone_it_renews_at_once_what_waits_for_nothing() {
         after(3.0).await;
         assert_eq!(scene.leases.renew_at_once(7), Some(5));
     }
-    assert_eq!(scene.leases.renew_at_once(8), Some(0), "there is none");
+    assert_eq!(scene.leases.renew_at_once(8), Some(0), "no such lease");
     assert_eq!(scene.cluster.confirmed.load(Ordering::SeqCst), 0);
     scene.grant(9, 1000);
     scene.cluster.leases.lock().get_mut(&9).expect("granted").remaining_ttl_secs = 700;
     scene.cluster.lead(2);
     assert_eq!(scene.leases.renew_at_once(9), None, "the clock isn't set for this term");
     after(1.0).await;
-    assert_eq!(scene.leases.renew_at_once(9), None, "its rest is in the log");
+    assert_eq!(scene.leases.renew_at_once(9), None, "it has a checkpoint");
     scene.cluster.stuck.store(true, Ordering::SeqCst);
     after(8.0).await;
-    assert_eq!(scene.leases.renew_at_once(7), None, "it ends");
+    assert_eq!(scene.leases.renew_at_once(7), None, "it has expired");
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,7 +282,7 @@ async fn a_decided_end_makes_keep_alives_wait_and_is_tried_again() {
     scene.cluster.stuck.store(true, Ordering::SeqCst);
     after(5.6).await;
     assert!(scene.cluster.alive(7));
-    assert!(matches!(scene.renew(7).await, Err(Error::Timeout)), "never renewed once decided");
+    assert!(matches!(scene.renew(7).await, Err(Error::Timeout)), "never renewed once expired");
     scene.cluster.stuck.store(false, Ordering::SeqCst);
     let renewed = scene.renew(7).await.expect("leads");
     assert_eq!(renewed, 0);
@@ -314,12 +314,12 @@ async fn checkpoints_bound_what_leader_changes_add() {
     after(301.0).await;
     let remaining = |scene: &Scene| scene.cluster.leases.lock()[&7].remaining_ttl_secs;
     assert_eq!(remaining(&scene), 699, "a leader adds a second");
-    // The next leader counts on from there.
+    // The next leader resumes from the checkpoint.
     scene.cluster.lead(2);
     after(1.0).await;
     let asked = scene.leases.time_to_live(7, false).await.expect("leads").expect("exists");
     assert!((699..=701).contains(&asked.ttl_secs), "{asked:?}");
-    // A keep-alive takes it out of the log before it is answered.
+    // A keep-alive clears the checkpoint before it is acknowledged.
     let before = scene.cluster.log.lock().len();
     assert_eq!(scene.renew(7).await.expect("leads"), 1000);
     assert_eq!((remaining(&scene), scene.cluster.log.lock().len()), (0, before + 1));
@@ -351,8 +351,8 @@ async fn many_ids_are_answered_in_order() {
     assert_eq!(scene.leases.by_remaining(), Some(vec![1, 2]));
 }
 
-/// Many leases end together while the followers are about to fall silent: some revokes are in the
-/// log then, others wait for their turn.
+/// Many leases expire just before quorum is lost: some revokes are in the log by then, others are
+/// queued.
 #[tokio::test(start_paused = true)]
 async fn no_answered_keep_alive_is_followed_by_an_early_end() {
     for silence in [0.1, 0.4, 0.6, 1.3] {
@@ -372,10 +372,10 @@ async fn no_answered_keep_alive_is_followed_by_an_early_end() {
             if ttl_secs > 0 {
                 promised += 1;
                 tokio::time::sleep_until(begun + Duration::from_millis(1990)).await;
-                assert!(scene.cluster.alive(id), "{ttl_secs} seconds were promised, {silence} s of silence");
+                assert!(scene.cluster.alive(id), "a TTL of {ttl_secs} s was acknowledged after {silence} s without a quorum");
             }
         }
-        assert_eq!(promised, 0, "their time was over");
+        assert_eq!(promised, 0, "all had expired");
     }
 }
 
@@ -391,7 +391,7 @@ async fn a_refused_revoke_is_proposed_again_soon() {
         after(0.1).await;
         scene.cluster.busy.store(false, Ordering::SeqCst);
     });
-    assert_eq!(renewed.expect("leads"), 0, "its time was over");
+    assert_eq!(renewed.expect("leads"), 0, "it had expired");
     assert!(!scene.cluster.alive(7));
 }
 
@@ -401,8 +401,8 @@ async fn a_lease_that_has_the_id_of_an_ended_one_lives_on() {
     after(0.1).await;
     (0..200).for_each(|id| scene.grant(id + 1, 2));
     after(2.405).await;
-    // A client revokes the leases and grants their ids anew, while the clock's own revokes wait
-    // behind many others.
+    // A client revokes the leases and reuses their ids while the clock's own revokes are still
+    // queued.
     for id in 1..=200 {
         if scene.cluster.leases.lock().remove(&id).is_some() {
             scene.grant(id, 60);
@@ -410,12 +410,12 @@ async fn a_lease_that_has_the_id_of_an_ended_one_lives_on() {
     }
     let granted = scene.cluster.leases.lock().len();
     after(30.0).await;
-    // Sixteen were on their way: their revokes come after the grants.
+    // Sixteen revokes were in flight; they are applied after the grants.
     assert_eq!(scene.cluster.leases.lock().len(), granted);
 }
 
-/// Keep-alives come in bundles from followers. One lease waits for its revoke, the other's answer
-/// must not grow old by it.
+/// Followers forward keep-alives in batches. While one lease waits for its revoke, the other's
+/// renewal must not go stale.
 #[tokio::test(start_paused = true)]
 async fn what_is_answered_late_is_renewed_late() {
     let scene = Scene::leading();
@@ -431,11 +431,11 @@ async fn what_is_answered_late_is_renewed_late() {
     });
     assert_eq!(answers.expect("leads"), [0, 2]);
     let asked = scene.leases.time_to_live(8, false).await.expect("leads").expect("exists");
-    assert!(asked.ttl_secs >= 1, "two seconds since the answer aren't over: {asked:?}");
+    assert!(asked.ttl_secs >= 1, "the TTL counts from the response: {asked:?}");
 }
 
-/// Nobody waits for the leases of others: neither those in one question, nor a healthy one
-/// while thousands end.
+/// No head-of-line blocking: neither within one batch, nor for a healthy lease while thousands
+/// expire.
 #[tokio::test(start_paused = true)]
 async fn those_that_end_do_not_hold_up_the_others() {
     let scene = Scene::leading();
@@ -454,8 +454,7 @@ async fn those_that_end_do_not_hold_up_the_others() {
     assert!(scene.renew_all(late).await.expect("leads").iter().all(|ttl| *ttl == 0));
 }
 
-/// While a member of an older release is there, a revoke ends whichever lease has the id,
-/// as it always did.
+/// While a member runs an older release, a revoke applies to whichever lease has the id.
 #[tokio::test(start_paused = true)]
 async fn a_grant_is_named_only_if_all_members_know_what_that_means() {
     for old in [false, true] {

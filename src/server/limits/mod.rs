@@ -1,14 +1,14 @@
-//! The limits that each member keeps for its own clients. They are looked at before anything is
-//! proposed, and whoever exceeds one is refused at once.
+//! Rate and concurrency limits, which each member enforces for its own clients. They are checked
+//! before proposing, and a request over a limit is rejected immediately.
 //!
-//! | limit | looked at by |
+//! | limit | enforced by |
 //! |---|---|
-//! | writes in a second | `src/grpc/kv.rs` |
-//! | calls in flight | `src/grpc/front/in_flight.rs` |
-//! | size | all members, when they apply an entry: `storage/src/apply/size.rs` |
+//! | writes per second | `src/grpc/kv.rs` |
+//! | requests in flight | `src/grpc/front/in_flight.rs` |
+//! | size | all members, at apply time: `storage/src/apply/size.rs` |
 //!
-//! What they are is in the replicated state. Here is what of them is used now. As long as there are
-//! no limits, whoever asks pays for one relaxed load.
+//! The limits are defined in the replicated state; this module tracks their current usage. Without
+//! limits a check costs one relaxed load.
 
 mod rate;
 
@@ -26,22 +26,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// What is used of all limits.
+/// Tracks the usage of all limits.
 pub struct Limiter {
     state: Arc<State>,
     meters: RwLock<Arc<Meters>>,
 }
 
-/// What is used of the limits of one edition (`rusd_storage::limits::Limits::edition`).
+/// The meters for one version of the limits (`rusd_storage::limits::Limits::edition`).
 #[derive(Default)]
 struct Meters {
     edition: u64,
     all: BTreeMap<Exceeded, Arc<Meter>>,
-    /// Those for writes once more, to find them by a key.
+    /// The write-rate meters again, indexed by key prefix.
     writes: Prefixes<Arc<Meter>>,
 }
 
-/// What is used of one limit.
+/// Usage of one limit.
 struct Meter {
     most: AtomicU64,
     in_flight: AtomicU64,
@@ -54,20 +54,20 @@ impl Meter {
     }
 }
 
-/// A limit, and what is used of it.
+/// A limit and its current usage.
 pub struct Used {
     /// Which limit.
     pub limit: Exceeded,
-    /// How much there may be.
+    /// The configured maximum.
     pub most: u64,
-    /// Bytes, writes in the last second, or calls in flight.
+    /// Bytes, writes in the last second, or requests in flight.
     pub used: u64,
 }
 
-/// A call in flight. It ends when this is dropped.
+/// Counts one request as in flight until dropped.
 pub struct InFlight(Arc<Meter>);
 
-/// What a call takes of the limits for its client and its user.
+/// A request's permits for its client's and its user's limit.
 pub type Places = [Option<InFlight>; 2];
 
 impl Drop for InFlight {
@@ -77,7 +77,7 @@ impl Drop for InFlight {
 }
 
 impl Limiter {
-    /// Keeps the limits of this state.
+    /// Enforces the limits defined in `state`.
     pub fn new(state: Arc<State>) -> Self {
         Self { state, meters: RwLock::default() }
     }
@@ -93,7 +93,7 @@ impl Limiter {
         self.has_any() && self.meters().all.range(first..).next().is_some_and(|(limit, _)| limit.kind == kind)
     }
 
-    /// The meters of the limits that hold now. Those of limits that were there before go on.
+    /// Returns the meters of the current limits. Limits that already existed keep their meters.
     fn meters(&self) -> Arc<Meters> {
         let edition = self.state.limits().edition();
         let known = self.meters.read().clone();
@@ -117,10 +117,10 @@ impl Limiter {
         current.clone()
     }
 
-    /// Lets a command pass, unless it puts keys that were written too often in the last second.
+    /// Admits a command, unless its puts exceed a write-rate limit.
     ///
     /// # Errors
-    /// There were.
+    /// The limit that is exceeded.
     pub fn admit(&self, command: &Command) -> Result<(), Exceeded> {
         if !self.has_any() {
             return Ok(());
@@ -138,20 +138,20 @@ impl Limiter {
         Ok(())
     }
 
-    /// Begins a call of a user or a client; nothing if there is no limit for it.
+    /// Admits a request of a user or client. Returns `None` if no limit applies.
     ///
     /// # Errors
-    /// Too many are in flight.
+    /// Too many requests are in flight.
     pub fn begin(&self, kind: Kind, name: &str) -> Result<Option<InFlight>, Exceeded> {
         let limit = Exceeded { kind, name: Bytes::copy_from_slice(name.as_bytes()) };
         let Some(meter) = self.meters().all.get(&limit).cloned() else { return Ok(None) };
         let before = meter.in_flight.fetch_add(1, Ordering::Relaxed);
-        // It ends at once if it is refused.
+        // Dropped immediately if the request is rejected.
         let call = InFlight(meter);
         if before < call.0.most.load(Ordering::Relaxed) { Ok(Some(call)) } else { Err(limit) }
     }
 
-    /// All limits, and what is used of them.
+    /// All limits and their usage.
     pub fn used(&self) -> Vec<Used> {
         let (meters, store, now) = (self.meters(), self.state.store(), Instant::now());
         let used = |(limit, meter): (&Exceeded, &Arc<Meter>)| Used {
@@ -167,8 +167,8 @@ impl Limiter {
     }
 }
 
-/// What a command writes below each prefix that it touches. Nobody knows yet which branch of a
-/// transaction will run, so the one with more writes counts.
+/// Counts a command's writes under each prefix. It is not known yet which branch of a transaction
+/// will run, so the one with more writes counts.
 fn writes<T>(prefixes: &Prefixes<T>, command: &Command) -> BTreeMap<usize, Writes> {
     let mut writes = BTreeMap::new();
     if !prefixes.is_empty() {

@@ -1,10 +1,10 @@
-//! How many writes there may be in a second.
+//! Token bucket for write-rate limits.
 
 use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What somebody wants to write.
+/// The writes of one request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writes {
     /// Puts and deletions.
@@ -13,25 +13,25 @@ pub struct Writes {
     pub has_puts: bool,
 }
 
-/// A bucket that holds the writes of one second, and is filled again in one. A transaction with
-/// more writes than that passes if the bucket is full, and whoever comes next waits the longer.
-/// Deletions pass even if it is empty, and take what there is.
+/// Holds one second's worth of writes and refills in one second. A larger transaction is admitted
+/// if the bucket is full, and leaves a debt that delays later writes. Deletions are always
+/// admitted, and take whatever tokens there are.
 #[derive(Debug)]
 pub struct Rate {
-    /// Less than nothing after a large transaction.
+    /// Negative after a large transaction.
     left: f64,
     at: Instant,
-    /// The writes since the second began that `began` tells, and those of the one before.
+    /// Writes in the second that started at `began`, and in the previous second.
     now: u64,
     before: u64,
     began: Instant,
 }
 
-/// What some writes have cost.
+/// The cost of admitted writes.
 #[derive(Debug)]
 pub struct Taken {
     count: u64,
-    /// What has left the bucket, which for deletions may be less.
+    /// Tokens taken, which for deletions may be less than `count`.
     part: f64,
 }
 
@@ -41,8 +41,7 @@ impl Rate {
         Self { left: f64::INFINITY, at: now, now: 0, before: 0, began: now }
     }
 
-    /// Takes so many writes out if they may be made now, and returns what it has taken. `most` is
-    /// how many there may be in a second.
+    /// Takes tokens for these writes if they are admitted at a rate of `per_second`.
     pub fn take(&mut self, most: u64, Writes { count, has_puts }: Writes, now: Instant) -> Option<Taken> {
         let (most, wanted) = (most as f64, count as f64);
         self.left = (self.left + now.saturating_duration_since(self.at).as_secs_f64() * most).min(most);
@@ -58,13 +57,13 @@ impl Rate {
         Some(Taken { count, part })
     }
 
-    /// Puts back what was taken for writes that weren't made, since they exceed another limit.
+    /// Returns the tokens of writes that another limit rejected.
     pub fn put_back(&mut self, taken: Taken) {
         self.left += taken.part;
         self.now = self.now.saturating_sub(taken.count);
     }
 
-    /// How many writes there were in the last whole second.
+    /// Number of writes in the last full second.
     pub fn lately(&mut self, now: Instant) -> u64 {
         self.turn(now);
         self.before
@@ -109,7 +108,7 @@ mod tests {
         let mut passed = |from: u64, to: u64| {
             (from..to).filter(|millis| passes(&mut rate, 200, puts(1), begin + Duration::from_millis(*millis))).count()
         };
-        // One second's worth is there from the start. Fractions may cost one write.
+        // The bucket starts full. Rounding may cost one write.
         for (from, to, expected) in [(0, 1000, 400), (1000, 3000, 400), (9000, 10_000, 400)] {
             assert!((expected - 2..=expected).contains(&passed(from, to)), "{from}");
         }
@@ -127,7 +126,7 @@ mod tests {
         rate.put_back(taken);
         assert!(passes(&mut rate, 100, puts(100), at(4000)));
         assert_eq!((rate.lately(at(5000)), rate.lately(at(9000))), (100, 0));
-        assert!(!passes(&mut rate, 0, puts(1), at(9000)), "no writes are none");
+        assert!(!passes(&mut rate, 0, puts(1), at(9000)), "a limit of 0 admits no puts");
     }
 
     #[test]
@@ -137,7 +136,7 @@ mod tests {
         let (mut rate, deletion) = (Rate::new(begin), Writes { count: 1, has_puts: false });
         assert!((0..250).all(|_| passes(&mut rate, 100, deletion, at(0))));
         assert!(!passes(&mut rate, 100, puts(1), at(0)), "they took all");
-        assert!(passes(&mut rate, 100, puts(1), at(20)), "nobody waits for more than was left");
+        assert!(passes(&mut rate, 100, puts(1), at(20)), "deletions leave no debt");
         assert!(passes(&mut rate, 0, deletion, at(20)));
     }
 }

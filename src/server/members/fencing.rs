@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Pause between two checks while a peer rejects this member.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs until this member is fenced. It must be cancelled when consensus ends.
+/// Runs until this member is fenced. Must be cancelled when consensus stops.
 pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
     let (links, timeouts) = (consensus.links(), consensus.timeouts());
     let mut changed = links.rejections.subscribe();
@@ -42,7 +42,8 @@ pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
         if let Some(why) = fenced {
             return links.expelled.set(why);
         }
-        // A peer that isn't pinged can't withdraw its rejection. It repeats it with its next call.
+        // A peer that is not pinged cannot withdraw its rejection, so drop it. The peer's next RPC
+        // repeats it.
         rejections.peers().filter(|id| links.table.urls(*id).is_empty()).for_each(|id| links.set_rejection(id, None));
         let _ = tokio::time::timeout(POLL_INTERVAL, changed.changed()).await;
     }

@@ -1,11 +1,11 @@
-//! The leader's part: one change at a time, checked against exactly the membership
-//! that it replaces.
+//! Membership changes on the leader: one at a time, each validated against exactly the membership
+//! it replaces.
 //!
-//! What is in effect and what is applied must be the same thing when a change is checked. Otherwise
-//! an earlier change, perhaps of an earlier leader, is still on its way and must be waited for.
-//! Openraft then accepts the entry only if that membership is still in effect and the term hasn't
-//! changed. So when the entry is applied, the records are those it was checked against, and it
-//! can't be rejected after openraft has taken up its voters.
+//! The effective and the applied membership must be equal when a change is validated. Otherwise an
+//! earlier change, possibly from an earlier leader, is in flight and must finish first. openraft
+//! then accepts the entry only if that membership and the term are unchanged. So at apply time the
+//! member records are those that were validated, and the entry cannot be rejected after openraft
+//! has adopted its voters.
 
 use super::Members;
 use crate::server::Error;
@@ -17,17 +17,17 @@ use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{Carries, ChangeMember, Encoded, MemberRecord, proposal};
 use std::time::Duration;
 
-/// Pause between two looks at something that is about to happen.
+/// Polling interval while waiting for an earlier change.
 const POLL: Duration = Duration::from_millis(5);
-/// How many bytes the peer URLs of all members may have together.
+/// Maximum total size of all members' peer URLs.
 const PEER_URLS_BYTES_MAX: usize = 1 << 20;
 
-/// Why a change wasn't made.
+/// Why a change failed.
 #[derive(Debug)]
 pub(super) enum ChangeFailure {
-    /// A check refused the change.
+    /// Validation rejected the change.
     Refused(Error),
-    /// The entry wasn't appended, or its fate is unknown.
+    /// The entry was not appended, or its outcome is unknown.
     Append(AppendFailure),
 }
 
@@ -44,7 +44,7 @@ impl From<AppendFailure> for ChangeFailure {
 }
 
 impl Members {
-    /// Makes a change that another member asks for.
+    /// Executes a change forwarded by another member.
     pub async fn change_for(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse {
         use pb::ChangeRefusal as R;
         let refuse = |refusal: R| pb::ChangeMemberResponse { refusal: refusal as i32, members: Vec::new() };
@@ -54,7 +54,7 @@ impl Members {
                 _ => return refuse(R::ChangeMemberNotFound),
             },
             Err(unfit) => {
-                tracing::warn!(%unfit, "a peer asked for a membership change that can't be made");
+                tracing::warn!(%unfit, "rejected an invalid membership change from a peer");
                 return refuse(R::ChangeMemberNotFound);
             }
         };
@@ -67,7 +67,7 @@ impl Members {
         }
     }
 
-    /// Makes the change; returns the members after it, once it is applied here.
+    /// Executes the change and returns the resulting members once it is applied locally.
     pub(super) async fn make(&self, change: &ChangeMember, proposal: Encoded, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
         if let Some(Change::Remove(id)) = &change.change
             && *id == self.me
@@ -104,7 +104,7 @@ impl Members {
         }
     }
 
-    /// Gives a pending voter its vote if a removal needs it. Returns whether it has.
+    /// Promotes a pending voter if a removal requires it. Returns whether it did.
     async fn promote_before(&self, change: &ChangeMember) -> Result<bool, ChangeFailure> {
         let Some(Change::Remove(id)) = &change.change else { return Ok(false) };
         if self.strict {
@@ -113,8 +113,8 @@ impl Members {
         Ok(self.promote_due(&|_| false, Some(*id)).await?)
     }
 
-    /// Returns the change as it is appended: a new voter votes at once if that leaves the quorum as
-    /// it is.
+    /// Returns the change to append: a new voter skips the pending state if that leaves the quorum
+    /// size unchanged.
     fn without_pending(&self, change: &ChangeMember, encoded: &Encoded) -> Result<(ChangeMember, Encoded), Error> {
         match &change.change {
             Some(Change::Add(record)) if record.pending_voter && self.judge(&|_| true, |view| view.vote_is_free()) => {
@@ -128,8 +128,8 @@ impl Members {
         }
     }
 
-    /// Returns the term this member leads and the membership in effect, once that membership
-    /// is applied here.
+    /// Returns this leader's term and the effective membership, once that membership is applied
+    /// locally.
     pub(super) async fn settled(&self) -> Result<(u64, Effective), AppendFailure> {
         loop {
             let status = self.consensus.status();
@@ -145,7 +145,7 @@ impl Members {
         }
     }
 
-    /// Whether the state is already as the change would make it.
+    /// Whether the state already reflects the change.
     pub(super) fn is_made(&self, change: &ChangeMember) -> bool {
         let members = self.state.members();
         let record = |id: u64| members.iter().find(|record| record.id == id);
@@ -158,8 +158,8 @@ impl Members {
         }
     }
 
-    /// Makes etcd's checks in etcd's order. The asked member has made the strict ones by its own
-    /// links. They are repeated here, because its view may be old.
+    /// Runs etcd's checks in etcd's order. The receiving member has run the strict checks against
+    /// its own connections; they are repeated here because its view may be stale.
     async fn check(&self, change: &ChangeMember, members: &[MemberRecord]) -> Result<(), Error> {
         let linked = |id| self.linked_for(id).is_some();
         match &change.change {
@@ -185,8 +185,7 @@ impl Members {
             }
             Some(Change::Promote(id)) => self.check_promotion(*id, members, change).await,
             Some(Change::Update(_)) => Ok(self.state.would_change(change)?),
-            // This change is never proposed: a survivor writes it into its own log
-            // (`--force-new-cluster`).
+            // Never proposed: a surviving member writes it to its own log (`--force-new-cluster`).
             Some(Change::KeepOnly(_)) | None => Err(Rejection::MemberNotFound.into()),
         }
     }
@@ -206,7 +205,7 @@ impl Members {
 
     async fn check_promotion(&self, id: u64, members: &[MemberRecord], change: &ChangeMember) -> Result<(), Error> {
         let record = members.iter().find(|record| record.id == id).ok_or(Rejection::MemberNotFound)?;
-        // Who votes already is refused for that below, whether it is up or not.
+        // A member that is already a voter is rejected below, whether or not it is up.
         if record.is_learner && !self.is_ready(record).await? {
             return Err(Error::LearnerNotReady);
         }
@@ -220,8 +219,8 @@ impl Members {
         Ok(self.state.would_change(change)?)
     }
 
-    /// Hands leadership over before this member is removed. The next leader removes it, so that
-    /// nobody sees a gap, and the asker tries again there.
+    /// Transfers leadership before this member is removed, to avoid an availability gap. The caller
+    /// retries on the next leader, which performs the removal.
     async fn leave_the_lead(&self, change: &ChangeMember, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
         {
             let _one_at_a_time = self.changing.lock().await;
@@ -233,18 +232,18 @@ impl Members {
             self.check(change, &self.state.members()).await?;
         }
         let to = match self.hand_over.to_best(self.consensus.timeouts().round_trip).await {
-            // The hand-over may be under way, and then this member no longer leads. Either way
-            // nothing was changed, so the asker tries again.
+            // The transfer may be in progress, in which case this member is not the leader. Either
+            // way nothing changed, so the caller retries.
             Err(Error::TimeoutLeaderTransfer | Error::NotLeader) => return Err(AppendFailure::NotLeader.into()),
             to => to?,
         };
-        tracing::info!(to = format!("{to:x}"), "handed leadership over before this member is removed");
+        tracing::info!(to = format!("{to:x}"), "transferred leadership before this member's removal");
         Err(AppendFailure::NotLeader.into())
     }
 }
 
-/// Returns what the change puts into effect. The membership is replicated as a whole, and stands at
-/// the head of each snapshot, so it must not outgrow a message.
+/// Computes the new membership. It is replicated as a whole and heads every snapshot, so it must
+/// fit in one message.
 fn next(change: &ChangeMember, mut effective: Effective) -> Result<Next, Error> {
     if let Some(Change::Add(record) | Change::Update(record)) = &change.change {
         let others = effective.peer_urls.iter().filter(|(id, _)| **id != record.id).flat_map(|(_, urls)| urls);
@@ -275,7 +274,7 @@ fn next(change: &ChangeMember, mut effective: Effective) -> Result<Next, Error> 
 
 fn describe(change: &ChangeMember) -> String {
     match &change.change {
-        Some(Change::Add(record)) if record.pending_voter => format!("added {:x}, to vote once it has caught up", record.id),
+        Some(Change::Add(record)) if record.pending_voter => format!("added pending voter {:x}, to vote once it has caught up", record.id),
         Some(Change::Add(record)) if !record.is_learner => format!("added voter {:x}", record.id),
         Some(Change::Add(record)) => format!("added learner {:x}", record.id),
         Some(Change::Remove(id)) => format!("removed {id:x}"),
@@ -297,8 +296,8 @@ fn refusal_of(error: &Error) -> pb::ChangeRefusal {
         Error::LearnerNotReady => R::ChangeLearnerNotReady,
         Error::NotEnoughStarted => R::ChangeNotEnoughStarted,
         Error::Unhealthy => R::ChangeUnhealthy,
-        // Members of older releases take a number that they don't know for success, so this refusal
-        // has no number of its own.
+        // Older releases treat an unknown enum value as success, so this rejection has no value of
+        // its own.
         Error::RequestTooLarge => R::ChangeUnhealthy,
         Error::NotLeader | Error::NoLeader | Error::LeaderChanged => R::ChangeNotLeader,
         _ => R::ChangeUnknown,
@@ -320,6 +319,6 @@ mod tests {
         assert!(next(&add(1000), effective(PEER_URLS_BYTES_MAX - 1100)).is_ok());
         assert!(matches!(next(&add(1001), effective(PEER_URLS_BYTES_MAX - 1100)), Err(Error::RequestTooLarge)));
         let shorter = ChangeMember { change: Some(Change::Update(record(1, 100))) };
-        assert!(next(&shorter, effective(PEER_URLS_BYTES_MAX)).is_ok(), "what it replaces doesn't count");
+        assert!(next(&shorter, effective(PEER_URLS_BYTES_MAX)).is_ok(), "the replaced URLs don't count");
     }
 }

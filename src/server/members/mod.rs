@@ -1,17 +1,16 @@
-//! Membership changes: asked on any member, made by the leader, one at a time.
+//! Membership changes: requested on any member and executed by the leader, one at a time.
 //!
 //! ```text
-//! asked member: may it be (strict check, by its own links)? -> register a waiter, encode
-//!               -> leader here? leader::make; elsewhere? ChangeMember
-//! leader:       another change under way? wait -> check against what is applied
-//!               -> one entry: command and membership
-//! asked member: answers when it has itself applied the entry, or the leader says that it is made
-//!               and this member is the one removed
+//! receiving member: strict reconfiguration check -> register a waiter, encode
+//!                   -> leader is local? execute_change; remote? ChangeMember RPC
+//! leader:           wait for any earlier change -> validate against the applied state
+//!                   -> one entry with both the command and the membership
+//! receiving member: responds once it has applied the entry, or, if it is the member being
+//!                   removed, once the leader reports success
 //! ```
 //!
-//! A proposal whose fate is unknown is handed over again, marked as a repetition. Ids are used
-//! once, so a member that has been added, promoted or removed stays so, and doing it again does
-//! nothing. New peer URLs are different: they are never handed over twice.
+//! A proposal with an unknown outcome is resent, marked as a retry. Ids are never reused, so add,
+//! promote and remove are idempotent. Peer URL updates are not, and are never resent.
 
 pub mod fencing;
 mod leader;
@@ -37,15 +36,14 @@ use rusd_storage::measure::Counter;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A link younger than this doesn't count as healthy (etcd's HealthInterval).
+/// A younger connection does not count as healthy (etcd's HealthInterval).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
-/// Pause before a refused change is tried again; a change of leadership ends it earlier.
+/// Delay before retrying a change; a leader change cuts it short.
 const RETRY: Duration = Duration::from_millis(20);
-/// How long the asked member waits for its own apply once the leader has said that the
-/// change is made.
+/// How long the receiving member waits for its local apply after the leader has reported success.
 const APPLY_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Makes the membership changes that clients ask for.
+/// Executes clients' membership changes.
 pub struct Members {
     state: Arc<State>,
     consensus: Arc<Consensus>,
@@ -57,13 +55,13 @@ pub struct Members {
     strict: bool,
     learners_max: usize,
     request_timeout: Duration,
-    /// Held while a change is made here.
+    /// Serializes changes on the leader.
     changing: tokio::sync::Mutex<()>,
-    /// What became of requests to promote a learner while this member led.
+    /// Outcomes of learner promotions handled as the leader.
     pub promotions: Promotions,
 }
 
-/// Counts what became of requests to promote a learner.
+/// Counts learner promotions by outcome.
 #[derive(Debug, Default)]
 pub struct Promotions {
     /// The learner became a voter.
@@ -78,20 +76,20 @@ pub struct Promotions {
     pub unhealthy: Counter,
 }
 
-/// What the leader's answer means to the asked member.
+/// The outcome of sending a change to the leader.
 enum Answer {
-    /// The change is in the log for good. These are the members after it.
+    /// The change is committed; these are the resulting members.
     Made(Vec<MemberRecord>),
-    /// The change was certainly not made.
+    /// The change was definitely rejected.
     Refused(Error),
-    /// The change was certainly not appended, and another try may succeed.
+    /// The change was definitely not appended; a retry may succeed.
     TryAgain,
-    /// The change may have been appended or not.
+    /// The change may or may not have been appended.
     Unknown,
 }
 
 impl Members {
-    /// Works on a running consensus.
+    /// Requires a running consensus.
     pub fn new(
         config: &Config,
         state: Arc<State>,
@@ -119,7 +117,7 @@ impl Members {
     }
 
     /// Adds a member under a new id. A voter is proposed as pending; the leader decides whether it
-    /// is.
+    /// stays so.
     pub async fn add(&self, peer_urls: &[String], learner: bool) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let peer_urls = parse(peer_urls)?;
         self.strictly(|view| view.may_add(learner))?;
@@ -130,7 +128,7 @@ impl Members {
         Ok((record, members))
     }
 
-    /// Removes a member for ever.
+    /// Removes a member permanently.
     pub async fn remove(&self, id: u64) -> Result<Vec<MemberRecord>, Error> {
         self.strictly(|view| view.may_remove(id, self.me))?;
         self.change(Change::Remove(id)).await
@@ -142,17 +140,17 @@ impl Members {
         self.change(Change::Update(MemberRecord { id, peer_urls, ..MemberRecord::default() })).await
     }
 
-    /// Makes a learner a voter. Only the leader knows whether it is ready.
+    /// Promotes a learner to a voter. Only the leader knows whether it is ready.
     pub async fn promote(&self, id: u64) -> Result<Vec<MemberRecord>, Error> {
         self.change(Change::Promote(id)).await
     }
 
-    /// Moves leadership to other members.
+    /// Transfers leadership to other members.
     pub fn hand_over(&self) -> &HandOver {
         &self.hand_over
     }
 
-    /// Knows which members can be reached.
+    /// Reports which members are reachable.
     pub fn presence(&self) -> &Arc<Presence> {
         &self.presence
     }
@@ -170,7 +168,7 @@ impl Members {
         rule(Voters { members: &self.state.members(), connected, linked: &linked })
     }
 
-    /// How long the link to a member has been up. For this member itself it is [`Duration::MAX`].
+    /// How long the connection to a member has been up; [`Duration::MAX`] for this member.
     fn linked_for(&self, id: u64) -> Option<Duration> {
         if id == self.me { Some(Duration::MAX) } else { self.presence.seen(id).map(|seen| seen.since.elapsed()) }
     }
@@ -188,8 +186,8 @@ impl Members {
         }
     }
 
-    /// Asks the leader until the change is settled. `handed_over` stays set once somebody may
-    /// have appended it.
+    /// Sends the change to the leader until its outcome is known. `maybe_appended` stays set once a
+    /// leader may have appended it.
     async fn drive(
         &self,
         change: &ChangeMember,
@@ -198,7 +196,8 @@ impl Members {
         handed_over: &mut bool,
     ) -> Result<Vec<MemberRecord>, Error> {
         let idempotent = !matches!(change.change, Some(Change::Update(_)));
-        // What was so before the first attempt isn't its work, and a repetition must be refused.
+        // If the change was in effect before the first attempt, it is a duplicate and even a retry
+        // must be rejected.
         let was_so = self.is_made(change);
         loop {
             let known = self.consensus.turnover().known();
@@ -212,7 +211,7 @@ impl Members {
                 *handed_over = true;
                 let asked = self.ask(leader, change, encoded.clone(), again && !was_so);
                 let asked = async {
-                    // A leader that hangs gives no answer, but its successor may be asked.
+                    // A hung leader never responds, so switch to its successor.
                     if idempotent && leader != self.me {
                         self.consensus.turnover().unless_replaced(known, asked).await.unwrap_or(Answer::Unknown)
                     } else {
@@ -252,8 +251,8 @@ impl Members {
         }
     }
 
-    /// Waits a moment until this member has applied the change, so that its client sees it when it
-    /// asks again. A member that was removed may never apply its own removal.
+    /// Briefly waits for the local apply, so that the client can read its change. A removed member
+    /// may never apply its own removal.
     async fn after(&self, change: &ChangeMember, waiter: &mut Waiter, members: Vec<MemberRecord>) -> Result<Vec<MemberRecord>, Error> {
         if change.change == Some(Change::Remove(self.me)) {
             return Ok(members);
@@ -290,8 +289,7 @@ impl Answer {
 
     fn from_wire(response: pb::ChangeMemberResponse) -> Self {
         use pb::ChangeRefusal as R;
-        // A newer member may refuse for a reason that this one doesn't know. The default value
-        // would mean success.
+        // A newer member may send an unknown rejection. The default value would mean success.
         let Ok(refusal) = R::try_from(response.refusal) else { return Self::Unknown };
         Self::Refused(match refusal {
             R::ChangeMade => return Self::Made(response.members),
@@ -318,8 +316,8 @@ fn applied(outcome: Result<Result<Response, Rejection>, Unanswered>) -> Result<V
     }
 }
 
-/// Checks peer URLs as etcd does: there must be at least one, each with scheme and port and without
-/// a path. Returns them sorted.
+/// Validates peer URLs as etcd does: at least one, each with a scheme and port and no path. Returns
+/// them sorted.
 fn parse(peer_urls: &[String]) -> Result<Vec<String>, Error> {
     let parsed: Result<Vec<_>, _> = peer_urls.iter().map(|url| urls::parse(url)).collect();
     let mut texts = urls::texts(&parsed.map_err(|_| Error::BadMemberUrls)?);

@@ -1,13 +1,13 @@
-//! Gives pending voters their vote when it is due (`rusd_network::membership::Voters`).
+//! Promotes pending voters: members that are listed as voters but have no vote yet
+//! (`rusd_network::membership::Voters`).
 //!
-//! The leader promotes them. It finds them by a flag in their record, which the promoting entry
-//! itself clears. So a leader that dies midway leaves either a flag that the next leader finds, or
-//! none. Two leaders can't both promote a member, since only one of their entries can follow the
-//! membership it was derived from.
+//! The leader finds them by a flag in their record, which the promoting entry itself clears. So
+//! promotion is atomic: after a leader crash, the next leader finds either the flag or a voter. Two
+//! leaders cannot both promote a member, since only one entry can follow the membership it was
+//! derived from.
 //!
-//! A member has caught up when it has published itself, and gets within a round trip's timeout
-//! everything that the log held when that time began (the rounds of the Raft thesis). Then its vote
-//! won't keep the others waiting.
+//! A member has caught up when it has published its attributes and completes a catch-up round (as
+//! in the Raft thesis) within the round-trip timeout. Its vote then does not stall commits.
 
 use super::Members;
 use crate::server::consensus::membership::{AppendFailure, Next, Progress};
@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pause between two looks while a member waits for its vote.
+/// Interval between checks while there is a pending voter.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// One attempt of a member to catch up: `goal` is how long the log was when the attempt began.
+/// One catch-up round: `goal` is the leader's last index when the round started.
 #[derive(Clone, Copy)]
 struct Round {
     goal: u64,
@@ -30,8 +30,8 @@ struct Round {
 }
 
 impl Members {
-    /// Promotes whenever this member leads and a promotion is due. It must be cancelled when
-    /// consensus ends.
+    /// Promotes pending voters while this member is the leader. Must be cancelled when consensus
+    /// stops.
     pub async fn promote_pending(self: Arc<Self>) {
         let (mut changed, within) = (self.state.members_changed(), self.consensus.timeouts().round_trip);
         let mut rounds = BTreeMap::new();
@@ -51,7 +51,7 @@ impl Members {
                     let ready: Vec<u64> = published.filter(|id| caught_up(&mut rounds, &progress, *id, within)).collect();
                     let _one_at_a_time = self.changing.lock().await;
                     if let Err(error) = self.promote_due(&|id| ready.contains(&id), None).await {
-                        tracing::debug!(%error, "a new member wasn't given its vote");
+                        tracing::debug!(%error, "failed to promote a pending voter");
                     }
                 }
                 None => rounds.clear(),
@@ -60,8 +60,8 @@ impl Members {
         }
     }
 
-    /// Makes the promotions that are due, and returns whether there were any. The caller holds the
-    /// lock on changes. `removal` is the member that it is about to remove.
+    /// Makes the promotions that are due and returns whether there were any. The caller holds the
+    /// change lock. `removal` is the member it is about to remove.
     pub(super) async fn promote_due(&self, caught_up: &(dyn Fn(u64) -> bool + Sync), removal: Option<u64>) -> Result<bool, AppendFailure> {
         let mut has_promoted = false;
         let is_linked = |id| self.linked_for(id).is_some();
@@ -70,7 +70,7 @@ impl Members {
             let members = self.state.members();
             let mut there: Vec<u64> = members.iter().map(|record| record.id).filter(|id| is_linked(*id)).collect();
             if !self.judge(&is_linked, |view| view.vote_is_free()) {
-                // The quorum grows, so it must not count a member that has just died.
+                // The quorum size grows, so do not count a member that has just died.
                 let pings = there.iter().map(|id| async move { (*id == self.me || self.is_there(*id).await).then_some(*id) });
                 there = join_all(pings).await.into_iter().flatten().collect();
             }
@@ -78,15 +78,15 @@ impl Members {
             let due = Voters { members: &members, connected: &linked, linked: &linked }.due_promotion(caught_up, removal);
             let Some(id) = due else { break };
             let change = proposal::Command::ChangeMember(ChangeMember { change: Some(Change::Promote(id)) });
-            // The waiter isn't needed, because openraft answers when this member has applied it.
+            // The waiter is not needed: openraft responds once the entry is applied locally.
             let (_waiter, encoded) = self.propose.prepare(change).map_err(|_| AppendFailure::Busy)?;
             let base = effective.at;
             effective.voters.insert(id);
             let at = self.consensus.change_membership(Next::Members(effective), encoded, base, term).await?;
             self.waiters.wait_applied(at.index + 1).await;
             match caught_up(id) {
-                true => tracing::info!(member = format!("{id:x}"), "a new member has caught up and votes from now on"),
-                false => tracing::info!(member = format!("{id:x}"), "a new member votes from now on, so that any majority is a quorum"),
+                true => tracing::info!(member = format!("{id:x}"), "promoted a pending voter that has caught up"),
+                false => tracing::info!(member = format!("{id:x}"), "promoted a pending voter early, so that any majority is a quorum"),
             }
             has_promoted = true;
         }
@@ -94,8 +94,8 @@ impl Members {
     }
 }
 
-/// Whether the member has now what the log held at most `within` ago. If it took longer, a
-/// new round begins.
+/// Whether the member has completed its catch-up round `within` the time allowed. If it took
+/// longer, a new round starts.
 fn caught_up(rounds: &mut BTreeMap<u64, Round>, progress: &Progress, id: u64, within: Duration) -> bool {
     let round = rounds.entry(id).or_insert(Round { goal: progress.last, began: Instant::now() });
     let reached = progress.has(id, round.goal);
@@ -116,10 +116,10 @@ mod tests {
         let at = |last, matched| Progress { last, matched: BTreeMap::from([(7, matched)]) };
         let long = Duration::from_secs(3600);
         assert!(!caught_up(&mut rounds, &at(100, 10), 7, long));
-        assert!(!caught_up(&mut rounds, &at(200, 99), 7, long), "what came later is no part of the goal");
+        assert!(!caught_up(&mut rounds, &at(200, 99), 7, long), "later entries are not part of the goal");
         assert!(caught_up(&mut rounds, &at(200, 100), 7, long));
-        assert!(!caught_up(&mut rounds, &at(200, 100), 8, long), "nothing is known of it");
-        // It took too long: the next round asks for what is there now.
+        assert!(!caught_up(&mut rounds, &at(200, 100), 8, long), "no known match index");
+        // Too slow: the next round targets the current last index.
         assert!(!caught_up(&mut rounds, &at(300, 150), 7, Duration::ZERO));
         assert!(!caught_up(&mut rounds, &at(300, 299), 7, long));
         assert!(caught_up(&mut rounds, &at(400, 300), 7, long));

@@ -1,9 +1,9 @@
-//! Whether a learner is ready for the vote that a client wants to give it.
+//! Learner readiness check for `MemberPromote`.
 //!
-//! It must answer now, and get within a moment all that the log held when the client asked. etcd
-//! asks for nine tenths of the leader's index instead. That says nothing here, because the indexes
-//! of a cluster that was restored, or taken over from an etcd, begin at 2^32. And a learner that
-//! lacks a tenth of a long log would keep everybody waiting who needs its vote.
+//! The learner must respond to a ping, and promptly replicate everything the log held when the
+//! request arrived. etcd instead requires 90% of the leader's index. That is meaningless here,
+//! because the log of a cluster that was restored or migrated from etcd starts at 2^32. Also, a
+//! learner that lacks a tenth of a long log would stall every commit that needs its vote.
 
 use super::Members;
 use crate::server::Error;
@@ -12,25 +12,25 @@ use rusd_storage::command::MemberRecord;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pause between two looks at how far it is.
+/// Interval between checks of the learner's progress.
 const POLL: Duration = Duration::from_millis(5);
 
 impl Members {
-    /// Whether this learner may vote from now on. Only the leader can tell.
+    /// Whether this learner may be promoted. Only the leader can determine that.
     pub(super) async fn is_ready(&self, learner: &MemberRecord) -> Result<bool, Error> {
-        // The ping comes first, so that nobody waits for a dead learner to get further.
+        // Ping first, to avoid waiting for a dead learner to catch up.
         let there = learner.data_dir_id != 0 && self.is_there(learner.id).await;
         Ok(there && catches_up(learner.id, self.consensus.timeouts().round_trip, || self.consensus.progress()).await?)
     }
 
-    /// Whether a member answers now. That it ended a moment ago the regular pings may not know yet.
+    /// Pings a member now; the periodic pings may not have noticed a recent exit.
     pub(super) async fn is_there(&self, id: u64) -> bool {
         self.presence.answers(id).await
     }
 }
 
-/// Whether a member has within `timeout` what the log holds now. `progress` is `None` once another
-/// member leads.
+/// Whether a member reaches the current last index within `timeout`. `progress` returns `None`
+/// after a leader change.
 async fn catches_up(id: u64, timeout: Duration, progress: impl Fn() -> Option<Progress>) -> Result<bool, Error> {
     let progress = || progress().ok_or(Error::NotLeader);
     let (goal, began) = (progress()?.last, Instant::now());
@@ -57,7 +57,7 @@ mod tests {
             let at = |last: u64, matched: u64| Some(Progress { last: begin + last, matched: BTreeMap::from([(7, begin + matched)]) });
             assert!(matches!(catches_up(7, TIMEOUT, || at(200, 200)).await, Ok(true)));
             assert!(matches!(catches_up(7, TIMEOUT, || at(200, 10)).await, Ok(false)), "it lacks nearly all, from {begin} on");
-            assert!(matches!(catches_up(8, TIMEOUT, || at(200, 200)).await, Ok(false)), "nothing is known of it");
+            assert!(matches!(catches_up(8, TIMEOUT, || at(200, 200)).await, Ok(false)), "no known match index");
             // The log grows as fast as the learner, which is always a few entries behind.
             let looks = Cell::new(200);
             let moving = || at(looks.replace(looks.get() + 10), looks.get() - 50);

@@ -1,22 +1,22 @@
-//! Bounds the memory of requests on their way through consensus. Each request lies in memory twice
-//! until this member has applied it, as it came and as it is encoded; the log's queue holds it,
-//! too, until it is on disk.
+//! Admission control: bounds the memory of in-flight proposals. Until it is applied locally, a
+//! request is in memory twice, decoded and encoded; the log's queue holds a third copy until it is
+//! on disk.
 
 use crate::server::Error;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Requests smaller than this never wait for memory; they are refused when there is none.
+/// Smaller requests never wait for memory; they are rejected if there is none.
 const LARGE_BYTES: usize = 64 << 10;
-/// How many copies of a request lie in memory.
+/// Number of copies of a request in memory.
 const COPIES: usize = 3;
-/// The smallest size of each of the two shares, whatever the machine.
+/// Minimum size of each of the two pools.
 const SHARE_BYTES_MIN: u64 = 32 << 20;
-/// The largest size of each of the two shares, whatever the machine.
+/// Maximum size of each of the two pools.
 const SHARE_BYTES_MAX: u64 = 512 << 20;
 
-/// The memory for requests. Small and large requests have a share each, so that small ones never
-/// wait for large ones.
+/// Memory budget for proposals. Small and large requests have separate pools, so small ones never
+/// queue behind large ones.
 pub struct Backlog {
     kib: usize,
     small: Semaphore,
@@ -24,22 +24,22 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Creates an empty backlog for a process that may use so many bytes of memory.
+    /// Creates the budget for a process with this memory limit.
     pub fn new(memory_bytes: u64) -> Self {
         let kib = ((memory_bytes / 8).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX) >> 10) as usize;
         Self { kib, small: Semaphore::new(kib), large: Semaphore::new(kib) }
     }
 
-    /// Returns an upper bound for what all requests that have been admitted hold together.
+    /// Returns an upper bound on the total size of admitted requests.
     pub fn bytes(&self) -> usize {
         self.kib << 10
     }
 
-    /// Waits for memory for a request of so many bytes. It is free again when the permit is
-    /// dropped. A request that is larger than the whole share waits until it is alone.
+    /// Reserves memory for a request of `bytes`, until the permit is dropped. A request larger than
+    /// the pool waits for the whole pool.
     ///
     /// # Errors
-    /// There was no memory within `patience`. Nothing was proposed.
+    /// No memory became free within `timeout`. Nothing was proposed.
     pub async fn claim(&self, bytes: usize, patience: Duration) -> Result<SemaphorePermit<'_>, Error> {
         let wanted = u32::try_from((bytes.saturating_mul(COPIES) >> 10).clamp(1, self.kib)).unwrap_or(u32::MAX);
         if bytes < LARGE_BYTES {

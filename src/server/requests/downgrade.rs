@@ -1,9 +1,9 @@
-//! Whether the cluster may become one of the version before, as `etcdctl downgrade` asks. What
-//! follows is a duty (`duties::cluster_version`).
+//! The Downgrade API (`etcdctl downgrade`): validates, enables and cancels a downgrade to the
+//! previous minor version. A background task does the rest (`background::cluster_version`).
 //!
 //! ```text
-//! enable 3.6 -> all members know the target
-//!   -> the leader sets the cluster version to 3.6.0 -> snapshots say 3.6.0, too
+//! enable 3.6 -> the target is replicated to all members
+//!   -> the leader sets the cluster version to 3.6.0 -> snapshots also report 3.6.0
 //! ```
 
 use crate::names::major_minor;
@@ -16,25 +16,25 @@ use rusd_storage::command::{SetDowngrade, proposal::Command};
 /// Major and minor of a version.
 pub type MajorMinor = (u64, u64);
 
-/// The version to which the cluster is being downgraded.
+/// The target of the downgrade in progress, if any.
 pub fn under_way(state: &State) -> Option<MajorMinor> {
     state.downgrade().as_deref().and_then(major_minor)
 }
 
-/// Whether one version is the minor one right before another. No other step down is possible.
+/// Whether `target` is exactly one minor version below `from`, the only downgrade allowed.
 pub fn is_right_before(target: MajorMinor, from: MajorMinor) -> bool {
     target.0 == from.0 && target.1.checked_add(1) == Some(from.1)
 }
 
-/// Whether a downgrade to `version` could begin. Returns the cluster version without its patch, as
-/// clients are told it.
+/// Checks that a downgrade to `version` could start. Returns the cluster version as major.minor,
+/// the form clients get.
 pub async fn validate(server: &Server, version: &str) -> Result<String, Error> {
     let target = target_of(version).ok_or(NoDowngrade::Format)?;
     must_be_possible(server, target).await?;
     Ok(minor_version(&server.state))
 }
 
-/// Begins a downgrade.
+/// Starts a downgrade.
 pub async fn enable(server: &Server, version: &str, who: &Principal) -> Result<String, Error> {
     let begin = async {
         let target = target_of(version).ok_or(NoDowngrade::Format)?;
@@ -45,7 +45,7 @@ pub async fn enable(server: &Server, version: &str, who: &Principal) -> Result<S
     Ok(minor_version(&server.state))
 }
 
-/// Ends a downgrade. If there is none, etcd says so in its log only, and clients rely on that.
+/// Cancels a downgrade. If there is none, etcd only logs that, and clients rely on it.
 pub async fn cancel(server: &Server, who: &Principal) -> Result<String, Error> {
     server.read.linearizable().await?;
     match under_way(&server.state) {
@@ -76,13 +76,12 @@ fn minor_version(state: &State) -> String {
     state.cluster_version().rsplit_once('.').map_or_else(String::new, |(minor, _)| minor.into())
 }
 
-/// What a client may write for a target: `3.6`, or a whole semantic version, of which the rest
-/// doesn't matter.
+/// Parses a target: `3.6`, or a full semantic version of which only major and minor matter.
 fn target_of(text: &str) -> Option<MajorMinor> {
     semantic(text).or_else(|| semantic(&format!("{text}.0")))
 }
 
-/// `MAJOR.MINOR.PATCH[-PRERELEASE][+METADATA]`, as generously as Go's `semver` reads it.
+/// Parses `MAJOR.MINOR.PATCH[-PRERELEASE][+METADATA]` as leniently as Go's `semver`.
 fn semantic(text: &str) -> Option<MajorMinor> {
     let (text, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (text, pre_release) = text.split_once('-').unwrap_or((text, ""));
@@ -101,7 +100,7 @@ fn semantic(text: &str) -> Option<MajorMinor> {
 mod tests {
     use super::*;
 
-    /// etcd 3.7.1 takes and refuses the same ones.
+    /// etcd 3.7.1 accepts and rejects the same strings.
     #[test]
     fn targets_are_read_as_etcd_reads_them() {
         for text in ["3.6", "3.6.0", "3.6.5", "3.06", "03.6", "3.6.0-rc.1", "3.6.0-", "3.6.0-01", "3.6.0+x", "3.6.0+"] {

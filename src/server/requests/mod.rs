@@ -1,5 +1,5 @@
-//! The two ways of a request through consensus: a write is proposed, a linearizable read
-//! waits for an index.
+//! The two request paths through consensus: writes are proposed, and linearizable reads use
+//! ReadIndex.
 
 mod backlog;
 pub mod downgrade;

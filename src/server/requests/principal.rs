@@ -1,9 +1,9 @@
-//! On whose behalf something is proposed.
+//! The principal: the user on whose behalf a command is proposed.
 
 use std::sync::Arc;
 
-/// A user, and the auth revision at which it was known to be one. Every member judges by both when
-/// it applies an entry.
+/// A user and the auth revision at which it was authenticated. Every member authorizes by both at
+/// apply time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
     name: Option<Arc<str>>,
@@ -11,33 +11,33 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// Stands for everybody while auth is off, and for a caller without credentials while it is on.
+    /// Any caller while auth is disabled, or a caller without credentials while it is enabled.
     pub fn nobody() -> Self {
         Self { name: None, auth_revision: 0 }
     }
 
-    /// Stands for a user who was known at `auth_revision`.
+    /// A user authenticated at `auth_revision`.
     pub fn new(name: &str, auth_revision: u64) -> Self {
         Self { name: Some(name.into()), auth_revision }
     }
 
-    /// Stands for the member itself, which revokes leases, compacts, and publishes itself.
+    /// The member itself, which revokes leases, compacts and publishes its attributes.
     pub fn member() -> Self {
         Self::new(rusd_storage::auth::ROOT, 0)
     }
 
-    /// Whether it stands for nobody. A certificate without a name stands for somebody,
-    /// who has no rights.
+    /// Whether the caller is anonymous. A certificate with an empty name is not: it is a principal
+    /// without permissions.
     pub fn is_nobody(&self) -> bool {
         self.name.is_none()
     }
 
-    /// The user's name; empty for nobody.
+    /// The user's name; empty if anonymous.
     pub fn name(&self) -> &str {
         self.name.as_deref().unwrap_or_default()
     }
 
-    /// The auth revision at which the user was known.
+    /// The auth revision at which the user was authenticated.
     pub fn auth_revision(&self) -> u64 {
         self.auth_revision
     }

@@ -1,15 +1,16 @@
-//! Writes: from a command to its result on this member.
+//! The write path: proposes a command and returns its result once it is applied locally.
 //!
 //! ```text
-//! admit (backlog) -> register a waiter -> encode once -> leader here?  openraft
-//!                                                        elsewhere?   forward stream
-//! the result comes through the waiter, when *this* member has applied the entry.
+//! admission control -> register a waiter -> encode once -> local leader:  openraft
+//!                                                          remote leader: forwarding stream
+//! the waiter receives the result when *this* member has applied the entry
 //! ```
-//! A refusal ("not leader") says that nothing was appended, so the proposal may be made again.
-//! After any other failure its fate is unknown until it is proven. Each proposal names the term of
-//! the leader it was made for, and counts in no other term. So once this member has applied an
-//! entry of a later term, it has applied all entries of the proposal's term that ever will be. If
-//! the proposal isn't among them, it is lost for good and is made anew for the next leader.
+//!
+//! A "not leader" rejection means that nothing was appended, so a retry is safe. After any other
+//! failure the outcome is unknown until proven. Each proposal names the leader's term and is valid
+//! only in that term. So once this member has applied an entry of a later term, it has applied
+//! every entry of the proposal's term that will ever commit. If the proposal was not among them, it
+//! is lost for good and is resubmitted to the next leader.
 
 use crate::server::Error;
 use crate::server::consensus::Consensus;
@@ -32,13 +33,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// etcd's bound on committed entries that wait to be applied.
+/// etcd's limit on committed but unapplied entries.
 const BACKLOG_MAX: u64 = 5000;
-/// The bound for revokes of leases. They make room, so etcd, too, gives them a higher one.
+/// The limit for lease revokes. They free resources, so it is higher, as in etcd.
 const BACKLOG_MAX_PRIORITY: u64 = 10_000;
-/// How many requests may wait on this member.
+/// Maximum number of requests waiting on this member.
 const WAITERS_MAX: usize = 100_000;
-/// Pause before a refused proposal is made again; a change of leadership ends it earlier.
+/// Delay before retrying a rejected proposal; a leader change cuts it short.
 const RETRY: Duration = Duration::from_millis(20);
 
 /// Submits commands and waits until this member has applied them. Cheap to clone.
@@ -59,7 +60,8 @@ struct Parts {
     election_timeout: Duration,
 }
 
-/// Passes refusals to the waiters, and remembers when the stream to the leader last broke.
+/// Passes the leader's rejections to the waiters, and records when the forwarding stream last
+/// broke.
 struct Broken {
     waiters: Arc<Waiters>,
     at: Mutex<Option<Instant>>,
@@ -71,7 +73,7 @@ impl Refusals for Broken {
             pb::Refusal::NotLeader => Unanswered::NotLeader,
             pb::Refusal::TooManyRequests => Unanswered::TooManyRequests,
             pb::Refusal::Unfit => Unanswered::Unfit,
-            // Nothing is certain yet, so the waiter goes on listening.
+            // The outcome is still unknown, so the waiter keeps waiting.
             _ => return,
         };
         self.waiters.fail(sequence, failure);
@@ -82,8 +84,8 @@ impl Refusals for Broken {
 }
 
 impl Propose {
-    /// The second result is the task that forwards proposals to the leader. It must be broken off
-    /// when consensus ends.
+    /// Also returns the task that forwards proposals to the leader. It must be cancelled when
+    /// consensus stops.
     pub fn new(
         config: &crate::config::Config,
         consensus: Arc<Consensus>,
@@ -110,14 +112,14 @@ impl Propose {
         (propose, Box::pin(forwarding))
     }
 
-    /// Whether all members know a command, so that it may be proposed.
+    /// Whether all members support a command, so that it may be proposed.
     pub fn is_known(&self, command: &proposal::Command) -> bool {
         self.0.readers.stranger_to(command).is_none()
     }
 
-    /// Like [`Self::submit`], for a command that changes nothing when it is applied once more. If a
-    /// snapshot is installed here meanwhile, the command is proposed again at once: its result may
-    /// be hidden in the snapshot, and would be waited for in vain.
+    /// Like [`Self::submit`], for an idempotent command. If a snapshot is installed meanwhile, the
+    /// command is resubmitted immediately: the snapshot may contain it, in which case no result
+    /// would ever arrive.
     pub async fn submit_idempotent(&self, command: proposal::Command, who: &Principal) -> Result<Response, Error> {
         loop {
             let era = self.0.waiters.era();
@@ -129,8 +131,8 @@ impl Propose {
         }
     }
 
-    /// Proposes on the leader, or through it, and answers once this member has applied the entry. A
-    /// proposal is made again only if it is proven lost.
+    /// Proposes locally or through the leader, and returns once the entry is applied locally. A
+    /// proposal is retried only if it is proven lost.
     pub async fn submit(&self, command: proposal::Command, who: &Principal) -> Result<Response, Error> {
         let parts = &*self.0;
         let (mut waiter, mut proposal, bytes) = parts.draft(command, who)?;
@@ -148,8 +150,8 @@ impl Propose {
         read(response).await
     }
 
-    /// Proposes what this member itself wants, but only while it leads `term`; else it answers
-    /// NotLeader. The proposal is never forwarded and never made again.
+    /// Proposes an internal command only if this member is the leader of `term`; otherwise returns
+    /// NotLeader. Never forwards or retries.
     pub async fn submit_in_term(&self, command: proposal::Command, term: u64) -> Result<Response, Error> {
         let parts = &*self.0;
         let begin = Instant::now();
@@ -172,31 +174,28 @@ impl Propose {
         })
     }
 
-    /// Registers and encodes a command without proposing it. This is for a membership change, which
-    /// openraft takes another way.
+    /// Registers and encodes a command without proposing it. Used for membership changes, which
+    /// have their own openraft API.
     pub(crate) fn prepare(&self, command: proposal::Command) -> Result<(Waiter, Encoded), Error> {
         let (waiter, proposal, _) = self.0.draft(command, &Principal::member())?;
         Ok((waiter, Encoded::of(&proposal, Carries::Members)?))
     }
 
-    /// Returns the error for a proposal that was handed over at some time after `begin` and got no
-    /// answer in time.
+    /// Returns the error for a proposal that was sent after `begin` and timed out.
     pub(crate) fn timeout(&self, begin: Instant) -> Error {
         self.0.timeout(begin)
     }
 
-    /// Proposes the encoded proposals of another member. Answers with those that were
-    /// refused or lost.
+    /// Appends proposals forwarded by another member. Returns those that were rejected or lost.
     pub async fn submit_encoded(&self, batch: Vec<pb::ForwardedProposal>) -> Vec<pb::ForwardRefusal> {
         let parts = &*self.0;
         let (leader, term) = parts.consensus.believed_leadership();
         let refuse = |sequence, refusal: pb::Refusal| pb::ForwardRefusal { sequence, refusal: refusal as i32, leader };
-        // A proposal counts only in the term it names. In the log of another term its proposer
-        // would wait for it in vain.
+        // A proposal is valid only in the term it names; its proposer's loss detection relies on
+        // that.
         let (batch, strangers): (Vec<_>, Vec<_>) = batch.into_iter().partition(|proposal| proposal.term == term);
         let mut refused: Vec<_> = strangers.iter().map(|proposal| refuse(proposal.sequence, pb::Refusal::NotLeader)).collect();
-        // Another member made these proposals, so each one is checked before it may
-        // get into the log.
+        // These proposals come from another member, so validate each before appending it.
         let (mut commands, mut fit) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for proposal in batch {
             match Encoded::received(proposal.proposal, Carries::Command) {
@@ -205,7 +204,7 @@ impl Propose {
                     fit.push(proposal.sequence);
                 }
                 Err(unfit) => {
-                    tracing::error!(%unfit, "a proposal of another member was refused, no member could apply it");
+                    tracing::error!(%unfit, "rejected a forwarded proposal that no member could apply");
                     refused.push(refuse(proposal.sequence, pb::Refusal::Unfit));
                 }
             }
@@ -241,9 +240,8 @@ impl Propose {
     }
 }
 
-/// Reads the previous values that belong to the response of a write. Only the client of this write
-/// waits for that, while others go on writing. The write itself has been made, so if the values
-/// can't be read, the error must not sound as if it hadn't.
+/// Loads the previous values for a write's response. This blocks only that client, not other
+/// writes. The write has committed, so a read error must not suggest that it failed.
 async fn read(response: Response) -> Result<Response, Error> {
     if response.is_read() {
         return Ok(response);
@@ -251,7 +249,7 @@ async fn read(response: Response) -> Result<Response, Error> {
     match tokio::task::spawn_blocking(|| response.read()).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => {
-            tracing::warn!(%error, "what was there before a write can't be read");
+            tracing::warn!(%error, "failed to read the previous values of a write");
             Err(Error::Timeout)
         }
         Err(_) => Err(Error::Timeout),
@@ -268,15 +266,14 @@ fn failed(failure: Unanswered) -> Error {
 }
 
 impl Parts {
-    /// Registers a waiter and makes the proposal. Returns both with the size of the
-    /// proposal in bytes.
+    /// Registers a waiter and builds the proposal. Returns both, and the proposal's size in bytes.
     fn draft(&self, command: proposal::Command, who: &Principal) -> Result<(Waiter, Proposal, usize), Error> {
         let backlog_max = if matches!(command, proposal::Command::LeaseRevoke(_) | proposal::Command::LeaseExpire(_)) {
             BACKLOG_MAX_PRIORITY
         } else {
             BACKLOG_MAX
         };
-        // While the disk hangs, requests time out, but their entries go on waiting for the disk.
+        // While the disk hangs, requests time out but their entries stay queued.
         let stuck = self.engine.waiting_log_bytes() > self.backlog.bytes();
         if stuck || self.waiters.len() >= WAITERS_MAX || self.consensus.backlog() > backlog_max {
             return Err(Error::TooManyRequests);
@@ -293,8 +290,8 @@ impl Parts {
         Ok((waiter, proposal, bytes))
     }
 
-    /// Makes attempts until the proposal is settled; without a leader it waits for one.
-    /// `handed_over` says whether somebody may have appended it.
+    /// Retries until the proposal has an outcome, waiting for a leader if there is none.
+    /// `maybe_appended` tracks whether a leader may have appended it.
     async fn drive(&self, waiter: &mut Waiter, proposal: &mut Proposal, handed_over: &AtomicBool) -> Result<ApplyResult, Error> {
         let mut encoded: Option<Encoded> = None;
         loop {
@@ -313,19 +310,19 @@ impl Parts {
                 biased;
                 settled = self.attempt((leader, term), waiter, command) => settled?,
                 () = self.waiters.lost(era, term), if leader != 0 => {
-                    // The entry may have been applied, and the later one after it, between the two
-                    // looks of this select.
+                    // Both this entry and the later one may have been applied between the two polls
+                    // of this select.
                     if let Some(Ok(result)) = waiter.outcome_by_now() {
                         return Ok(result);
                     }
-                    // The proposal gets a new number, so that a late answer to the lost one isn't
-                    // taken for an answer to the next.
+                    // Use a new sequence number, so that a late response to the lost proposal is
+                    // not mistaken for the retry's.
                     *waiter = self.waiters.register();
                     proposal.sequence = waiter.sequence();
                     encoded = None;
                     handed_over.store(false, Ordering::Relaxed);
                     if self.consensus.believed_leadership().1 == term {
-                        // It isn't known yet who leads now.
+                        // The new leader is not known yet.
                         let known = Known { applied_term: self.waiters.era().term, ..known };
                         self.consensus.turnover().pause(known, RETRY).await;
                     }
@@ -363,25 +360,25 @@ impl Parts {
         Ok(self.write_here(waiter, command).await)
     }
 
-    /// Whether this member leads a quorum. Without one it appends nothing, so that the proposal is
-    /// free to go to the next leader. openraft would notice only much later.
+    /// Whether this member is the leader and has a quorum. Without one it appends nothing, so the
+    /// proposal can go to the next leader. openraft would notice only much later.
     fn leads(&self) -> bool {
         self.consensus.leader() == self.consensus.member_id()
     }
 
     async fn write_here(&self, waiter: &mut Waiter, command: Encoded) -> Result<ApplyResult, Unanswered> {
         let responder = Responder::new(self.waiters.clone(), waiter.sequence());
-        // openraft's future is large, and done in a moment. On the heap it is no part of the
-        // request while that waits.
+        // openraft's future is large and short-lived. Boxing it keeps it out of the waiting
+        // request's future.
         match Box::pin(self.consensus.raft().client_write_ff(Command::from(command), Some(responder))).await {
             Ok(()) => waiter.outcome().await,
             Err(_) => Err(Unanswered::Stopped),
         }
     }
 
-    /// Returns the error for a proposal that was handed over. Its fate is unknown, so this is never
-    /// the raw deadline, after which the Go client would write again. The raw deadline is for
-    /// proposals that found no leader to take them.
+    /// Returns the error for a proposal with an unknown outcome. This is never the raw deadline
+    /// error, on which the Go client would retry the write; that is reserved for proposals that
+    /// never reached a leader.
     fn timeout(&self, begin: Instant) -> Error {
         let elected = self.consensus.leader_since();
         if begin < elected && begin + 2 * self.election_timeout > elected {

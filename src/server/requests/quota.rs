@@ -1,10 +1,10 @@
-//! The quota. Writes that take space are refused when the store would grow beyond
-//! `--quota-backend-bytes`, or when this member's disk is nearly full and the cluster can't spare
-//! the member. Whoever finds that out raises the NOSPACE alarm, after which all members refuse such
-//! writes until somebody disarms it.
+//! Backend quota. Writes that consume space are rejected if the store would exceed
+//! `--quota-backend-bytes`, or if this member's disk is nearly full and the quorum depends on it.
+//! The member that detects this raises the NOSPACE alarm, and all members then reject such writes
+//! until an operator disarms it.
 //!
-//! What a write costs is etcd's estimate. The size is measured by a duty (`duties/space.rs`), not
-//! for each write; in between the costs of what was admitted are added up.
+//! A write's cost is etcd's estimate. A background task measures the size (`background/space.rs`);
+//! between measurements the costs of admitted writes are added to it.
 
 use crate::server::requests::principal::Principal;
 use crate::server::{Error, Server};
@@ -14,23 +14,23 @@ use rusd_storage::command::{Alarm, AlarmType, Operation, Put, Txn, alarm::Action
 use rusd_storage::engine::megabytes;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// What a key and its value cost beyond their bytes.
+/// Cost of a put in addition to its key and value.
 const PUT: u64 = 256;
-/// What a lease costs.
+/// Cost of a lease.
 const GRANT: u64 = 64;
 
-/// What is known of the size of the store.
+/// The estimated size of the store.
 #[derive(Debug, Default)]
 pub struct Quota {
     /// Bytes at the last measurement.
     measured: AtomicU64,
-    /// The costs of what was admitted since then.
+    /// Total cost of the writes admitted since then.
     admitted: AtomicU64,
     /// Whether any member had the alarm then.
     alarmed: AtomicBool,
-    /// Whether a low disk of this member must stop the writes of all.
+    /// Whether low disk space on this member must stop all writes.
     needed: AtomicBool,
-    /// How many puts this member had applied when somebody asked last.
+    /// Number of puts applied at the last `is_exceeded` call.
     puts: AtomicU64,
 }
 
@@ -42,13 +42,13 @@ impl Quota {
         self.alarmed.store(state.has_alarm(AlarmType::Nospace), Relaxed);
     }
 
-    /// Says whether a low disk of this member must stop the writes of all.
+    /// Sets whether low disk space on this member must stop all writes.
     pub fn set_needed(&self, needed: bool) {
         self.needed.store(needed, Relaxed);
     }
 
-    /// Whether the store is larger than it may be, and has got puts since the last call. Other
-    /// members may have a larger quota, and admit what is too much for this one.
+    /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
+    /// larger quota may admit writes that exceed this one's.
     pub fn is_exceeded(&self, server: &Server) -> bool {
         let puts = server.measures.keys.puts.get();
         self.puts.swap(puts, Relaxed) != puts && server.config.quota_bytes.is_some_and(|limit| self.measured.load(Relaxed) >= limit)
@@ -64,7 +64,7 @@ impl Quota {
     }
 }
 
-/// The cost of a command. Who puts nothing pays nothing.
+/// The cost of a command; 0 unless it puts keys or grants a lease.
 pub fn cost(command: &Command) -> u64 {
     match command {
         Command::Put(put) => of_put(put),
@@ -78,8 +78,7 @@ fn of_put(put: &Put) -> u64 {
     PUT + (put.key.len() + put.value.len()) as u64
 }
 
-/// The cost of a txn is that of the more expensive branch. How deep they may be inside of each
-/// other was checked before.
+/// A txn costs as much as its more expensive branch. Its nesting depth has already been validated.
 fn of_txn(txn: &Txn) -> u64 {
     let of = |operations: &[Operation]| -> u64 {
         let each = operations.iter().map(|operation| match &operation.operation {
@@ -92,10 +91,10 @@ fn of_txn(txn: &Txn) -> u64 {
     of(&txn.success).max(of(&txn.failure))
 }
 
-/// Lets a write pass that costs this much.
+/// Admits a write of this cost.
 ///
 /// # Errors
-/// There is no space for it. The alarm is on then.
+/// There is no space; the alarm is then raised.
 pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     if cost == 0 {
         return Ok(());
@@ -110,11 +109,11 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     }
     quota.admitted.fetch_add(cost, Relaxed);
     if quota.alarmed.load(Relaxed) {
-        // All members would reject the write when they apply it. What is refused here doesn't fill
-        // the log of a full disk. The alarm may have been disarmed elsewhere just now, so this
-        // member must have heard of it.
+        // All members would reject the write at apply time; rejecting it here keeps it out of the
+        // log of a full disk. Catch up first, since the alarm may just have been disarmed
+        // elsewhere.
         server.read.linearizable().await?;
-        // In the order in which they are looked at when a write is applied.
+        // In the same order as at apply time.
         for (alarm, rejection) in [(AlarmType::Corrupt, Rejection::Corrupt), (AlarmType::Nospace, Rejection::NoSpace)] {
             if server.state.has_alarm(alarm) {
                 return Err(rejection.into());
@@ -124,7 +123,7 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Raises the alarm for this member, unless it is on.
+/// Raises the alarm for this member, unless it is already active.
 pub async fn raise(server: &Server) {
     let member_id = server.identity.member_id;
     if server.state.is_alarmed(member_id, AlarmType::Nospace) {
@@ -142,16 +141,16 @@ pub async fn raise(server: &Server) {
             disk_free_bytes = free,
             "no space for further writes: {why}, then `etcdctl alarm disarm`"
         ),
-        Err(error) => tracing::warn!(%error, "the NOSPACE alarm wasn't raised"),
+        Err(error) => tracing::warn!(%error, "failed to raise the NOSPACE alarm"),
     }
     server.quota.measure(&server.state);
 }
 
-/// Says that the disk is full, and what to do.
+/// Describes a full disk and the remedy.
 fn want_of_disk(server: &Server) -> String {
-    let Some(space) = server.engine.space() else { return "this member's disk is full. Make room on it".into() };
+    let Some(space) = server.engine.space() else { return "this member's disk is full. Free disk space".into() };
     format!(
-        "this member's disk is nearly full. {} of {} are free, and {} must be. Delete other files on the disk of {}, or run {}",
+        "this member's disk is nearly full: {} of {} free, {} required. Delete other files on the disk of {}, or run {}",
         megabytes(space.free),
         megabytes(space.total),
         megabytes(space.low()),
@@ -160,11 +159,11 @@ fn want_of_disk(server: &Server) -> String {
     )
 }
 
-/// Says that the quota is used up by a store of this size, and what to do.
+/// Describes an exceeded quota and the remedy.
 fn want_of_quota(server: &Server, size: u64) -> String {
     let limit = server.config.quota_bytes.unwrap_or(u64::MAX);
-    let full = format!("the database has {} and may have {} (--quota-backend-bytes)", megabytes(size), megabytes(limit));
-    // Without its history it would still be nearly full, so that advice would lead in a circle.
+    let full = format!("quota exceeded, {} of {} used (--quota-backend-bytes)", megabytes(size), megabytes(limit));
+    // Compaction alone would leave it nearly full.
     match server.state.sizes().live > limit / 10 * 9 {
         true => format!(
             "{full}. It holds hardly any history, so delete keys or raise the quota of all members, and run {}",
@@ -174,8 +173,8 @@ fn want_of_quota(server: &Server, size: u64) -> String {
     }
 }
 
-/// The commands that make a store smaller by its history. Without `--physical` the next one might
-/// come before the history is gone.
+/// The commands that reclaim the space of old revisions. Without `--physical`, defrag could run
+/// before they are removed.
 pub fn less_history(server: &Server) -> String {
     format!("`etcdctl compact --physical {}`, `etcdctl defrag`", *server.state.revision().borrow())
 }

@@ -1,20 +1,18 @@
-//! Linearizable reads: many readers share one ReadIndex round (section 6.4 of Ongaro's
-//! dissertation on Raft).
+//! Linearizable reads by batched ReadIndex (section 6.4 of Ongaro's dissertation on Raft).
 //!
 //! ```text
-//! leader:   read index = max(own first entry, commit), taken inside openraft's core after the
-//!           round began (or the end of the log, if all of it is applied: then openraft needn't
-//!           be asked)
-//!           -> as many voters as a quorum needs are asked "do you know of a newer leader?", the
-//!              others if these are slow or fail; they compare in memory, no disk
-//!           -> a quorum of "no" proves that nobody served a newer commit before the round began
-//! follower: asks the leader for the index of such a round. The question itself is this
-//!           follower's "no": it was sent after the reads that it is for began, and so was the
-//!           index taken. Of three members no other need be asked
-//! both:     wait until this member has applied the index
+//! leader:   read index = max(first entry of the term, commit index), taken in openraft's core
+//!           after the batch started (or the last index, if the whole log is applied)
+//!           -> just enough voters for a quorum confirm that they know no newer leader; the rest
+//!              are asked if those are slow or fail. They check in memory, without disk I/O
+//!           -> a quorum proves that no newer commit was served before the batch started
+//! follower: requests the index from the leader. The request doubles as this follower's
+//!           confirmation: it was sent, and the index taken, after its reads started. With three
+//!           members no further RPC is needed
+//! both:     wait until the index is applied locally
 //! ```
 //!
-//! A member that is the whole cluster needs no round: see [`rusd_storage::raft::SoleMember`].
+//! A single-member cluster skips ReadIndex: see [`rusd_storage::raft::SoleMember`].
 
 use crate::server::Error;
 use crate::server::consensus::Consensus;
@@ -35,15 +33,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A failed attempt is repeated after this time, and a slow one is logged (etcd's ReadIndex retry).
+/// A failed attempt is retried after this time, and a slow one is logged (etcd's ReadIndex retry).
 const ATTEMPT: Duration = Duration::from_millis(500);
-/// At first only as many voters are asked as a quorum needs. If there is no quorum after this time,
-/// the others are asked, too. Distant members are therefore all asked.
+/// Request hedging: only a quorum of voters is asked at first, and the rest after this delay. With
+/// distant members, all are therefore asked.
 const HEDGE: Duration = Duration::from_millis(10);
-/// Pause between attempts that failed at once.
+/// Delay between attempts that fail immediately.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// One round at a time serves all readers that arrived before it began. Cheap to clone.
+/// Confirms linearizable reads. One batch runs at a time, and serves all reads that arrived before
+/// it started. Cheap to clone.
 #[derive(Clone)]
 pub struct Read(Arc<Parts>);
 
@@ -53,34 +52,33 @@ struct Parts {
     state: Arc<State>,
     engine: Engine,
     rounds: Rounds<Result<u64, Stopped>>,
-    /// Shares read indexes that no quorum has confirmed yet.
+    /// Batches the taking of read indexes that no quorum has confirmed yet.
     indexes: Rounds<Result<Arc<Unconfirmed>, Attempt>>,
-    /// The members that confirmed last. They are asked first next time.
+    /// The members that confirmed last time, which are asked first.
     quick: Mutex<BTreeSet<u64>>,
     request_timeout: Duration,
     failures: Failures,
 }
 
-/// Consensus has ended, so there will be no index.
+/// Consensus has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stopped;
 
-/// Counts read indexes as etcd does, which asks for one at a time, for all readers that wait. They
-/// are told of in etcd's words, too.
+/// Counts and logs failed ReadIndex requests as etcd does: once per batch, with etcd's messages.
 #[derive(Default)]
 struct Failures {
-    /// How many didn't come within a request timeout.
+    /// Requests that exceeded the request timeout.
     slow: AtomicU64,
-    /// How many had a leader that was replaced before it answered.
+    /// Requests whose leader changed before responding.
     failed: AtomicU64,
     /// When a slow one was counted last.
     counted: Mutex<Option<Instant>>,
-    /// When the log last warned that an attempt takes long.
+    /// When a slow attempt was last logged.
     warned_at: Mutex<Option<Instant>>,
 }
 
 impl Failures {
-    /// A reader has waited in vain for `patience`. Others that waited with it aren't counted.
+    /// Records a read that timed out. Other reads of its batch are not counted.
     fn slow(&self, patience: Duration) {
         if is_due(&self.counted, patience) {
             self.slow.fetch_add(1, Relaxed);
@@ -89,7 +87,7 @@ impl Failures {
         }
     }
 
-    /// A reader has waited as long as an attempt may take, and waits for the next one.
+    /// Logs that a read has waited for a whole attempt and keeps waiting.
     fn retrying(&self) {
         if is_due(&self.warned_at, ATTEMPT) {
             tracing::warn!(retry_timeout = ?ATTEMPT, "waiting for ReadIndex response took too long, retrying");
@@ -97,7 +95,7 @@ impl Failures {
     }
 }
 
-/// Whether `pause` has passed since the last time. Then this is the last time.
+/// Whether `delay` has passed since `last`; if so, resets `last`.
 fn is_due(last: &Mutex<Option<Instant>>, pause: Duration) -> bool {
     let mut last = last.lock();
     let is_due = last.is_none_or(|at| at.elapsed() >= pause);
@@ -107,11 +105,11 @@ fn is_due(last: &Mutex<Option<Instant>>, pause: Duration) -> bool {
     is_due
 }
 
-/// A read index that this member took as the leader, and the voters who can confirm that it leads.
+/// A read index taken as the leader, and the voters that can confirm the leadership.
 struct Unconfirmed {
-    /// The read index, counted as etcd does.
+    /// The read index, 1-based as in etcd.
     index: u64,
-    /// The term that this member leads, as far as it knows.
+    /// The term in which this member believes it is the leader.
     term: u64,
     voters: Arc<Voters>,
 }
@@ -123,7 +121,7 @@ impl Unconfirmed {
     }
 }
 
-/// Why an attempt gave no index. After all but the last reason another attempt may succeed.
+/// Why an attempt failed. All but `Stopped` are retryable.
 #[derive(Clone, Copy)]
 enum Attempt {
     NotLeader,
@@ -147,7 +145,7 @@ impl Read {
         }))
     }
 
-    /// Returns once a quorum has confirmed who leads. What this member has applied doesn't matter.
+    /// Returns once a quorum has confirmed the leader, without waiting for the local apply.
     pub async fn confirmed(&self) -> Result<(), Error> {
         let parts = &*self.0;
         if parts.consensus.sole_term().is_some() {
@@ -178,28 +176,28 @@ impl Read {
         tokio::time::timeout_at(deadline, parts.waiters.wait_applied(index)).await.map_err(|_| Error::TimeoutApplied)
     }
 
-    /// Whether a quorum follows the leader that this member hears. One attempt is made.
+    /// Whether this member's leader has a quorum. Makes one attempt.
     pub async fn has_quorum(&self) -> bool {
         let leader = self.0.consensus.believed_leader();
         leader != 0 && matches!(tokio::time::timeout(self.0.consensus.timeouts().round_trip, self.0.ask(leader)).await, Ok(Ok(_)))
     }
 
-    /// Returns two counts since the start: read indexes that didn't come in time, and those whose
-    /// leader was replaced meanwhile.
+    /// Returns the numbers of ReadIndex requests since startup that timed out, and that saw a
+    /// leader change.
     pub fn failures(&self) -> (u64, u64) {
         let Failures { slow, failed, .. } = &self.0.failures;
         (slow.load(Relaxed), failed.load(Relaxed))
     }
 
-    /// Returns an index for another member (counted as etcd does) that was confirmed after that
-    /// member asked. Only the leader answers. `granted_term` is the term in which `from` accepted
-    /// this leader when it asked; 0 = none.
+    /// Serves a follower's ReadIndex RPC: returns a 1-based index confirmed after the request
+    /// arrived. Leader only. `granted_term` is the term in which `from` accepted this leader when
+    /// it sent the request, or 0.
     pub async fn confirmed_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal> {
         let parts = &*self.0;
         if parts.consensus.believed_leader() != parts.consensus.member_id() {
             return Err(pb::Refusal::NotLeader);
         }
-        // The round that is under way must end first.
+        // The batch in flight must finish first.
         let deadline = Instant::now() + parts.consensus.timeouts().round_trip * 2;
         if let Ok(Some(index)) = tokio::time::timeout_at(deadline, parts.index_granted(from, granted_term)).await {
             return Ok(index);
@@ -233,10 +231,10 @@ impl Parts {
         }
     }
 
-    /// Runs one round, until it has an index. Without a leader it waits, and when another one comes
-    /// it asks that one. etcd lets all readers fail then, and its clients ask again, but not all of
-    /// them: a login fails for good. Here nobody has to ask again, for an index from any leader was
-    /// taken after the round began.
+    /// Runs one batch until it has an index, waiting for a leader and following leader changes.
+    /// etcd fails all reads on a leader change, and its clients do not retry all of them: a login
+    /// fails for good. No client retry is needed here, because any leader's index is taken after
+    /// the batch started.
     async fn round(&self) -> Result<u64, Stopped> {
         let (turnover, mut leader) = (self.consensus.turnover(), 0);
         loop {
@@ -266,9 +264,9 @@ impl Parts {
         }
     }
 
-    /// Returns the index if the asking member's grant and this member's own vote are a quorum.
+    /// Returns the index if the requester's grant and this member's own vote form a quorum.
     async fn index_granted(&self, from: u64, granted_term: u64) -> Option<u64> {
-        // In a cluster of more than three members two votes are no quorum.
+        // With more than three voters, two votes are not a quorum.
         if granted_term == 0 || self.consensus.raft().voter_ids().count() > 3 {
             return None;
         }
@@ -283,15 +281,15 @@ impl Parts {
         if self.confirm(&taken).await { Ok(taken.index) } else { Err(Attempt::Unconfirmed) }
     }
 
-    /// Takes a read index in a round that begins with this call. Nobody has confirmed it yet.
+    /// Takes an unconfirmed read index for a batch that starts with this call.
     async fn take(&self) -> Result<Unconfirmed, Attempt> {
         if let Some(taken) = self.take_at_rest() {
             return Ok(taken);
         }
         let raft = self.consensus.raft();
         let option = LinearizerOption::new(None, true).with_wait_timeout(ATTEMPT);
-        // Both questions are asked at once, so that openraft's core wakes up only once. Both
-        // answers come after the round began, which is what counts.
+        // Send both requests together, so that openraft's core wakes only once. All that matters is
+        // that both results postdate the start of the batch.
         let (linearizer, voters) = tokio::join!(
             raft.get_read_linearizer(option),
             self.consensus.look(|state| state.membership_state.effective().get_joint_config().clone()),
@@ -306,16 +304,16 @@ impl Parts {
         Ok(Unconfirmed { index: read.index() + 1, term: read.committed_leader_id().term, voters: Arc::new(voters) })
     }
 
-    /// Takes the index without openraft, whose thread would have to wake up, while everything in
-    /// this leader's log is applied.
+    /// Fast path: takes the index without waking openraft's thread, if this leader's whole log is
+    /// applied.
     ///
-    /// What a leader commits is in its own log first. So if the log ends with the applied entry,
-    /// and that is of this leader's term, nothing newer was committed when the end was looked at,
-    /// unless another leader has done it; whoever confirms this one rules that out. For the same
-    /// reason the applied voters are those in effect. The end of the log must be looked at last.
+    /// A leader appends to its own log before it commits. So if the last entry is applied and is of
+    /// this leader's term, nothing newer was committed when the last index was read, except by
+    /// another leader, which the quorum confirmation rules out. For the same reason the applied
+    /// voters are the effective ones. The last index must be read last.
     ///
-    /// A leader that could lead on in its old term after a restart might have lost the end of its
-    /// log; `enable_leader_restore` is off.
+    /// A leader that resumed its old term after a restart might have lost the tail of its log;
+    /// `enable_leader_restore` is off.
     fn take_at_rest(&self) -> Option<Unconfirmed> {
         let (leader, term) = self.consensus.believed_leadership();
         let applied = self.state.applied().filter(|applied| leader == self.consensus.member_id() && applied.term == term)?;
@@ -352,8 +350,8 @@ impl Parts {
                 () = &mut hedge, if !later.is_empty() => asked.append(&mut later),
             }
         }
-        // Calls that are still open go on in the background. Dropping them would reset their
-        // streams, and HTTP/2 ends connections with many resets.
+        // Let outstanding RPCs finish in the background. Dropping them would reset their streams,
+        // and HTTP/2 closes connections with many resets.
         if !answers.is_empty() {
             tokio::spawn(answers.for_each(|_| std::future::ready(())));
         }
@@ -364,7 +362,7 @@ impl Parts {
         true
     }
 
-    /// Sorts the members so that those who answered last time come first.
+    /// Orders the members so that those that confirmed last time come first.
     fn in_order(&self, ids: BTreeSet<u64>) -> Vec<u64> {
         let quick = self.quick.lock();
         let (mut first, rest): (Vec<u64>, Vec<u64>) = ids.into_iter().partition(|id| quick.contains(id));
@@ -375,12 +373,12 @@ impl Parts {
     fn confirm_by(&self, id: u64, term: u64) -> impl Future<Output = (u64, bool)> + Send + 'static {
         let (links, me) = (self.consensus.links().clone(), self.consensus.member_id());
         async move {
-            // A peer that doesn't answer must not pile up calls.
+            // Bound the RPCs in flight to an unresponsive peer.
             let metrics = links.metrics(id);
             let Some(_slot) = metrics.confirmation_slot() else { return (id, false) };
-            let ask = |mut client: Client, request| async move { client.confirm_leader(request).await };
+            let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
             let (timeout, request) = (links.timeouts.round_trip, pb::ConfirmRequest { term, leader: me, heartbeat: false });
-            let answer = links.call(id, Purpose::Read, Some(timeout), request, ask).await;
+            let answer = links.call(id, Purpose::Read, Some(timeout), request, send).await;
             (id, answer.is_ok_and(|answer| answer.granted))
         }
     }
@@ -389,8 +387,8 @@ impl Parts {
         let links = self.consensus.links();
         let (believed, term) = self.consensus.believed_leadership();
         let granted_term = if believed == leader && self.consensus.vote().confirms(term, leader) { term } else { 0 };
-        let ask = |mut client: Client, request| async move { client.read_index(request).await };
-        let answer = links.call(leader, Purpose::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, ask).await;
+        let send = |mut client: Client, request| async move { client.read_index(request).await };
+        let answer = links.call(leader, Purpose::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, send).await;
         let answer = answer.map_err(|_| Attempt::Unconfirmed)?;
         match answer.refusal() {
             pb::Refusal::None => Ok(answer.index),

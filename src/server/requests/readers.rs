@@ -1,12 +1,12 @@
-//! Who reads the log. While members are updated one after the other, some may be of a release that
-//! doesn't know every command, and one that meets an unknown command stops for good.
+//! Version gate for log commands. During a rolling upgrade some members may not support every
+//! command, and a member that meets an unknown command halts permanently.
 //!
-//! | member | how it is kept from a command that it doesn't know |
+//! | member | how it is protected from an unknown command |
 //! |---|---|
-//! | up, or once up | nobody proposes it before all members speak the protocol that it came with |
-//! | never up yet, or put back to an older release | the others refuse it, once this is applied |
+//! | has ever started | the command is not proposed until all members support its protocol |
+//! | never started, or downgraded | its peers reject it once the command is applied |
 //!
-//! By `State::oldest_reader` the others know whom they must refuse.
+//! Peers decide which members to reject by `State::oldest_reader`.
 
 use crate::server::Error;
 use rusd_network::Presence;
@@ -14,16 +14,16 @@ use rusd_storage::apply::State;
 use rusd_storage::command::{self, MemberRecord, proposal::Command};
 use std::sync::Arc;
 
-/// The members, and what each says it can read.
+/// Checks commands against the members' protocol versions.
 pub struct Readers {
-    /// What they have published when they started.
+    /// The versions that members published at startup.
     pub state: Arc<State>,
-    /// What those that can be reached say now.
+    /// The live versions of reachable members.
     pub presence: Arc<Presence>,
 }
 
 impl Readers {
-    /// A member that doesn't know a command, because it is of an older release.
+    /// Returns a member whose release does not support the command, if any.
     pub fn stranger_to(&self, command: &Command) -> Option<MemberRecord> {
         let since = command::since(command);
         if since == command::FIRST_PROTOCOL {
@@ -33,15 +33,15 @@ impl Readers {
         self.state.members().into_iter().find(|member| (1..since).contains(&says(member)))
     }
 
-    /// Whether all members know a command.
+    /// Checks that all members support a command.
     ///
     /// # Errors
-    /// One is of an older release.
+    /// A member runs an older release.
     pub fn must_know(&self, command: &Command) -> Result<(), Error> {
         match self.stranger_to(command) {
             Some(old) => {
                 let member = format!("{:x}", old.id);
-                tracing::warn!(member, name = old.name, "this member is of an older release and can't take part in that; update it first");
+                tracing::warn!(member, name = old.name, "command not supported: this member runs an older release; upgrade it first");
                 Err(Error::NotCapable)
             }
             None => Ok(()),

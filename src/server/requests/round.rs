@@ -1,28 +1,28 @@
-//! Lets many callers share the same work. Only one round runs at a time. A caller that arrives
-//! during a round waits for the next one, because a round must begin after all callers that it
-//! serves have arrived.
+//! Request coalescing for ReadIndex: many callers share one run of the same work. One batch runs at
+//! a time. A caller that arrives during a batch waits for the next, because a batch must start
+//! after all its callers have arrived.
 //!
-//! The first caller runs the round itself, in its own task, so that a lone caller pays for no hop.
-//! When a round ends, one of those who wait for the next one is woken to run it. A caller that is
-//! dropped while it runs a round sends the others of that round to the next.
+//! The first caller runs the batch in its own task, so a lone caller pays for no task switch. When
+//! a batch finishes, one caller of the next batch is woken to run it. If the running caller is
+//! dropped, the rest of its batch joins the next one.
 
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
-/// Runs rounds of work, each for all callers that wait for it.
+/// Runs work once per batch of waiting callers.
 pub struct Rounds<T> {
     state: Mutex<State<T>>,
 }
 
 struct State<T> {
     running: bool,
-    /// The round of the callers that came too late for the running one.
+    /// The batch of callers that arrived too late for the running one.
     next: Option<Arc<Round<T>>>,
 }
 
 struct Round<T> {
-    /// It holds `None` if the round was abandoned.
+    /// `None` if the batch was abandoned.
     result: OnceLock<Option<T>>,
     wake: Notify,
 }
@@ -39,7 +39,7 @@ impl<T> Default for Round<T> {
     }
 }
 
-/// Ends its round when it is dropped, even if the work isn't done.
+/// Finishes its batch when dropped, even if the work is incomplete.
 struct Running<'a, T> {
     rounds: &'a Rounds<T>,
     round: Arc<Round<T>>,
@@ -50,7 +50,7 @@ impl<T> Drop for Running<'_, T> {
         let mut state = self.rounds.state.lock();
         state.running = false;
         if let Some(next) = &state.next {
-            // If the caller that is woken is just being dropped, Notify wakes another one.
+            // If the woken caller is being dropped, `Notify` wakes another.
             next.wake.notify_one();
         }
         drop(state);
@@ -60,7 +60,7 @@ impl<T> Drop for Running<'_, T> {
 }
 
 impl<T: Clone> Rounds<T> {
-    /// Returns the result of a round that began after this call.
+    /// Returns the result of a batch that started after this call.
     pub async fn join<F: Future<Output = T>>(&self, run: impl Fn() -> F) -> T {
         'join: loop {
             let mine = {
@@ -92,7 +92,7 @@ impl<T: Clone> Rounds<T> {
         }
     }
 
-    /// Makes `round` the running one, if it is still the one being collected.
+    /// Marks `batch` as running, if it is still the one being collected.
     fn claim(&self, state: &mut State<T>, round: &Arc<Round<T>>) -> Option<Running<'_, T>> {
         state.next.take_if(|next| Arc::ptr_eq(next, round))?;
         state.running = true;
@@ -102,8 +102,8 @@ impl<T: Clone> Rounds<T> {
 
 impl<T: Clone> Running<'_, T> {
     async fn run<F: Future<Output = T>>(self, work: impl Fn() -> F) -> T {
-        // The work takes kilobytes. On the heap they are paid once for a round, and not by every
-        // request that might have to run one.
+        // The future is several KiB. Boxing costs that once per batch, not for every request that
+        // might run one.
         let result = Box::pin(work()).await;
         let _ = self.round.result.set(Some(result.clone()));
         result
@@ -116,7 +116,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
     use tokio::sync::Semaphore;
 
-    /// Counts rounds; each waits for a permit.
+    /// Counts batches; each waits for a permit.
     struct Gate {
         begun: AtomicU64,
         permits: Semaphore,
@@ -160,7 +160,7 @@ mod tests {
         assert!(futures::poll!(&mut second).is_pending());
         assert!(futures::poll!(&mut third).is_pending());
         drop(first);
-        // The second runs now, the third waits for it; then the second goes, too.
+        // The second runs and the third waits for it; then the second is dropped too.
         assert!(futures::poll!(&mut second).is_pending());
         assert!(futures::poll!(&mut third).is_pending());
         drop(second);

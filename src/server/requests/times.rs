@@ -1,4 +1,4 @@
-//! Measures how long requests take on this member, by etcd's names for them.
+//! Request latency metrics and the slow-request log, under etcd's names.
 
 use crate::server::Error;
 use bytes::Bytes;
@@ -9,10 +9,9 @@ use rusd_storage::measure::{CommandKind, Counter, Histogram, Inflight, Measures,
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The measurements of all kinds of requests.
+/// Latency metrics for each request type.
 pub struct Requests {
-    /// Proposals, from being handed over to their result here, by the number of their
-    /// [`CommandKind`].
+    /// Proposals, from submission to the local result, indexed by [`CommandKind`].
     pub proposals: [Outcomes; CommandKind::ALL.len()],
     /// Ranges, including the wait for their read index.
     pub range: Outcomes,
@@ -20,13 +19,13 @@ pub struct Requests {
     pub reading: Outcomes,
     /// Txns that only read, without that wait.
     pub read_only_txn: Outcomes,
-    /// Defragmentations: compactions that a client waits for.
+    /// Defragment RPCs.
     pub defragment: Histogram,
-    /// Defragmentations under way.
+    /// Defragment RPCs in flight.
     pub defragmenting: Inflight,
-    /// Proposals under way.
+    /// Proposals in flight.
     pub pending: Inflight,
-    /// Proposals without an answer.
+    /// Proposals that ended without a result.
     pub failed: Counter,
     measures: Arc<Measures>,
     /// Reads that take longer than this are counted as slow and logged.
@@ -51,7 +50,7 @@ impl Requests {
         }
     }
 
-    /// Begins to measure a proposal that is handed over.
+    /// Starts timing a proposal.
     pub fn propose(&self, command: Option<&Command>) -> Proposing<'_> {
         let kind = command.and_then(CommandKind::of);
         let logged_as = kind.filter(|_| command.is_some_and(comes_from_a_client)).map(CommandKind::name);
@@ -59,15 +58,15 @@ impl Requests {
         Proposing { requests: self, kind, logged_as, _pending: self.pending.begin(), watch: Stopwatch::start(), success: false }
     }
 
-    /// Begins to measure a client's range, before it waits for its read index.
+    /// Starts timing a client's range, before ReadIndex.
     pub fn range(&self) -> Reading<'_> {
         self.read(&self.range, Some("Range"))
     }
-    /// Begins to measure a range that has its read index.
+    /// Starts timing a range, after ReadIndex.
     pub fn reading(&self) -> Reading<'_> {
         self.read(&self.reading, None)
     }
-    /// Begins to measure a txn that only reads and has its read index.
+    /// Starts timing a read-only txn, after ReadIndex.
     pub fn read_only_txn(&self) -> Reading<'_> {
         self.read(&self.read_only_txn, Some("ReadonlyTxn"))
     }
@@ -77,18 +76,17 @@ impl Requests {
     }
 }
 
-/// Whether a refusal of it is worth a line. Members refuse each other's proposals as a matter of
-/// course.
+/// Whether a rejection should be logged. Rejections of internal proposals are routine.
 fn comes_from_a_client(command: &Command) -> bool {
     use Command::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
     matches!(command, Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_))
 }
 
-/// A proposal under way; one whose client goes away counts as failed.
+/// Times a proposal. One whose client disconnects counts as failed.
 pub struct Proposing<'a> {
     requests: &'a Requests,
     kind: Option<&'a Outcomes>,
-    /// The name for the log; `None` if a refusal isn't logged.
+    /// The name for the log; `None` if rejections are not logged.
     logged_as: Option<&'static str>,
     _pending: rusd_storage::measure::Begun<'a>,
     watch: Stopwatch,
@@ -96,7 +94,7 @@ pub struct Proposing<'a> {
 }
 
 impl Proposing<'_> {
-    /// Records the answer. A rejection by the state counts as success.
+    /// Records the result. A rejection by the state machine counts as success.
     pub fn ended<T>(mut self, answer: Result<T, Error>) -> Result<T, Error> {
         self.success = matches!(answer, Ok(_) | Err(Error::Rejected(_)));
         if let (Err(Error::Rejected(rejection)), Some(request)) = (&answer, self.logged_as)
@@ -119,26 +117,26 @@ impl Drop for Proposing<'_> {
     }
 }
 
-/// A read under way.
+/// Times a read.
 pub struct Reading<'a> {
     requests: &'a Requests,
     outcomes: &'a Outcomes,
     /// The name for the log; `None` if slow reads of this kind aren't logged.
     name: Option<&'static str>,
-    /// What is read, for the log: a key, and the end of the range.
+    /// The key and range end, for the log.
     keys: Option<(Bytes, Bytes)>,
     watch: Stopwatch,
     success: bool,
 }
 
 impl Reading<'_> {
-    /// Says what is read. Nobody is told unless it takes long.
+    /// Sets the key range, which is logged only if the read is slow.
     pub fn of(mut self, key: &Bytes, end: &Bytes) -> Self {
         self.keys = Some((key.clone(), end.clone()));
         self
     }
 
-    /// Records the answer.
+    /// Records the result.
     pub fn ended<T, E>(mut self, answer: Result<T, E>) -> Result<T, E> {
         self.success = answer.is_ok();
         answer

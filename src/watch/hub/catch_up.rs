@@ -1,4 +1,4 @@
-//! Brings watchers that lag back to the hub. History is read and matched outside of the lock.
+//! Catch-up task: syncs unsynced watchers from history, which is read and matched outside the lock.
 
 use super::super::event::{Event, Events};
 use super::super::interest::{GroupId, Interest};
@@ -11,10 +11,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 impl Hub {
-    /// Moves watchers that lag forward over history, until cancelled.
+    /// Advances unsynced watchers through history until cancelled.
     pub async fn catch_up(self: Arc<Self>, cancel: CancellationToken) {
-        // The revision at which the last step ended. The next step starts at the lowest cursor from
-        // there on, so that every watcher gets a turn.
+        // Where the last step ended. The next step starts at the lowest cursor from here on, so
+        // watchers are served round-robin.
         let mut position = 0;
         loop {
             match self.begin_chunk(position) {
@@ -27,7 +27,7 @@ impl Hub {
                     let hub = self.clone();
                     match tokio::task::spawn_blocking(move || hub.read_chunk(from, to, watchers)).await {
                         Ok(Some(reached)) => position = reached,
-                        // This node is broken or stopping. The pause keeps this loop from spinning.
+                        // The store has failed or is stopping; back off instead of spinning.
                         Ok(None) => tokio::time::sleep(READ_RETRY).await,
                         Err(error) => error!(%error, "watch: a catch-up step failed"),
                     }
@@ -46,8 +46,7 @@ impl Hub {
         if from >= shared.recent.from() && shared.join_from_recent(from, self.history.revision()) {
             return Chunk::Joined;
         }
-        // If revisions have jumped (`--bump-revision`), nobody goes through the gap in such steps:
-        // all of it is compacted.
+        // No watcher steps through a `--bump-revision` gap: all of it is compacted.
         let to = (shared.next - 1).min(from.saturating_add(CATCH_UP_REVISIONS - 1)).max(from);
         let within: Vec<(i64, u64)> = shared.unsynced.range((from, 0)..=(to, u64::MAX)).map(|(key, _)| *key).collect();
         let mut watchers = Vec::with_capacity(within.len());
@@ -60,8 +59,8 @@ impl Hub {
         Chunk::Read { from, to, watchers }
     }
 
-    /// Reads one chunk for all its watchers and hands it over. Returns the revision reached; none
-    /// if history can't be read. It blocks, so it runs on the blocking pool.
+    /// Reads one chunk and delivers it to its watchers. Returns the revision reached, or `None` on
+    /// a read error. Runs on the blocking pool.
     fn read_chunk(&self, from: i64, to: i64, watchers: Vec<(i64, Arc<Watcher>)>) -> Option<i64> {
         let (too_old, watchers): (Vec<_>, Vec<_>) = watchers.into_iter().partition(|(cursor, watcher)| *cursor < watcher.compacted);
         if !too_old.is_empty() {
@@ -80,15 +79,15 @@ impl Hub {
                 Some(from)
             }
             Err(ReadError::Storage(error)) => {
-                error!(%error, revision = from, "watch: history can't be read");
+                error!(%error, revision = from, "watch: failed to read history");
                 self.end_chunk(from, watchers, Vec::new());
                 None
             }
         }
     }
 
-    /// Offers what was found and moves each watcher to its new place. `deliveries` has the
-    /// order of `watchers`.
+    /// Queues the deliveries and updates each watcher's state. `deliveries` is parallel to
+    /// `watchers`.
     fn end_chunk(&self, next: i64, watchers: Vec<(i64, Arc<Watcher>)>, deliveries: Vec<Option<Events>>) {
         let revision = self.history.revision();
         let mut deliveries = deliveries.into_iter();
@@ -117,7 +116,7 @@ impl Hub {
         }
     }
 
-    /// Tells watchers below `oldest` that the history they want is gone. The others go on.
+    /// Cancels watchers below `oldest` as compacted. The others stay unsynced.
     fn cancel_compacted(&self, oldest: i64, watchers: Vec<(i64, Arc<Watcher>)>) {
         let compact_revision = self.history.compact_revision();
         let mut shared = self.shared.lock();
@@ -144,8 +143,8 @@ enum Chunk {
     Read { from: i64, to: i64, watchers: Vec<(i64, Arc<Watcher>)> },
 }
 
-/// Returns the events for each watcher of a chunk, in the order of `watchers`. They are matched
-/// through an index of their own, so that a thousand watchers of one prefix cost one match.
+/// Returns the events for each watcher of a chunk, in the order of `watchers`. A temporary index
+/// matches a thousand watchers of one prefix only once.
 fn match_chunk(watchers: &[(i64, Arc<Watcher>)], records: Vec<Record>) -> Vec<Option<Events>> {
     let mut index: Interest<usize> = Interest::default();
     for (at, (_, watcher)) in watchers.iter().enumerate() {

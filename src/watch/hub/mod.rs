@@ -1,9 +1,9 @@
-//! The hub follows the published revision, hands its events to watchers, and brings those that
-//! lag back to it.
+//! The watch dispatcher (`Hub`): fans out newly published events to synced watchers, and catches up
+//! unsynced ones.
 //!
-//! Events are handed over under one lock, in which nobody waits and nothing is read from disk.
-//! `Hub::follow` reads new events before it takes the lock, and the catch-up task reads and matches
-//! history outside of it.
+//! Events are queued under one lock, which is never held across a wait or a disk read.
+//! `Hub::dispatch` reads new events before it locks, and the catch-up task reads and matches
+//! history outside the lock.
 
 mod catch_up;
 mod keep;
@@ -31,62 +31,59 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-/// How many bytes of events one step reads, be it in `Hub::follow` or in the catch-up task.
+/// Bytes of events read per step, by both `Hub::dispatch` and the catch-up task.
 pub const ROUND_BYTES: usize = 512 << 10;
-/// All events that wait for clients may take this fraction of the memory that this process may use:
-/// one part in so many.
+/// Queued events may use 1/N of the process's memory limit in total.
 const EVENTS_PART: u64 = 16;
-/// All events that wait for clients may take at least this much.
+/// Lower bound of that budget.
 const EVENTS_BYTES_MIN: u64 = 16 << 20;
-/// Up to this many previous values are looked up on the thread of the stream.
+/// Up to this many previous values are loaded on the stream's own thread.
 const LOOKED_UP_HERE: usize = 8;
-/// How many previous values are looked up at once. They lie anywhere, so each time nearly
-/// every frame is read.
+/// Previous values loaded per batch. They are scattered, so each batch reads nearly every frame.
 const LOOKED_UP_AT_ONCE: usize = 1 << 14;
-/// Pause after a failed read of history.
+/// Delay after a failed history read.
 const READ_RETRY: Duration = Duration::from_secs(1);
-/// How many ranges are listed at most.
+/// Maximum number of ranges listed.
 const RANGES_MAX: usize = 100_000;
-/// How many ranges are listed while the hub is locked.
+/// Number of ranges listed per lock acquisition.
 const RANGES_AT_ONCE: usize = 4096;
-/// How many revisions one catch-up step covers at most, as in etcd.
+/// Maximum number of revisions per catch-up step, as in etcd.
 pub const CATCH_UP_REVISIONS: i64 = 1000;
 
-/// Follows the store and feeds all streams. Lives as long as the member; [`Hub::follow`] and
-/// [`Hub::catch_up`] are its two tasks.
+/// The watch dispatcher. It lives as long as the member; [`Hub::dispatch`] and [`Hub::catch_up`]
+/// are its two tasks.
 pub struct Hub {
     history: Arc<dyn History>,
     shared: Mutex<Shared>,
     /// Wakes the catch-up task when a watcher has become unsynced.
     lagging: Notify,
-    /// Held while many previous values are looked up. Whoever waits for it may then find
-    /// its own ones done.
+    /// Serializes large loads of previous values. A waiting stream may then find its values already
+    /// loaded.
     looking_up: tokio::sync::Mutex<()>,
-    /// Counts the events that streams have taken out of their queues.
+    /// Number of events that streams have dequeued.
     pub sent: Counter,
-    /// How long streams take to send.
+    /// Send latency of the streams.
     pub send_times: SendTimes,
-    /// How long events wait before streams take them.
+    /// How long events wait before streams dequeue them.
     pub delays: Delays,
     events_bytes_max: usize,
 }
 
-/// The hub's sizes at one moment.
+/// Current counts, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Streams.
     pub streams: usize,
     /// Watchers that their clients haven't cancelled.
     pub watchers: usize,
-    /// Those of them that are behind and may still catch up.
+    /// Unsynced watchers that can still catch up.
     pub lagging: usize,
     /// Events in the queues of streams.
     pub pending_events: usize,
 }
 
 struct Shared {
-    /// The next revision to hand out. Everything below it has been offered to all watchers
-    /// that have joined.
+    /// The next revision to dispatch. Everything below it has been offered to all synced watchers.
     next: i64,
     interest: Interest<Arc<Watcher>>,
     recent: Recent,
@@ -96,15 +93,15 @@ struct Shared {
     streams: Vec<Option<StreamState>>,
     free_slots: Vec<usize>,
     serial: u64,
-    /// How many watchers of all streams are neither joined nor gone.
+    /// Number of watchers that are neither synced nor gone.
     behind: usize,
-    /// How many of them were told that their cursor is compacted, and wait to be cancelled.
+    /// How many of those were reported as compacted and wait for the client to cancel them.
     compacted: usize,
-    /// Streams that asked for progress up to a revision the hub has not reached.
+    /// Streams that requested progress up to a revision not yet dispatched.
     awaiting_progress: Vec<(Arc<Outlet>, i64)>,
-    /// Events that a watcher has missed a moment ago.
+    /// Events recently missed by a watcher with a full queue.
     missed: Option<keep::Missed>,
-    /// Events per group of the round being built; empty between rounds.
+    /// Events per group of the batch being built; empty between batches.
     matched: Vec<Vec<Arc<Event>>>,
 }
 
@@ -112,16 +109,16 @@ struct StreamState {
     outlet: Arc<Outlet>,
     /// How many of its watchers aren't gone.
     watchers: usize,
-    /// How many of the stream's watchers are neither joined nor gone.
+    /// Number of the stream's watchers that are neither synced nor gone.
     behind: usize,
     /// When the first of these fell behind.
     lags_since: Option<Instant>,
     blocked: Vec<Arc<Watcher>>,
-    /// The deliveries of the round that is being built.
+    /// The batch being built for this stream.
     round: Option<Round>,
 }
 
-/// What a new watch is made of; see [`Watcher`].
+/// Parameters of a new [`Watcher`].
 pub struct NewWatcher {
     /// Builds the watcher from its serial and first revision.
     pub build: Box<dyn FnOnce(u64, i64) -> Watcher + Send>,
@@ -130,8 +127,8 @@ pub struct NewWatcher {
 }
 
 impl Hub {
-    /// Creates a hub that stands at the published revision. From then on history is kept for it,
-    /// until [`Hub::follow`] ends.
+    /// Creates a dispatcher at the published revision. History is pinned for it until
+    /// [`Hub::dispatch`] returns.
     pub fn new(history: Arc<dyn History>) -> Arc<Self> {
         let next = history.revision() + 1;
         history.keep_from(next);
@@ -168,7 +165,7 @@ impl Hub {
         self.history.as_ref()
     }
 
-    /// Returns the sizes for metrics.
+    /// Returns the counts for metrics.
     pub fn counts(&self) -> Counts {
         let shared = self.shared.lock();
         let streams = || shared.streams.iter().flatten();
@@ -180,8 +177,8 @@ impl Hub {
         }
     }
 
-    /// Returns which keys are watched, and by how many watchers: the first hundred thousand ranges,
-    /// and those that lag but for some. The hub is locked for some thousands of them at a time.
+    /// Returns the watched ranges with their watcher counts: the first 100,000 ranges, plus a
+    /// bounded number of unsynced watchers. The lock is released every few thousand ranges.
     pub fn watched(&self) -> Vec<(KeyRange, usize)> {
         let (mut watched, mut next) = (Vec::new(), 0);
         loop {
@@ -198,24 +195,22 @@ impl Hub {
         }
     }
 
-    /// Returns the clients whose streams have events in their queues, with their numbers. A client
-    /// comes once for each of its streams.
+    /// Returns the client and queued event count of each stream that has any.
     pub fn waiting(&self) -> Vec<(Arc<Client>, usize)> {
         let shared = self.shared.lock();
         let outlets = shared.streams.iter().flatten().map(|stream| &stream.outlet).filter(|outlet| outlet.events() > 0);
         outlets.filter_map(|outlet| Some((outlet.caller.as_ref()?.client().clone(), outlet.events()))).collect()
     }
 
-    /// Returns the clients with their numbers of watchers. A client comes once for each of its
-    /// streams.
+    /// Returns the client and watcher count of each stream.
     pub fn watching(&self) -> Vec<(Arc<Client>, usize)> {
         let shared = self.shared.lock();
         let streams = shared.streams.iter().flatten();
         streams.filter_map(|stream| Some((stream.outlet.caller.as_ref()?.client().clone(), stream.watchers))).collect()
     }
 
-    /// Looks up the previous values that events lack. Many are looked up part by part on other
-    /// threads, because streams share few threads.
+    /// Loads missing previous values. Large sets are loaded in batches on the blocking pool,
+    /// because streams share few threads.
     pub(super) async fn look_up(&self, events: &[Arc<Event>]) {
         if events.iter().filter(|event| event.lacks_previous()).nth(LOOKED_UP_HERE).is_none() {
             return event::look_up(events, &*self.history);
@@ -224,7 +219,7 @@ impl Hub {
             let _alone = self.looking_up.lock().await;
             let (part, history) = (part.to_vec(), self.history.clone());
             if let Err(error) = tokio::task::spawn_blocking(move || event::look_up(&part, &*history)).await {
-                error!(%error, "watch: previous values weren't looked up");
+                error!(%error, "watch: failed to load previous values");
             }
         }
     }
@@ -252,23 +247,22 @@ impl Hub {
         for watcher in watchers {
             shared.remove(watcher);
         }
-        shared.awaiting_progress.retain(|(waiting, _)| !Arc::ptr_eq(waiting, outlet));
+        shared.awaiting_progress.retain(|(other, _)| !Arc::ptr_eq(other, outlet));
         shared.streams[outlet.slot] = None;
         shared.free_slots.push(outlet.slot);
     }
 
-    /// Starts a watcher. Also returns the revision that is published at that moment,
-    /// for the header.
+    /// Starts a watcher. Also returns the published revision, for the response header.
     pub(super) fn add(&self, new: NewWatcher) -> (Arc<Watcher>, i64) {
         let mut shared = self.shared.lock();
-        // The compact revision is read first. What is written after that may be compacted at once,
-        // but is no older than the watcher.
+        // Read the compact revision first. Later writes may be compacted immediately, but are not
+        // older than the watcher.
         let compacted = self.history.compact_revision();
         let published = self.history.revision();
         let start = if new.start_revision == 0 { published + 1 } else { new.start_revision };
         shared.serial += 1;
         let watcher = Arc::new(Watcher { compacted, ..(new.build)(shared.serial, start) });
-        // A watcher that is gone isn't counted, so the first real place below counts it.
+        // `Gone` is not counted, so the first real state below counts the watcher.
         *watcher.place.lock() = Place::Gone;
         if start >= shared.next.max(compacted) {
             shared.join(&watcher);
@@ -283,59 +277,57 @@ impl Hub {
         self.shared.lock().remove(watcher);
     }
 
-    /// Must be called when half of the queue is free again. Watchers that were blocked go on
-    /// from their cursors.
+    /// Must be called when half of the queue is free again. Blocked watchers resume from their
+    /// cursors.
     pub(super) fn unblock(&self, outlet: &Arc<Outlet>) {
         self.shared.lock().unblock(outlet);
         self.lagging.notify_one();
     }
 
-    /// Queues "all of the stream is complete up to a revision" as soon as the hub has
-    /// reached the revision that is published now. Nothing is queued if a watcher of the
-    /// stream lags, now or then.
+    /// Queues a stream-wide progress notification once the currently published revision is
+    /// dispatched. Nothing is queued if any watcher of the stream is unsynced at that point.
     pub(super) fn request_progress(&self, outlet: &Arc<Outlet>) {
         let mut shared = self.shared.lock();
         let published = self.history.revision();
         if shared.next > published {
             shared.offer_progress(outlet);
-        } else if !shared.awaiting_progress.iter().any(|(waiting, _)| Arc::ptr_eq(waiting, outlet)) {
+        } else if !shared.awaiting_progress.iter().any(|(other, _)| Arc::ptr_eq(other, outlet)) {
             shared.awaiting_progress.push((outlet.clone(), published));
         }
     }
 
-    /// Queues the revision up to which these watchers of one stream are complete. Watchers that
-    /// lag are left out.
+    /// Queues a progress notification for these watchers of one stream, skipping unsynced ones.
     pub(super) fn notify_progress<'a>(&self, outlet: &Arc<Outlet>, watchers: impl Iterator<Item = &'a Arc<Watcher>>) {
         let shared = self.shared.lock();
         let revision = shared.next - 1;
-        let told = |watcher: &&Arc<Watcher>| watcher.place() == Place::Joined && watcher.asked_start <= revision;
-        let watch_ids: Vec<i64> = watchers.filter(told).map(|watcher| watcher.id).collect();
+        let is_due = |watcher: &&Arc<Watcher>| watcher.place() == Place::Joined && watcher.asked_start <= revision;
+        let watch_ids: Vec<i64> = watchers.filter(is_due).map(|watcher| watcher.id).collect();
         if !watch_ids.is_empty() {
-            // If the queue is full, events are on their way, and they tell the revision.
+            // If the queue is full, its events already carry the revision.
             let _ = outlet.offer(Queued::Progress { watch_ids, revision, newest: shared.serial });
         }
     }
 
-    // ---- the task that follows new revisions
+    // ---- the dispatch task
 
-    /// Hands out events as they are published, until cancelled.
+    /// Dispatches events as they are published, until cancelled.
     pub async fn follow(self: Arc<Self>, cancel: CancellationToken) {
         let _following = Following(&*self.history);
         let mut revisions = self.history.subscribe();
         let mut failing: Option<Instant> = None;
         loop {
-            // The guard must be gone before history is asked, which may read the same channel.
-            let told = *revisions.borrow_and_update();
-            let published = told.max(self.history.revision());
+            // Drop the guard before calling `history`, which may read the same channel.
+            let notified = *revisions.borrow_and_update();
+            let published = notified.max(self.history.revision());
             let mut step = self.step(published);
             while let Step::More = step {
-                // There may be much to read, after a snapshot install for example, and other tasks
-                // want the thread, too.
+                // There may be much to read, for example after a snapshot install; yield to other
+                // tasks.
                 tokio::task::yield_now().await;
                 step = self.step(published);
             }
             let again = if let Step::Failed = step {
-                // The next read may succeed, but compactions don't wait for it for ever.
+                // The next read may succeed, but GC must not wait for it forever.
                 if failing.get_or_insert_with(Instant::now).elapsed() > keep::MOMENT {
                     self.history.keep_from(i64::MAX);
                 }
@@ -352,8 +344,8 @@ impl Hub {
         }
     }
 
-    /// Tells the store which history is still needed. Returns when to do so again, if that can't
-    /// wait for the next events.
+    /// Updates the history pin. Returns when to do so again, if that cannot wait for the next
+    /// events.
     fn keep(&self) -> Option<Instant> {
         let (from, until) = self.shared.lock().wanted();
         self.history.keep_from(from);
@@ -377,19 +369,19 @@ impl Hub {
             Ok((records, next)) => self.hand_out(from, next.max(from + 1), records),
             Err(ReadError::Rejected(_)) => self.overtaken(from),
             Err(ReadError::Storage(error)) => {
-                error!(%error, revision = from, "watch: history can't be read");
+                error!(%error, revision = from, "watch: failed to read history");
                 return Step::Failed;
             }
         };
         if next > published {
             return Step::There;
         }
-        // There is more to read, and compactions needn't wait for what was already handed out.
+        // There is more to read; unpin what has been dispatched.
         self.keep();
         Step::More
     }
 
-    /// Hands events out. Returns where the hub stands then.
+    /// Dispatches the records and returns the new position.
     fn hand_out(&self, from: i64, next: i64, records: Vec<Record>) -> i64 {
         let events: Vec<Arc<Event>> = records.into_iter().map(|record| Arc::new(Event::new(record))).collect();
         let published = self.history.published_since(from).unwrap_or_else(Instant::now);
@@ -406,11 +398,11 @@ impl Hub {
         next
     }
 
-    /// Skips history that is gone, because an installed snapshot lacks it, or because it couldn't
-    /// be read for long. Watchers that had joined have missed it, and the catch-up task tells them.
+    /// Skips history that is gone, because an installed snapshot lacks it or it was unreadable for
+    /// too long. Synced watchers have missed it; the catch-up task cancels them.
     fn overtaken(&self, from: i64) -> i64 {
         let oldest = self.history.oldest().max(from + 1);
-        warn!(from, oldest, "watch: compaction has overtaken the hub");
+        warn!(from, oldest, "watch: history was compacted before it was dispatched");
         let mut shared = self.shared.lock();
         let missed: Vec<Arc<Watcher>> = shared.interest.iter().filter(|watcher| watcher.start < oldest).cloned().collect();
         for watcher in missed {
@@ -423,9 +415,9 @@ impl Hub {
     }
 }
 
-/// What came of a step.
+/// Result of a dispatch step.
 enum Step {
-    /// The hub has passed the published revision.
+    /// The published revision has been dispatched.
     There,
     /// There is more to read.
     More,
@@ -433,7 +425,7 @@ enum Step {
     Failed,
 }
 
-/// Lets compactions go on, however `Hub::follow` ends.
+/// Unpins history however `Hub::dispatch` exits.
 struct Following<'a>(&'a dyn History);
 
 impl Drop for Following<'_> {

@@ -1,5 +1,5 @@
-//! What the hub's lock guards: where each watcher stands, and one round of events for those
-//! that have joined.
+//! The state under the dispatcher's lock: each watcher's sync state, and the batch being built for
+//! synced watchers.
 
 use super::super::delay::Since;
 use super::super::event::{Event, Events};
@@ -9,13 +9,13 @@ use super::{Shared, StreamState};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// How many watchers may join from recent events while the lock is held once.
+/// Maximum number of watchers synced from recent events per lock acquisition.
 const JOIN_BATCH: usize = 64;
 
 impl Shared {
-    // ---- places
+    // ---- sync states
 
-    /// Moves a watcher from wherever it is to a new place, and keeps all counts right.
+    /// Moves a watcher to a new state and updates all counts.
     pub(super) fn set_place(&mut self, watcher: &Arc<Watcher>, place: Place) {
         let old = std::mem::replace(&mut *watcher.place.lock(), place);
         match old {
@@ -65,7 +65,7 @@ impl Shared {
         }
     }
 
-    /// Lets the watcher join if `cursor` is where the hub stands; otherwise it waits for
+    /// Marks the watcher as synced if `cursor` has reached the dispatcher; otherwise it waits for
     /// the next chunk.
     pub(super) fn go_on(&mut self, watcher: &Arc<Watcher>, cursor: i64) {
         if cursor >= self.next {
@@ -88,10 +88,10 @@ impl Shared {
         }
     }
 
-    /// Unblocks the streams whose queue is empty. Their reader may have drained it between our
-    /// offer and our mark, and then nobody would call `unblock`. A reader that still has something
-    /// to read calls it afterwards. It isn't unblocked here, or the same events would be read from
-    /// disk again and again, and find no room.
+    /// Unblocks streams whose queue is empty: their reader may have emptied it between the failed
+    /// offer and setting the flag, and would never call `unblock`. A reader with items left calls
+    /// it later. Unblocking such a stream here would reread the same events from disk only to find
+    /// the queue full.
     pub(super) fn unblock_emptied(&mut self) {
         let ready = |stream: &&StreamState| !stream.blocked.is_empty() && stream.outlet.is_empty();
         let outlets: Vec<Arc<Outlet>> = self.streams.iter().flatten().filter(ready).map(|stream| stream.outlet.clone()).collect();
@@ -102,7 +102,7 @@ impl Shared {
 
     // ---- position
 
-    /// Moves on to `next` when nobody listens below it. History up to there isn't read at all.
+    /// Skips to `next` without reading history, when no watcher needs the revisions below it.
     pub(super) fn pass(&mut self, next: i64) {
         self.recent.restart(next);
         self.pass_to(next);
@@ -125,15 +125,15 @@ impl Shared {
     pub(super) fn offer_progress(&mut self, outlet: &Arc<Outlet>) {
         let all_joined = self.streams[outlet.slot].as_ref().is_some_and(|stream| stream.behind == 0);
         if all_joined {
-            // As in etcd, there is no answer while the stream's queue is full.
+            // As in etcd, there is no response while the stream's queue is full.
             let _ = outlet.offer(Queued::Progress { watch_ids: vec![-1], revision: self.next - 1, newest: self.serial });
         }
     }
 
-    // ---- rounds
+    // ---- batches
 
-    /// Matches and offers one round, of which the oldest event has been published since then.
-    /// Returns true if a watcher had no room.
+    /// Matches and offers one batch, whose oldest event was `published` then. Returns true if a
+    /// stream's queue was full.
     pub(super) fn hand_out(&mut self, from: i64, published: Instant, events: &[Arc<Event>]) -> bool {
         let Self { interest, matched, .. } = self;
         matched.resize_with(interest.group_bound(), Vec::new);
@@ -169,16 +169,16 @@ impl Shared {
         push_delivery(&mut self.streams, watcher, events, (revision, since), touched);
     }
 
-    /// Since when a watcher that reads history could have had the first of these events. It holds
-    /// for the whole round of its stream, in which the events of others are hardly older.
+    /// The earliest time at which an unsynced watcher could have had the first of these events. It
+    /// is used for the stream's whole batch, whose other events are hardly older.
     fn waits_since(&self, watcher: &Watcher, events: &[Arc<Event>]) -> Option<Since> {
         let published = self.published.at(events.first()?.revision());
         let at = self.streams[watcher.outlet.slot].as_ref()?.lags_since.max(published)?;
         Some(Since { at, kept_up: false })
     }
 
-    /// Offers the rounds built for `touched` streams and reports the fate of each delivery. Returns
-    /// true if one was not taken.
+    /// Offers the batches built for the `touched` streams and reports each delivery's outcome.
+    /// Returns true if any was rejected.
     pub(super) fn offer_rounds(&mut self, touched: &[usize], mut fate: impl FnMut(&mut Self, &Arc<Watcher>, bool)) -> bool {
         let mut any_refused = false;
         for slot in touched {
@@ -208,8 +208,8 @@ impl Shared {
         after.or_else(|| self.unsynced.first_key_value()).map(|((cursor, _), _)| *cursor)
     }
 
-    /// Lets up to [`JOIN_BATCH`] watchers with cursors from `from` on join. What they missed is
-    /// taken from the recent events. Returns false if there is no such watcher.
+    /// Syncs up to [`SYNC_BATCH`] watchers with cursors from `from` on, serving their missed events
+    /// from the recent-event cache. Returns false if there is no such watcher.
     pub(super) fn join_from_recent(&mut self, from: i64, revision: i64) -> bool {
         let may = self.unsynced.range((from, 0)..).filter(|((cursor, _), watcher)| *cursor > watcher.compacted);
         let ready: Vec<((i64, u64), Arc<Watcher>)> = may.take(JOIN_BATCH).map(|(key, watcher)| (*key, watcher.clone())).collect();

@@ -1,4 +1,4 @@
-//! Watches beside compactions, which take away what they haven't read yet.
+//! Watches racing with compactions that remove history they have not read yet.
 
 use super::*;
 
@@ -25,7 +25,7 @@ async fn compacted_history_cancels_and_keeps_the_id() {
     assert_eq!((canceled.watch_id, canceled.compact_revision, canceled.revision), (9, 5, 0));
     assert!(canceled.cancel_reason.is_empty());
     assert_eq!(seen, (5..=11).collect::<Vec<_>>());
-    // Its id stays taken and silences progress until the client cancels it.
+    // Its id stays taken and suppresses progress notifications until the client cancels it.
     stream.create(Create { watch_id: 9, ..create("a") });
     assert_eq!(next(&mut stream).await.cancel_reason, stream::DUPLICATE_ID);
     stream.request_progress();
@@ -46,7 +46,7 @@ async fn compacted_history_cancels_even_while_it_is_at_hand() {
     for _ in 0..4 {
         scene.told.put("a");
     }
-    assert_eq!(collect(&mut stream, 5).await, [2, 3, 4, 5], "the hub has just seen them");
+    assert_eq!(collect(&mut stream, 5).await, [2, 3, 4, 5], "they are now in the recent-event cache");
     scene.told.compact(4);
     stream.create(Create { start_revision: 2, watch_id: 9, ..create("a") });
     assert!(next(&mut stream).await.created);
@@ -72,7 +72,7 @@ async fn an_installed_snapshot_loses_nothing_or_says_so() {
     assert_eq!(collect(&mut stream, 5102).await, [5102]);
 }
 
-/// Nothing here awaits between writing and compacting: the hub has had no chance to look.
+/// There is no await between writing and compacting, so the dispatcher cannot run in between.
 #[tokio::test(start_paused = true)]
 async fn what_is_compacted_at_once_is_told_all_the_same() {
     let scene = Scene::new();
@@ -87,9 +87,9 @@ async fn what_is_compacted_at_once_is_told_all_the_same() {
         assert_eq!(collect(&mut stream, last).await, [first, last]);
         scene.settle().await;
         scene.told.erase();
-        assert_eq!(scene.told.oldest(), last, "nothing is held back once it was told");
+        assert_eq!(scene.told.oldest(), last, "delivered events are not pinned");
     }
-    // This holds from the first moment of a watch on.
+    // This holds from the creation of a watch.
     stream.create(create("b"));
     let last = scene.told.put("b").max(scene.told.put("b"));
     scene.told.compact(last);
@@ -98,8 +98,7 @@ async fn what_is_compacted_at_once_is_told_all_the_same() {
     assert_eq!(collect(&mut stream, last).await, [last - 1, last]);
 }
 
-/// A reader that is slow for a moment isn't overtaken; one that stands still holds nothing
-/// back for longer.
+/// A briefly slow reader is not cancelled; a stalled one does not block GC beyond the grace period.
 #[tokio::test(start_paused = true)]
 async fn a_compaction_waits_a_moment_for_a_full_queue() {
     for (pause, overtaken) in [(1, false), (10, true)] {
@@ -142,7 +141,7 @@ async fn a_hub_that_cannot_read_or_has_ended_holds_nothing_back() {
     assert_eq!(kept(), 2);
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(kept(), i64::MAX);
-    // It goes on by itself when it can.
+    // It resumes once reads succeed.
     scene.told.broken.store(false, Ordering::SeqCst);
     assert_eq!(collect(&mut stream, 2).await, [2]);
     scene.settle().await;
@@ -150,7 +149,7 @@ async fn a_hub_that_cannot_read_or_has_ended_holds_nothing_back() {
     drop(stream);
     scene.told.put("a");
     scene.settle().await;
-    assert_eq!(kept(), 4, "nobody watches");
+    assert_eq!(kept(), 4, "there are no watchers");
     scene.cancel.cancel();
     scene.settle().await;
     assert_eq!(kept(), i64::MAX);

@@ -1,4 +1,4 @@
-//! What is told of events that come late.
+//! Reporting of late events.
 
 use super::{Create, Scene, collect, create, next};
 use crate::callers::{Callers, Cost};
@@ -30,7 +30,7 @@ async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
         stream.create(create("a"));
         assert!(next(stream).await.created);
     }
-    // More than fits into the queue of the slow one, so the rest of its events is history later on.
+    // More than the slow client's queue holds, so it later reads the rest from history.
     let mut last = 0;
     for _ in 0..2 * QUEUE_ITEMS {
         last = scene.told.put("a");
@@ -43,7 +43,7 @@ async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
     assert_eq!(waiting.iter().map(|(client, events)| (&client.host[..], *events)).collect::<Vec<_>>(), [("slow", QUEUE_ITEMS)]);
 
     tokio::time::sleep(10 * LATE).await;
-    // Nobody has asked for its next event in all that time.
+    // The slow client has not polled in all that time.
     assert_eq!(collect(&mut slow, last).await.len(), 2 * QUEUE_ITEMS);
     let (kept_up, caught_up) = (late(&delays.kept_up.observed()), late(&delays.caught_up.observed()));
     assert_eq!(kept_up, (3 * QUEUE_ITEMS as u64, QUEUE_ITEMS as u64));

@@ -1,4 +1,4 @@
-//! What a client gets that has let rounds wait in its queue.
+//! Response merging for clients with a backlog in their queue.
 
 use super::{Create, Scene, create, next, nothing_more, revisions};
 use crate::watch::WatchStream;
@@ -14,7 +14,7 @@ async fn watching(scene: &Scene, creates: impl IntoIterator<Item = Create>) -> W
     stream
 }
 
-/// Writes each value in a round of its own, and returns the revisions.
+/// Writes each value in its own batch and returns the revisions.
 async fn rounds(scene: &Scene, count: usize, value: &str) -> Vec<i64> {
     let mut written = Vec::new();
     for _ in 0..count {

@@ -1,4 +1,4 @@
-//! Previous values.
+//! Previous values (`prev_kv`).
 
 use super::*;
 

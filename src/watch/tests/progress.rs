@@ -1,4 +1,4 @@
-//! What watches are told of the newest revision while nothing happens to their keys.
+//! Progress notifications.
 
 use super::*;
 
@@ -14,8 +14,8 @@ async fn progress_never_overtakes_events() {
     }
     for round in 0..50 {
         let last = scene.told.write(&[("a", Some("1")), ("b", Some("2")), ("c", Some("3"))]);
-        // This is asked before the hub has run. It must answer with this revision or a later one,
-        // after its events.
+        // Requested before the dispatcher has run. The response must have this revision or a later
+        // one, and follow its events.
         stream.request_progress();
         let mut events = 0;
         loop {
@@ -31,7 +31,7 @@ async fn progress_never_overtakes_events() {
     stream.create(Create { start_revision: 2, ..create("a") });
     stream.request_progress();
     assert!(next(&mut stream).await.created);
-    assert_eq!(next(&mut stream).await.watch_id, 3, "no answer while a watch lags, then its events");
+    assert_eq!(next(&mut stream).await.watch_id, 3, "no progress while a watch is unsynced, then its events");
     nothing_more(&mut stream).await;
 }
 
@@ -43,14 +43,13 @@ async fn progress_says_nothing_of_a_watch_created_after_it() {
     assert!(next(&mut stream).await.created);
     let last = (0..5000).fold(0, |_, _| scene.told.put("b"));
     scene.settle().await;
-    // The answer is queued, and not read yet, when the next watch comes from long ago.
+    // The notification is still queued when a watch with an old start revision is created.
     stream.request_progress();
     stream.create(Create { start_revision: 2, ..create("b") });
     let progress = next(&mut stream).await;
-    assert_eq!((progress.watch_id, progress.revision), (-1, last), "said while nobody knew of the new watch");
+    assert_eq!((progress.watch_id, progress.revision), (-1, last), "sent before the new watch's create response");
     assert!(next(&mut stream).await.created);
-    // From here on a client that loses its connection goes on after the highest
-    // revision it was told.
+    // From here on, a client that reconnects resumes after the highest revision it has received.
     stream.request_progress();
     let mut seen = Vec::new();
     while seen.len() < 5000 {
@@ -61,7 +60,7 @@ async fn progress_says_nothing_of_a_watch_created_after_it() {
     assert_eq!(seen, (2..=last).collect::<Vec<_>>());
 }
 
-/// The hub may say it between the last look at the queue and the begin of the watch.
+/// The dispatcher may queue it between the stream's last dequeue and the start of the watch.
 #[tokio::test(start_paused = true)]
 async fn progress_queued_while_a_watch_is_created_is_found_out_anew() {
     let scene = Scene::new();
@@ -74,8 +73,8 @@ async fn progress_queued_while_a_watch_is_created_is_found_out_anew() {
     stream.create(Create { start_revision: 2, ..create("b") });
     stream.unpack(early());
     assert!(next(&mut stream).await.created);
-    assert_eq!(collect(&mut stream, last).await, (2..=last).collect::<Vec<_>>(), "nothing is said of it before its events");
-    // Once it has all of them the question is answered.
+    assert_eq!(collect(&mut stream, last).await, (2..=last).collect::<Vec<_>>(), "no progress precedes its events");
+    // Once it has all events, the notification is sent.
     scene.settle().await;
     stream.unpack(early());
     let progress = next(&mut stream).await;
@@ -83,7 +82,7 @@ async fn progress_queued_while_a_watch_is_created_is_found_out_anew() {
     nothing_more(&mut stream).await;
 }
 
-/// A watch that takes the id of a cancelled one isn't told of the other's progress.
+/// A watch that reuses a cancelled watch's id does not get that watch's progress.
 #[tokio::test(start_paused = true)]
 async fn progress_says_nothing_of_the_next_watch_with_its_id() {
     let scene = Scene::new();
@@ -92,7 +91,7 @@ async fn progress_says_nothing_of_the_next_watch_with_its_id() {
     assert!(next(&mut stream).await.created);
     let last = (0..5000).fold(0, |_, _| scene.told.put("b"));
     scene.settle().await;
-    // The tick queues the progress of watch 7, which nobody reads yet.
+    // The tick queues a notification for watch 7, which is not read yet.
     tokio::time::advance(Duration::from_secs(700)).await;
     stream.wait().await;
     stream.cancel(7);
@@ -119,7 +118,7 @@ async fn quiet_watches_are_told_the_revision() {
     let progress = next(&mut stream).await;
     assert_eq!((progress.watch_id, progress.revision, progress.events().len()), (0, 2, 0));
     assert!((600.0..=660.1).contains(&start.elapsed().as_secs_f64()), "{:?}", start.elapsed());
-    // Events spare the next one.
+    // Events suppress the next notification.
     scene.told.put("a");
     assert_eq!(next(&mut stream).await.events().len(), 1);
     assert_eq!(next(&mut stream).await.events().len(), 1);

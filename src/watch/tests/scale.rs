@@ -1,6 +1,6 @@
-//! The hub beyond the bounds of its queues, rounds, chunks and recent events: hundreds of watches
-//! on streams that read, read slowly, or stop for a while, revisions of thousands of changes and of
-//! megabytes, and compactions in between.
+//! Stress test beyond the bounds of queues, batches, chunks and the recent-event cache: hundreds of
+//! watches on fast, slow and stalled streams, revisions with thousands of changes or megabytes of
+//! data, and concurrent compactions.
 
 use super::*;
 use crate::watch::KeyRange;
@@ -27,23 +27,23 @@ struct Client {
 }
 
 impl Client {
-    /// Takes what comes, up to so many responses.
+    /// Reads up to `max_responses` responses.
     async fn read(&mut self, stream: &mut WatchStream, most: usize) {
         let mut taken = 0;
-        // Time passes only when nobody has anything to do.
+        // Paused time advances only when all tasks are idle.
         while taken < most && tokio::time::timeout(Duration::from_millis(1), stream.wait()).await.is_ok() {
             while let Some(response) = stream.pop().await {
                 taken += 1;
                 let watch = &mut self.watches[usize::try_from(response.watch_id).expect("an id")];
-                assert!(!watch.overtaken, "something after the end");
+                assert!(!watch.overtaken, "a response after the cancellation");
                 watch.overtaken = response.canceled;
                 watch.seen.extend(response.events().iter().map(|event| (event.revision(), event.record.revision.sub)));
             }
         }
     }
 
-    /// Each watch has all of its events in order, up to where a compaction has overtaken it,
-    /// if that may be.
+    /// Checks that each watch got all its events in order, or a prefix of them if it may have been
+    /// cancelled as compacted.
     fn check(&self, told: &Told, may_be_overtaken: bool, who: &str) {
         let records = told.records.lock();
         for (id, watch) in self.watches.iter().enumerate() {

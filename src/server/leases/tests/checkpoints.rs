@@ -1,4 +1,4 @@
-//! A checkpoint never makes a lease end before its TTL.
+//! A checkpoint never makes a lease expire before its TTL.
 
 use super::*;
 
@@ -13,9 +13,9 @@ async fn each_lease_is_cleared_of_its_own_checkpoint() {
     while scene.cluster.log.lock().len() < 2 {
         after(0.001).await;
     }
-    assert!(remaining(7) > 0 && remaining(8) == 0, "the second one's is under way");
+    assert!(remaining(7) > 0 && remaining(8) == 0, "the second checkpoint is in flight");
     assert_eq!(scene.renew_all(vec![7, 8]).await.expect("leads"), [1000, 1000]);
-    assert_eq!((remaining(7), remaining(8)), (0, 0), "the next leader must know nothing of them");
+    assert_eq!((remaining(7), remaining(8)), (0, 0), "the next leader must find no checkpoints");
     scene.cluster.lead(2);
     let asked = scene.leases.time_to_live(8, false).await.expect("leads").expect("exists");
     assert!(asked.ttl_secs >= 1000, "{asked:?}");
@@ -28,7 +28,7 @@ async fn a_checkpoint_of_unknown_fate_is_cleared() {
     scene.grant(7, 1000);
     scene.cluster.stuck.store(true, Ordering::SeqCst);
     after(301.0).await;
-    assert!(scene.renew(7).await.is_err(), "what may be in the log isn't cleared");
+    assert!(scene.renew(7).await.is_err(), "the possible checkpoint is not cleared yet");
     scene.cluster.stuck.store(false, Ordering::SeqCst);
     let lost = std::mem::take(&mut *scene.cluster.lost.lock());
     lost.iter().for_each(|late| drop(scene.cluster.apply(late)));
@@ -36,7 +36,7 @@ async fn a_checkpoint_of_unknown_fate_is_cleared() {
     assert_eq!(scene.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
 }
 
-/// The old leader loses its term right after the checkpoint, so it can't clear it any more.
+/// The old leader loses its term right after the checkpoint, so it cannot clear it.
 #[tokio::test(start_paused = true)]
 async fn a_parting_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
     for imported in [false, true] {
@@ -52,7 +52,7 @@ async fn a_parting_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
         after(0.3).await;
         futures::join!(scene.leases.part(), async {
             after(0.005).await;
-            assert_eq!(scene.cluster.in_flight.load(Ordering::SeqCst), 1, "the checkpoint is under way");
+            assert_eq!(scene.cluster.in_flight.load(Ordering::SeqCst), 1, "the checkpoint is in flight");
             scene.grant(7, 600);
             scene.cluster.lead(2);
         });
@@ -63,7 +63,7 @@ async fn a_parting_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
     }
 }
 
-/// Members of older releases would store it with the next lease of that id.
+/// Members on older releases would store it with the next lease of that id.
 #[tokio::test(start_paused = true)]
 async fn a_revoked_lease_gets_no_checkpoint() {
     let scene = Scene::leading();

@@ -1,4 +1,4 @@
-//! What leases live through when leaders lose their quorum, change or crash.
+//! Leases under quorum loss, leader changes and leader crashes.
 
 use super::*;
 
@@ -45,7 +45,7 @@ async fn a_new_leader_spreads_many_ends() {
     assert!(ends.windows(752).all(|window| window[751] - window[0] >= Duration::from_secs(1)));
 }
 
-/// The others go on while the disk of the leader hangs, and so does the time of leases.
+/// While the leader's disk hangs, the other members and lease time move on.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_applies_nothing_renews_what_it_knows() {
     let scene = Scene::leading();
@@ -58,7 +58,7 @@ async fn a_leader_that_applies_nothing_renews_what_it_knows() {
     }
     assert!(scene.cluster.alive(7));
     let unknown = tokio::time::timeout(Duration::from_secs(3), scene.renew(8)).await;
-    assert!(unknown.is_err(), "a grant of it may still have to be applied");
+    assert!(unknown.is_err(), "its grant may be unapplied");
     scene.cluster.behind.store(false, Ordering::SeqCst);
     assert_eq!(scene.renew(8).await.expect("leads"), 0);
 }
@@ -74,7 +74,7 @@ async fn a_lease_ends_however_often_no_quorum_is_heard() {
         after(0.6).await;
         scene.cluster.hear(true);
     }
-    assert!(!scene.cluster.alive(7), "nobody renewed it for nine seconds");
+    assert!(!scene.cluster.alive(7), "not renewed for 9 s");
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,7 +86,7 @@ async fn time_without_a_quorum_does_not_count() {
     scene.cluster.hear(false);
     after(60.0).await;
     assert!(matches!(scene.renew(7).await, Err(Error::NotLeader)), "it couldn't be renewed");
-    // Applied all the same: it was accepted before.
+    // Still applied: it was accepted before the quorum was lost.
     scene.grant(8, 5);
     after(0.1).await;
     scene.cluster.hear(true);
@@ -110,8 +110,8 @@ async fn who_asked_for_the_term_before_it_ended_changes_nothing() {
     assert_eq!((clock.term(), clock.leases.len()), (Some(3), 1));
 }
 
-/// The revoke of an old term is in the log, but the new leader's first entry comes before anything
-/// it promises; what still waits for its turn is for the old term.
+/// Old-term revokes that are in the log are applied before the new leader's first entry, and so
+/// before any renewal. Queued ones are dropped with the old term.
 #[tokio::test(start_paused = true)]
 async fn a_new_term_forgets_what_an_old_one_decided() {
     let scene = Scene::leading();
@@ -137,7 +137,7 @@ async fn a_new_term_forgets_what_an_old_one_decided() {
     assert_eq!(scene.cluster.leases.lock().len(), 0);
 }
 
-/// A member that restarts again and again, or leadership that wanders.
+/// A member that restarts repeatedly, or frequent leader changes.
 #[tokio::test(start_paused = true)]
 async fn a_silent_lease_ends_however_often_leaders_change() {
     let scene = Scene::leading();
@@ -151,7 +151,7 @@ async fn a_silent_lease_ends_however_often_leaders_change() {
     assert!(!scene.cluster.alive(7), "15 seconds are over");
 }
 
-/// A leader that crashes writes nothing at its end, so it must have done so before.
+/// A crashing leader writes no final checkpoint, so periodic ones must cover it.
 #[tokio::test(start_paused = true)]
 async fn a_crash_gives_a_silent_lease_little_more_time() {
     let scene = Scene::leading();
@@ -164,8 +164,8 @@ async fn a_crash_gives_a_silent_lease_little_more_time() {
     assert!((5..=5 + 12 + 2).contains(&left), "{left} s left of 5: one interval more, and what rounding adds");
 }
 
-/// The remaining time is on its way into the log, or there, when a keep-alive comes. Its answer
-/// must count for the next leader, too.
+/// A keep-alive arrives while a checkpoint is in flight or in the log. The renewal must also hold
+/// under the next leader.
 #[tokio::test(start_paused = true)]
 async fn no_answered_keep_alive_is_undone_by_a_remaining_time() {
     for millis in 0..30 {
@@ -185,7 +185,7 @@ async fn no_answered_keep_alive_is_undone_by_a_remaining_time() {
     }
 }
 
-/// Leaders crash faster than a lease is silent for long enough under one of them.
+/// Each leader crashes before the lease has been idle long enough for a regular checkpoint.
 #[tokio::test(start_paused = true)]
 async fn a_silent_lease_ends_however_often_leaders_crash() {
     let scene = Scene::leading();
@@ -206,7 +206,7 @@ async fn a_remaining_time_is_not_that_of_the_next_lease_with_this_id() {
     while scene.cluster.log.lock().is_empty() {
         after(0.001).await;
     }
-    // The entry is under way.
+    // The entry is in flight.
     scene.grant(7, 100);
     after(1.0).await;
     assert_eq!(scene.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
