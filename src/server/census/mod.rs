@@ -10,8 +10,8 @@
 //! nanoseconds per put.
 
 mod divide;
-mod lately;
 mod watched;
+mod write_rate;
 
 use crate::server::Server;
 use crate::watch::Hub;
@@ -53,7 +53,7 @@ pub fn sizes(server: &Server) -> Vec<Part> {
 pub fn take(server: &Server, hub: &Hub, prefix: &[u8]) -> Census {
     let store = server.state.store();
     let (whole, parts) = (store.whole(prefix), divide::divide(&store, prefix));
-    let (lately, changes, all) = lately::count(server, &store, prefix, &parts);
+    let (lately, changes, all) = write_rate::count(server, &store, prefix, &parts);
     let watched = Watched::new(hub.watched());
     let figures = |part: Part, changes| Figures { changes, watchers: watched.by(&part), part };
     Census {

@@ -70,7 +70,7 @@ pub async fn run(server: &Arc<Server>) {
         match back_up(server, &shelf).await {
             Ok(kept) => {
                 server.backups.made.inc();
-                tracing::info!(path = %kept.path.display(), bytes = kept.bytes, "backup written and verified");
+                tracing::info!(path = %kept.path.display(), bytes = kept.bytes, "wrote a backup and verified it");
                 *server.backups.newest.lock() = Some(kept);
             }
             Err(error) => {

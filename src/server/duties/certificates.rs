@@ -129,7 +129,7 @@ impl Notice {
             ),
             (..0, true) => tracing::error!(
                 side, %file, subject, ends,
-                "a CA certificate has expired: certificates that depend on it are rejected; remove it from the file once none do"
+                "a CA certificate has expired: certificates that depend on it are rejected; drop it from the file once none do"
             ),
             _ if times(*left_secs) == 0 => tracing::info!(side, %file, subject, ends, days, "a valid certificate is in use"),
             (_, false) => tracing::warn!(

@@ -224,7 +224,7 @@ impl Kind {
         let store = state.store();
         Some(match self {
             Self::Compaction => {
-                // etcd accepts a compaction at revision 0 once. Its hash says nothing.
+                // etcd accepts a compaction at revision 0 once. Its hash is meaningless.
                 let revision = store.newest_compaction_hash().filter(|revision| *revision > 0)?;
                 pb::HashQuestion { revision, of_compaction: true, ..Default::default() }
             }

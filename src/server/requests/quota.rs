@@ -148,7 +148,7 @@ pub async fn raise(server: &Server) {
 
 /// Describes a full disk and the remedy.
 fn want_of_disk(server: &Server) -> String {
-    let Some(space) = server.engine.space() else { return "this member's disk is full. Free disk space".into() };
+    let Some(space) = server.engine.space() else { return "this member's disk is full. Make room on it".into() };
     format!(
         "this member's disk is nearly full: {} of {} free, {} required. Delete other files on the disk of {}, or run {}",
         megabytes(space.free),

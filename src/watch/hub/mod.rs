@@ -334,7 +334,7 @@ impl Hub {
                 Some(Instant::now() + READ_RETRY)
             } else {
                 failing = None;
-                self.keep()
+                self.pin_history()
             };
             tokio::select! {
                 changed = revisions.changed() => if changed.is_err() { return },
@@ -346,7 +346,7 @@ impl Hub {
 
     /// Updates the history pin. Returns when to do so again, if that cannot wait for the next
     /// events.
-    fn keep(&self) -> Option<Instant> {
+    fn pin_history(&self) -> Option<Instant> {
         let (from, until) = self.shared.lock().wanted();
         self.history.keep_from(from);
         until
@@ -377,7 +377,7 @@ impl Hub {
             return Step::There;
         }
         // There is more to read; unpin what has been dispatched.
-        self.keep();
+        self.pin_history();
         Step::More
     }
 
