@@ -187,6 +187,12 @@ pub fn empty_gently(file: &File) {
     let _ = (0..about.len().div_ceil(STEP_BYTES)).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
 }
 
+/// Whether there is no space for this process, be it that the disk is full or that a
+/// quota is used up.
+pub fn is_refusal(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

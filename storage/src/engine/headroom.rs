@@ -16,10 +16,9 @@
 
 use super::directory::Directory;
 use super::disk::Disk;
-use super::files::allocate;
+use super::files::{allocate, is_refusal};
 use super::space::{Space, disk_space};
 use std::fs::File;
-use std::io::{Error, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,12 +56,6 @@ pub fn free_reserve(directory: &Path) {
     if let Err(error) = std::fs::remove_file(path) {
         tracing::debug!(%error, "no space was held ready");
     }
-}
-
-/// Whether there is no space for this process, be it that the disk is full or that a
-/// quota is used up.
-pub fn is_refusal(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 /// How much of the headroom there is after a look.

@@ -25,11 +25,9 @@
 //! same flag again, and a start without the file is refused. So is a start with a file that is
 //! shorter than it was made, or older than `SYNCED` says.
 
+use super::LogEntry;
 use super::direct::Direct;
 use super::files::{Locked, create_durably, disable_copy_on_write, failed, sync_directory};
-use super::headroom::is_refusal;
-use super::queue::Job;
-use super::{Engine, LogEntry, Recovered};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::Bytes;
@@ -38,7 +36,6 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
 
 /// The key in the Db.
 pub const KEY: &str = "journal";
@@ -63,7 +60,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub struct Mark {
     id: u64,
     epoch: u64,
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 impl Mark {
@@ -105,7 +102,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    fn create(directory: &Path, id: u64) -> io::Result<Self> {
+    /// Creates the file in `directory`, preallocated and durable.
+    pub fn create(directory: &Path, id: u64) -> io::Result<Self> {
         create_durably(directory)?;
         let directory = fs::canonicalize(directory)?;
         let path = directory.join(format!("rusd-{id:016x}{SUFFIX}"));
@@ -156,21 +154,20 @@ impl Journal {
 
     /// Whether a record of these jobs fits into what is left of the file, and whether it would fit
     /// into all of it.
-    pub fn fits<'a>(&self, jobs: impl Iterator<Item = &'a Job>) -> (bool, bool) {
-        let bytes = HEADER + jobs.map(promised_bytes).sum::<usize>();
+    pub fn fits(&self, item_bytes: usize) -> (bool, bool) {
+        let bytes = HEADER + item_bytes;
         (self.end + bytes as u64 <= JOURNAL_BYTES as u64, bytes <= JOURNAL_BYTES)
     }
 
-    /// Adds what a job promises to the next record.
-    pub fn add(&mut self, job: &Job) {
-        match job {
-            Job::Vote(vote, _) => self.item(VOTE, &[], vote),
-            Job::Append(entries, ..) => {
-                for LogEntry { position, body } in entries {
-                    self.item(ENTRY, &[position.term.to_le_bytes(), position.index.to_le_bytes()].concat(), body);
-                }
-            }
-            _ => {}
+    /// Adds a vote to the next record.
+    pub fn add_vote(&mut self, vote: &[u8]) {
+        self.item(VOTE, &[], vote);
+    }
+
+    /// Adds entries to the next record.
+    pub fn add_entries(&mut self, entries: &[LogEntry]) {
+        for LogEntry { position, body } in entries {
+            self.item(ENTRY, &[position.term.to_le_bytes(), position.index.to_le_bytes()].concat(), body);
         }
     }
 
@@ -245,16 +242,18 @@ pub fn remove_unnamed(directory: &Path) {
     entries.filter(|entry| is_journal(&entry.file_name())).for_each(|entry| remove(&entry.path()));
 }
 
-/// How long the items of a job are.
-fn promised_bytes(job: &Job) -> usize {
-    match job {
-        Job::Vote(vote, _) => ITEM + vote.len(),
-        Job::Append(entries, ..) => entries.iter().map(|entry| ITEM + POSITION + entry.body.len()).sum(),
-        _ => 0,
-    }
+/// Size of a vote in a record.
+pub fn vote_bytes(vote: &[u8]) -> usize {
+    ITEM + vote.len()
 }
 
-fn remove(path: &Path) {
+/// Size of these entries in a record.
+pub fn entries_bytes(entries: &[LogEntry]) -> usize {
+    entries.iter().map(|entry| ITEM + POSITION + entry.body.len()).sum()
+}
+
+/// Removes an obsolete journal file. A failure is only logged.
+pub fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
         tracing::warn!(path = %path.display(), %error, "this file isn't needed any more, and can't be removed");
     }
@@ -262,13 +261,13 @@ fn remove(path: &Path) {
 
 /// What a journal says.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Found {
+pub struct Found {
     records: u64,
-    vote: Option<Bytes>,
-    entries: Vec<LogEntry>,
-    committed: Option<LogPosition>,
+    pub(super) vote: Option<Bytes>,
+    pub(super) entries: Vec<LogEntry>,
+    pub(super) committed: Option<LogPosition>,
     /// Why this isn't all that was promised.
-    lost: Option<String>,
+    pub(super) lost: Option<String>,
 }
 
 /// The numbers that the header of a record begins with, and its items.
@@ -340,45 +339,6 @@ pub fn left_behind(key: Option<Vec<u8>>, damaged: impl FnOnce() -> StorageError)
     key.map_or(Ok(None), |bytes| Mark::decode(&bytes).ok_or_else(damaged))
 }
 
-/// A journal of the last run whose content is queued for the writer.
-pub struct Replayed {
-    /// The file, unless it must stay.
-    obsolete: Option<PathBuf>,
-}
-
-impl Replayed {
-    /// Waits until the Db has all of it, and removes the file.
-    pub fn retire(self, engine: &Engine) -> Result<(), StorageError> {
-        use_journal(engine, None)?;
-        self.obsolete.iter().for_each(|path| remove(path));
-        Ok(())
-    }
-}
-
-/// Reads the journal of the last run, and adds what only it has to `recovered` and to the engine's
-/// queue. The file may have been moved, so it is first looked for in the directory of the flag and
-/// beside the Db. `promised` is the newest record that `SYNCED` knows.
-pub fn replay(engine: &Engine, mark: &Mark, promised: Option<Record>, recovered: &mut Recovered) -> Result<Replayed, StorageError> {
-    let (options, beside) = (&engine.shared().options, engine.shared().directory.path());
-    let directories = [options.journal_dir.as_deref(), Some(beside)];
-    let mut moved = directories.into_iter().flatten().filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
-    let moved = moved.find(|path| path.exists());
-    let path = moved.as_ref().unwrap_or(&mark.path);
-    let found = look_into(path, mark, promised, options.without_sync)?;
-    if let Some(detail) = &found.lost {
-        let error = StorageError::JournalLost { path: path.clone(), detail: detail.clone() };
-        if !options.without_journal {
-            return Err(error);
-        }
-        tracing::warn!(%error, "going on without what is lost");
-    }
-    // What is found by its old path alone may belong to the store of which this one is a copy, so
-    // it stays. So does an incomplete one: the disk that belongs to it may turn up.
-    let obsolete = moved.filter(|_| found.lost.is_none());
-    take_in(engine, found, recovered)?;
-    Ok(Replayed { obsolete })
-}
-
 /// Whether the file is from before `promised` was written. The first record of that epoch has been
 /// at its front since then, unless that of a later epoch has replaced it.
 fn predates(file: &Bytes, [id, epoch, _]: Record) -> bool {
@@ -389,7 +349,7 @@ fn predates(file: &Bytes, [id, epoch, _]: Record) -> bool {
 }
 
 /// Reads what the last run has promised by the file at `path`.
-fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: bool) -> Result<Found, StorageError> {
+pub fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: bool) -> Result<Found, StorageError> {
     let opened = File::open(path).and_then(|file| match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
         _ => Ok(file),
@@ -417,55 +377,4 @@ fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: b
         found.lost = Some("it is an older copy".into());
     }
     Ok(found)
-}
-
-/// Queues what the Db lacks.
-fn take_in(engine: &Engine, found: Found, recovered: &mut Recovered) -> Result<(), StorageError> {
-    let next = recovered.last.map(|last| last.index + 1).or(found.entries.first().map(|first| first.position.index)).unwrap_or(0);
-    let lacking: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
-    if let Some((expected, entry)) = (next..).zip(&lacking).find(|(expected, entry)| entry.position.index != *expected) {
-        let detail = format!("entry {} stands where entry {expected} should", entry.position.index);
-        return Err(StorageError::Damaged { path: engine.directory(), what: "the newest writes".into(), detail });
-    }
-    if !engine.shared().options.read_only {
-        tracing::info!(entries = lacking.len(), "taking in what was written last");
-    }
-    recovered.vote = found.vote.or(recovered.vote.take());
-    recovered.last = lacking.last().map(|entry| entry.position).or(recovered.last);
-    recovered.committed = found.committed.max(recovered.committed).min(recovered.last);
-    if let Some(vote) = &recovered.vote {
-        engine.save_vote(vote.clone(), Box::new(|_| ()));
-    }
-    if let Some(committed) = recovered.committed {
-        engine.save_committed(committed);
-    }
-    engine.append(lacking, Box::new(|_| ()));
-    Ok(())
-}
-
-/// Gives the writer thread another journal, or none, and waits until it counts.
-fn use_journal(engine: &Engine, journal: Option<Journal>) -> Result<(), StorageError> {
-    let (done, used) = mpsc::sync_channel(1);
-    engine.push(Job::Journal(journal.map(Box::new), Box::new(move |result| drop(done.send(result)))));
-    used.recv().unwrap_or(Err(StorageError::Ended("the writer has ended")))
-}
-
-impl Engine {
-    /// From now on what is appended is promised by a file in `directory`. It blocks. `id` tells the
-    /// file from those of other members and of earlier runs. If that disk is full, the Db is synced
-    /// for every write.
-    ///
-    /// # Errors
-    /// The directory can't be used, or the disk fails.
-    pub fn keep_journal(&self, directory: &Path, id: u64) -> Result<(), StorageError> {
-        match Journal::create(directory, id) {
-            Ok(journal) => use_journal(self, Some(journal)),
-            Err(error) if is_refusal(&error) => {
-                let path = directory.display();
-                tracing::warn!(%path, %error, "no space for the journal; syncing the database on every write until restart");
-                Ok(())
-            }
-            Err(error) => Err(failed("create the journal in", directory)(error)),
-        }
-    }
 }

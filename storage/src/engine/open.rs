@@ -17,6 +17,7 @@ use super::headroom::DiskWatch;
 use super::journal;
 use super::log::{LogFrame, LogView};
 use super::queue::Queue;
+use super::replay::replay;
 use super::start::Verified;
 use super::state::Stored;
 use super::writer::{Writer, decode_position};
@@ -146,7 +147,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, S
     });
     let writer = Writer::new(Arc::clone(&shared), disk, [log.slots, state.slots], vote, floor, state_upto);
     let engine = Engine { inner: Arc::new(Inner { shared, thread: Mutex::default() }) };
-    let journal = journal.map(|mark| journal::replay(&engine, &mark, synced.promised, &mut recovered)).transpose()?;
+    let journal = journal.map(|mark| replay(&engine, &mark, synced.promised, &mut recovered)).transpose()?;
     if engine.shared().options.read_only || engine.shared().options.newest_commit {
         recovered.committed = recovered.committed.max(committed_part(&engine, synced.committed, recovered.last)?);
         // Otherwise the next checkpoint would record the journal's older position.

@@ -7,8 +7,8 @@
 //! before it was full.
 #![allow(clippy::disallowed_methods)]
 
-use super::journal::Journal;
-use super::relocate::Copied;
+use super::copy::Copied;
+use super::journal::{self, Journal};
 use super::{Completion, FrameId, Incoming, LogEntry, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -230,6 +230,24 @@ impl Job {
     /// Whether the job only adds something, or promises nothing. A journal can promise such jobs.
     pub fn is_addition(&self) -> bool {
         matches!(self, Self::Append(..) | Self::Vote(..) | Self::State(..) | Self::Replace(..))
+    }
+
+    /// Size of the job's items in a journal record.
+    pub fn journal_bytes(&self) -> usize {
+        match self {
+            Self::Vote(vote, _) => journal::vote_bytes(vote),
+            Self::Append(entries, ..) => journal::entries_bytes(entries),
+            _ => 0,
+        }
+    }
+
+    /// Adds the job's vote or entries to the journal's next record.
+    pub fn add_to(&self, journal: &mut Journal) {
+        match self {
+            Self::Vote(vote, _) => journal.add_vote(vote),
+            Self::Append(entries, ..) => journal.add_entries(entries),
+            _ => {}
+        }
     }
 
     /// Takes the completion out of a job that a journal has promised.

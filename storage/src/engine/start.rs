@@ -3,7 +3,8 @@
 
 use super::disk::{INSERTED_BYTES_MIN, RingName, UNSYNCED_BYTES_MAX};
 use super::headroom::free_reserve;
-use super::journal::{self, Replayed};
+use super::journal;
+use super::replay::Replayed;
 use super::writer::Writer;
 use super::{Engine, Recovered, checkpoint};
 use crate::error::StorageError;

@@ -16,6 +16,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod changes;
+mod cutover;
 mod full;
 mod switch;
 
@@ -196,14 +197,14 @@ impl Writer {
     /// be synced for these jobs, too.
     fn promise(&mut self) -> Result<bool, StorageError> {
         let Some(journal) = &mut self.journal else { return Ok(false) };
-        let (fits, would_fit) = journal.fits(self.pending.iter());
+        let (fits, would_fit) = journal.fits(self.pending.iter().map(Job::journal_bytes).sum());
         let by_journal = would_fit && self.pending.iter().all(Job::is_addition);
         if !(by_journal && fits) && journal.has_records() {
             // Additions alone can be repeated after a crash, whatever part of them the Db has.
             self.sync_all()?;
         }
         let Some(journal) = self.journal.as_mut().filter(|_| by_journal) else { return Ok(false) };
-        self.pending.iter().for_each(|job| journal.add(job));
+        self.pending.iter().for_each(|job| job.add_to(journal));
         if !journal.has_next() {
             // What was promised before is durable, and these jobs promise nothing.
             self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_promised));

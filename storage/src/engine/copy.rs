@@ -1,0 +1,165 @@
+//! Incremental copy of the current Db, for online defragmentation (`relocate.rs`). Each pass copies
+//! the frames written since the previous one and frees those that the store has freed.
+
+use super::Shared;
+use super::disk::{Disk, RingName};
+use super::log::LogFrame;
+use super::space::free_bytes;
+use super::state::{Incoming, Stored};
+use crate::error::StorageError;
+use crate::measure::Stopwatch;
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::time::Duration;
+
+/// When a pass has copied no more bytes than this, the writer thread can make the next one.
+const SETTLED_BYTES: u64 = 1 << 20;
+/// How many passes are made at most. Who writes faster than this thread copies would otherwise keep
+/// it busy for ever.
+const PASSES_MAX: usize = 12;
+/// After so many passes the copying thread doesn't rest any more.
+const PATIENT_PASSES: usize = 4;
+/// After this many bytes the copying thread rests.
+const BATCH_BYTES: u64 = 2 << 20;
+/// A copy is given up when less than this is left on the disk, which others fill, too.
+const FREE_BYTES_MIN: u64 = 2 << 20;
+
+/// Called after each part of the work with the time that it took; it may sleep, so that
+/// others get the disk.
+pub type Rest<'a> = &'a dyn Fn(Duration);
+
+/// A copy of the current Db.
+pub struct Copied {
+    pub(super) incoming: Incoming,
+    /// The log frames of the copy, by their ids; their slots are those of the copy.
+    pub(super) log: HashMap<u64, LogFrame>,
+    /// The number of the Db that is copied.
+    pub(super) of: u64,
+}
+
+/// What a pass did since it last rested.
+struct Pass<'a> {
+    directory: &'a Path,
+    rest: Rest<'a>,
+    watch: Stopwatch,
+    batch: u64,
+    bytes: u64,
+}
+
+impl Pass<'_> {
+    fn copied(&mut self, bytes: u64) -> Result<(), StorageError> {
+        self.bytes += bytes;
+        self.batch += bytes;
+        if self.batch >= BATCH_BYTES {
+            if free_bytes(self.directory).is_some_and(|free| free < FREE_BYTES_MIN) {
+                return Err(full(self.directory, "others have filled the disk meanwhile".into()));
+            }
+            (self.rest)(self.watch.elapsed());
+            (self.batch, self.watch) = (0, Stopwatch::start());
+        }
+        Ok(())
+    }
+}
+
+/// The error for a disk that has no space for the copy.
+pub fn full(directory: &Path, detail: String) -> StorageError {
+    StorageError::Io { action: "defragment", path: directory.to_path_buf(), detail }
+}
+
+impl Copied {
+    /// Makes passes until little is missing. Returns the bytes that the last one has copied.
+    pub fn catch_up_by_passes(&mut self, shared: &Shared, disk: &Disk, rest: Rest<'_>) -> Result<u64, StorageError> {
+        let mut copied = 0;
+        for pass in 0..PASSES_MAX {
+            let rest = if pass < PATIENT_PASSES { rest } else { &|_| () };
+            copied = self.catch_up(shared, disk, rest)?;
+            if copied <= SETTLED_BYTES {
+                break;
+            }
+        }
+        Ok(copied)
+    }
+
+    /// Copies what the copy lacks and frees what the store has freed. Returns the number
+    /// of bytes copied.
+    pub fn catch_up(&mut self, shared: &Shared, disk: &Disk, rest: Rest<'_>) -> Result<u64, StorageError> {
+        let mut pass = Pass { directory: shared.directory.path(), rest, watch: Stopwatch::start(), batch: 0, bytes: 0 };
+        self.catch_up_log(shared, disk, &mut pass)?;
+        self.catch_up_state(shared, disk, &mut pass)?;
+        Ok(pass.bytes)
+    }
+
+    fn catch_up_log(&mut self, shared: &Shared, disk: &Disk, pass: &mut Pass<'_>) -> Result<(), StorageError> {
+        let frames: Vec<LogFrame> = shared.log.lock().frames.iter().cloned().collect();
+        let same = |copied: &LogFrame, frame: &LogFrame| copied.first == frame.first && copied.last == frame.last;
+        let current: HashMap<u64, &LogFrame> = frames.iter().map(|frame| (frame.id, frame)).collect();
+        let gone: Vec<u64> =
+            self.log.values().filter(|had| !current.get(&had.id).is_some_and(|now| same(had, now))).map(|had| had.id).collect();
+        for id in gone {
+            if let Some(frame) = self.log.remove(&id) {
+                self.incoming.free(RingName::Log, &frame.slots)?;
+            }
+        }
+        for frame in &frames {
+            if !self.log.contains_key(&frame.id)
+                && let Some(slots) = self.copy(disk, RingName::Log, frame.id, &frame.slots, Some(frame))?
+            {
+                self.log.insert(frame.id, LogFrame { slots, ..frame.clone() });
+                pass.copied(frame.bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn catch_up_state(&mut self, shared: &Shared, disk: &Disk, pass: &mut Pass<'_>) -> Result<(), StorageError> {
+        // Only ids are gathered with the lock held, for who applies entries needs it, too.
+        let mut ids: Vec<u64> = shared.state.lock().keys().copied().collect();
+        ids.sort_unstable();
+        let current: HashSet<u64> = ids.iter().copied().collect();
+        let gone: Vec<u64> = self.incoming.states.keys().filter(|id| !current.contains(id)).copied().collect();
+        for id in gone {
+            if let Some(Stored::Slots { slots, .. }) = self.incoming.states.remove(&id) {
+                self.incoming.free(RingName::State, &slots)?;
+            }
+        }
+        for id in ids {
+            if self.incoming.states.contains_key(&id) {
+                continue;
+            }
+            // What is still queued is written by a later job, or found by the next pass.
+            let Some(Stored::Slots { slots, bytes }) = shared.state.lock().get(&id).cloned() else { continue };
+            if let Some(slots) = self.copy(disk, RingName::State, id, &slots, None)? {
+                self.incoming.states.insert(id, Stored::Slots { slots, bytes });
+                pass.copied(bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies a frame or run. `None` if it was freed or changed meanwhile, which the
+    /// next pass finds.
+    fn copy(
+        &mut self,
+        disk: &Disk,
+        ring: RingName,
+        id: u64,
+        slots: &[u32],
+        log: Option<&LogFrame>,
+    ) -> Result<Option<Vec<u32>>, StorageError> {
+        let mut copied = Vec::with_capacity(slots.len());
+        for (part, slot) in slots.iter().enumerate() {
+            let found = disk.read(ring, *slot)?.filter(|(header, ..)| {
+                let same = log.is_none_or(|frame| header.span.first == frame.first && header.span.last == frame.last);
+                header.id == id && header.part as usize == part && header.parts as usize == slots.len() && same
+            });
+            let Some((mut header, value, at)) = found else {
+                self.incoming.free(ring, &copied)?;
+                return Ok(None);
+            };
+            // What the frame has replaced isn't in the copy.
+            header.replaced = Vec::new();
+            copied.push(self.incoming.insert(ring, &header, &value[at..])?);
+        }
+        Ok(Some(copied))
+    }
+}

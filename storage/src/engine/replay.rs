@@ -1,0 +1,100 @@
+//! WAL replay: at startup, queues the entries and the vote that the previous run's journal holds
+//! and the Db lacks. Also hands the writer thread the journal for this run.
+
+use super::files::{failed, is_refusal};
+use super::journal::{Found, Journal, Mark, Record, look_into, remove};
+use super::queue::Job;
+use super::{Engine, LogEntry, Recovered};
+use crate::error::StorageError;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+
+/// A journal of the last run whose content is queued for the writer.
+pub struct Replayed {
+    /// The file, unless it must stay.
+    obsolete: Option<PathBuf>,
+}
+
+impl Replayed {
+    /// Waits until the Db has all of it, and removes the file.
+    pub fn retire(self, engine: &Engine) -> Result<(), StorageError> {
+        use_journal(engine, None)?;
+        self.obsolete.iter().for_each(|path| remove(path));
+        Ok(())
+    }
+}
+
+/// Reads the journal of the last run, and adds what only it has to `recovered` and to the engine's
+/// queue. The file may have been moved, so it is first looked for in the directory of the flag and
+/// beside the Db. `promised` is the newest record that `SYNCED` knows.
+pub fn replay(engine: &Engine, mark: &Mark, promised: Option<Record>, recovered: &mut Recovered) -> Result<Replayed, StorageError> {
+    let (options, beside) = (&engine.shared().options, engine.shared().directory.path());
+    let directories = [options.journal_dir.as_deref(), Some(beside)];
+    let mut moved = directories.into_iter().flatten().filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
+    let moved = moved.find(|path| path.exists());
+    let path = moved.as_ref().unwrap_or(&mark.path);
+    let found = look_into(path, mark, promised, options.without_sync)?;
+    if let Some(detail) = &found.lost {
+        let error = StorageError::JournalLost { path: path.clone(), detail: detail.clone() };
+        if !options.without_journal {
+            return Err(error);
+        }
+        tracing::warn!(%error, "going on without what is lost");
+    }
+    // What is found by its old path alone may belong to the store of which this one is a copy, so
+    // it stays. So does an incomplete one: the disk that belongs to it may turn up.
+    let obsolete = moved.filter(|_| found.lost.is_none());
+    take_in(engine, found, recovered)?;
+    Ok(Replayed { obsolete })
+}
+
+/// Queues what the Db lacks.
+fn take_in(engine: &Engine, found: Found, recovered: &mut Recovered) -> Result<(), StorageError> {
+    let next = recovered.last.map(|last| last.index + 1).or(found.entries.first().map(|first| first.position.index)).unwrap_or(0);
+    let lacking: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
+    if let Some((expected, entry)) = (next..).zip(&lacking).find(|(expected, entry)| entry.position.index != *expected) {
+        let detail = format!("entry {} stands where entry {expected} should", entry.position.index);
+        return Err(StorageError::Damaged { path: engine.directory(), what: "the newest writes".into(), detail });
+    }
+    if !engine.shared().options.read_only {
+        tracing::info!(entries = lacking.len(), "taking in what was written last");
+    }
+    recovered.vote = found.vote.or(recovered.vote.take());
+    recovered.last = lacking.last().map(|entry| entry.position).or(recovered.last);
+    recovered.committed = found.committed.max(recovered.committed).min(recovered.last);
+    if let Some(vote) = &recovered.vote {
+        engine.save_vote(vote.clone(), Box::new(|_| ()));
+    }
+    if let Some(committed) = recovered.committed {
+        engine.save_committed(committed);
+    }
+    engine.append(lacking, Box::new(|_| ()));
+    Ok(())
+}
+
+/// Gives the writer thread another journal, or none, and waits until it counts.
+fn use_journal(engine: &Engine, journal: Option<Journal>) -> Result<(), StorageError> {
+    let (done, used) = mpsc::sync_channel(1);
+    engine.push(Job::Journal(journal.map(Box::new), Box::new(move |result| drop(done.send(result)))));
+    used.recv().unwrap_or(Err(StorageError::Ended("the writer has ended")))
+}
+
+impl Engine {
+    /// From now on what is appended is promised by a file in `directory`. It blocks. `id` tells the
+    /// file from those of other members and of earlier runs. If that disk is full, the Db is synced
+    /// for every write.
+    ///
+    /// # Errors
+    /// The directory can't be used, or the disk fails.
+    pub fn keep_journal(&self, directory: &Path, id: u64) -> Result<(), StorageError> {
+        match Journal::create(directory, id) {
+            Ok(journal) => use_journal(self, Some(journal)),
+            Err(error) if is_refusal(&error) => {
+                let path = directory.display();
+                tracing::warn!(%path, %error, "no space for the journal; syncing the database on every write until restart");
+                Ok(())
+            }
+            Err(error) => Err(failed("create the journal in", directory)(error)),
+        }
+    }
+}

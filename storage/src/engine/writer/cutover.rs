@@ -1,0 +1,69 @@
+//! Cutover of an online defragmentation: the writer thread makes the last copy pass and points
+//! `CURRENT` at the copy.
+
+use super::{Writer, encode_position};
+use crate::engine::copy::Copied;
+use crate::engine::journal::{self, Journal};
+use crate::engine::log::LogFrame;
+use crate::engine::state::{Ready, Stored};
+use crate::error::StorageError;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Writer {
+    /// Makes the last pass and goes on with the copy. The outer error ends the store's service;
+    /// with the inner one it goes on with the old file.
+    pub(super) fn move_to(&mut self, mut copy: Copied) -> Result<Result<(), StorageError>, StorageError> {
+        if copy.of != self.shared.current_db.load(Ordering::Acquire) {
+            return Ok(Err(StorageError::Abandoned("a snapshot was installed meanwhile")));
+        }
+        self.step("move: begun")?;
+        let (shared, disk, of) = (Arc::clone(&self.shared), Arc::clone(&self.disk), copy.of);
+        let copied = copy.catch_up(&shared, &disk, &|_| ()).and_then(|_| copy.incoming.reserve(&shared));
+        let ready = match copied.and_then(|()| self.complete(copy)) {
+            Ok(ready) => ready,
+            Err(error) => return Ok(Err(error)),
+        };
+        let (Ready { disk, states, number, slots, log_slots, unsynced, live }, frames) = ready;
+        self.step("move: synced")?;
+        if let Err(error) = shared.directory.point_to(number) {
+            // Without room for the pointer's new content the old one stands, and so
+            // does the old file.
+            return if shared.directory.names(of) { Ok(Err(error)) } else { Err(error) };
+        }
+        self.step("move: pointed")?;
+        self.journal.iter_mut().for_each(Journal::begin_anew);
+        (self.disk, self.state_slots, self.log_slots, self.unsynced) = (disk, slots, log_slots, unsynced);
+        shared.become_current(number, Arc::clone(&self.disk), states, frames, None);
+        drop(live);
+        self.step("move: done")?;
+        Ok(Ok(()))
+    }
+
+    /// Gives the copy what isn't in frames, and makes it durable.
+    fn complete(&self, copy: Copied) -> Result<(Ready, VecDeque<LogFrame>), StorageError> {
+        let Copied { incoming, mut log, .. } = copy;
+        let frames: Vec<u64> = self.shared.log.lock().frames.iter().map(|frame| frame.id).collect();
+        let missing = || StorageError::Abandoned("a frame of the log is missing in the copy");
+        let frames = frames.iter().map(|id| log.remove(id).ok_or_else(missing)).collect::<Result<VecDeque<LogFrame>, _>>()?;
+        let written = |(id, stored): (&u64, &Stored)| matches!(stored, Stored::Slots { .. }).then_some(*id);
+        if self.shared.state.lock().iter().filter_map(written).any(|id| !incoming.states.contains_key(&id)) {
+            return Err(StorageError::Abandoned("a frame of the state is missing in the copy"));
+        }
+        let mut ready = incoming.into_ready()?;
+        if let Some(vote) = &self.vote {
+            ready.disk.put_meta("vote", vote)?;
+        }
+        if let Some(floor) = self.floor {
+            ready.disk.put_meta("floor", &encode_position(floor))?;
+        }
+        if let Some(journal) = &self.journal {
+            ready.disk.put_meta(journal::KEY, &journal.next_mark())?;
+        }
+        ready.disk.sync()?;
+        ready.disk.raise_watermark();
+        ready.unsynced = 0;
+        Ok((ready, frames))
+    }
+}
