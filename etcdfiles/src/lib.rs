@@ -1,8 +1,8 @@
-//! etcd's files, read and written: the bbolt database of a member or a snapshot, and the
-//! log of its Raft.
+//! etcd's on-disk formats: the bbolt database of a member or snapshot, and the write-ahead log
+//! (WAL).
 //!
-//! This crate knows etcd's formats and nothing of rusd. It gives back keys, values and entries as
-//! bytes; what they mean to a store is said where they are taken in.
+//! This crate does not depend on the rest of rusd. It returns keys, values and entries as bytes;
+//! the importer interprets them.
 
 pub mod bolt;
 pub mod schema;

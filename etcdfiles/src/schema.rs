@@ -1,53 +1,51 @@
-//! Names of the buckets and keys in etcd's database, and those of its encodings that aren't
-//! messages or JSON.
+//! Schema of etcd's backend: bucket and key names, and the encodings other than protobuf and JSON.
 //!
-//! All buckets are in every database that etcd has opened, in the order of [`BUCKETS`].
+//! Every database that etcd has opened contains all of [`BUCKETS`].
 
-/// The buckets in the order of their names, in which a database lists them.
+/// All buckets, sorted by name as in the database.
 pub const BUCKETS: [&[u8]; 10] = [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META];
 
-/// All revisions of all keys: a [`Revision`] and `mvccpb.KeyValue`; that of a tombstone
-/// has the key only.
+/// All revisions of all keys: [`Revision`] to `mvccpb.KeyValue`. A tombstone has only the key set.
 pub const KEY: &[u8] = b"key";
-/// What the database says of itself. The keys of this bucket follow below.
+/// Database metadata. Its keys are listed below.
 pub const META: &[u8] = b"meta";
 /// Leases: the id as eight bytes, big-endian, and `leasepb.Lease`. Negative ids come last.
 pub const LEASE: &[u8] = b"lease";
 /// Raised alarms: `etcdserverpb.AlarmMember` is the key, the value is empty.
 pub const ALARM: &[u8] = b"alarm";
-/// Whether users are asked who they are.
+/// Whether authentication is enabled, and the auth revision.
 pub const AUTH: &[u8] = b"auth";
-/// Users: the name and `authpb.User`, with the password as bcrypt's text.
+/// Users: the name and `authpb.User`, with the password as a bcrypt hash.
 pub const AUTH_USERS: &[u8] = b"authUsers";
 /// Roles: the name and `authpb.Role`.
 pub const AUTH_ROLES: &[u8] = b"authRoles";
-/// What the members have agreed on besides the keys.
+/// Cluster-wide settings: version and downgrade.
 pub const CLUSTER: &[u8] = b"cluster";
 /// Members: the id in hexadecimal without leading zeros, and JSON.
 pub const MEMBERS: &[u8] = b"members";
-/// Members that may never return: the id as in [`MEMBERS`], and the word `removed`.
+/// Removed members, which may never rejoin: the id as in [`MEMBERS`], and the string `removed`.
 pub const MEMBERS_REMOVED: &[u8] = b"members_removed";
 
 /// In [`META`]: the index of the last entry that was applied, as a [`number`].
 pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// In [`META`]: the term of that entry, as a [`number`]. Missing before 3.5.
 pub const TERM: &[u8] = b"term";
-/// In [`META`]: voters and learners as JSON. Missing before 3.5, and read by nobody.
+/// In [`META`]: voters and learners as JSON. Missing before 3.5, and never read.
 pub const CONF_STATE: &[u8] = b"confState";
-/// In [`META`]: the [`Revision`] of the compaction that was begun last.
+/// In [`META`]: the [`Revision`] of the last scheduled compaction.
 pub const SCHEDULED_COMPACT_REVISION: &[u8] = b"scheduledCompactRev";
-/// In [`META`]: the [`Revision`] of the compaction that has ended last. An etcd that finds a later
-/// one begun goes on with it.
+/// In [`META`]: the [`Revision`] of the last finished compaction. etcd resumes a later scheduled
+/// one.
 pub const FINISHED_COMPACT_REVISION: &[u8] = b"finishedCompactRev";
-/// In [`META`]: which release can read the database, as text like `3.7.0`. Missing before 3.6.
+/// In [`META`]: the storage version, such as `3.7.0`. Missing before 3.6.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// In [`AUTH`]: one byte, 1 if auth is on.
 pub const AUTH_ENABLED: &[u8] = b"authEnabled";
 /// In [`AUTH`]: the auth revision, as a [`number`].
 pub const AUTH_REVISION: &[u8] = b"authRevision";
-/// In [`CLUSTER`]: the version that all members speak, as text like `3.7.0`.
+/// In [`CLUSTER`]: the cluster version, such as `3.7.0`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
-/// In [`CLUSTER`]: a downgrade that is under way, as JSON.
+/// In [`CLUSTER`]: a downgrade in progress, as JSON.
 pub const DOWNGRADE: &[u8] = b"downgrade";
 
 /// Reads a number as etcd stores it outside of messages: eight bytes, big-endian. Any other length
@@ -56,23 +54,22 @@ pub fn number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// The key of a record in [`KEY`]: revisions ascend as their bytes do.
+/// The key of a record in [`KEY`]. Byte order equals revision order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision {
     /// The revision of the store.
     pub main: i64,
-    /// Which change of this revision, from 0.
+    /// Index of the change within the revision, from 0.
     pub sub: i64,
     /// Whether the record deletes its key.
     pub is_tombstone: bool,
 }
 
-/// How many bytes a revision has; a tombstone has one more.
+/// Length of an encoded revision; a tombstone has one more byte.
 const REVISION_BYTES: usize = 17;
 
 impl Revision {
-    /// Reads a key of the bucket, or a compact revision. Returns `None` if etcd can't have written
-    /// it.
+    /// Decodes a key of the bucket or a compact revision. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let is_tombstone = match bytes.get(REVISION_BYTES..)? {
             b"" => false,
@@ -83,7 +80,7 @@ impl Revision {
         (bytes[8] == b'_').then_some(Self { main: part(0)?, sub: part(9)?, is_tombstone })
     }
 
-    /// Returns the bytes of a record's key. None of its numbers may be negative.
+    /// Encodes the key. Neither number may be negative.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(REVISION_BYTES + 1);
         bytes.extend_from_slice(&self.main.to_be_bytes());

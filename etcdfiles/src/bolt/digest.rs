@@ -1,5 +1,5 @@
-//! The SHA-256 at the end of a snapshot file, as `etcdctl snapshot save` leaves it there: over all
-//! bytes before it.
+//! The SHA-256 trailer of a snapshot file, as written by `etcdctl snapshot save`. It covers all
+//! preceding bytes.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -9,15 +9,15 @@ use sha2::{Digest, Sha256};
 
 use super::error::ReadError;
 
-/// How long the digest is.
+/// Length of the digest.
 pub const DIGEST_BYTES: usize = 32;
 
-/// Checks the digest of a snapshot file. Returns whether there was one: a database that was copied
-/// out of a data directory has none.
+/// Verifies a snapshot file's digest. Returns whether it has one: a database copied from a data
+/// directory does not.
 pub fn check_digest(path: &Path) -> Result<bool, ReadError> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
-    // Pages are a multiple of 512 bytes, so a rest of this length can't belong to one.
+    // Page sizes are multiples of 512 bytes, so this remainder cannot be part of a page.
     if length % 512 != DIGEST_BYTES as u64 {
         return Ok(false);
     }
@@ -34,19 +34,19 @@ pub fn check_digest(path: &Path) -> Result<bool, ReadError> {
     if expected == found { Ok(true) } else { Err(ReadError::Digest { expected, found }) }
 }
 
-/// Passes bytes on and sums them up, to end the file with their digest.
+/// A writer that hashes its output so that it can append the digest.
 pub struct Sealing<W> {
     out: W,
     sum: Sha256,
 }
 
 impl<W: Write> Sealing<W> {
-    /// Creates one that has written nothing yet.
+    /// Wraps `out`.
     pub fn new(out: W) -> Self {
         Self { out, sum: Sha256::new() }
     }
 
-    /// Writes the digest behind everything, and gives back what it was written to.
+    /// Appends the digest and returns the inner writer.
     pub fn seal(self) -> io::Result<W> {
         let (mut out, digest) = self.finish();
         out.write_all(&digest)?;
@@ -54,7 +54,7 @@ impl<W: Write> Sealing<W> {
         Ok(out)
     }
 
-    /// Returns the digest instead of writing it, for whoever sends it apart from the file.
+    /// Returns the digest without writing it, for callers that send it separately.
     pub fn finish(self) -> (W, [u8; DIGEST_BYTES]) {
         (self.out, self.sum.finalize().into())
     }

@@ -1,42 +1,42 @@
-//! Why a database can't be read.
+//! Errors from reading a bbolt database.
 
 use std::io;
 
-/// Why a database can't be read. Each is a sentence for who runs the import.
+/// A failure to read a database. The messages address the operator who runs the import.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The disk or the kernel refused.
-    #[error("the database can't be read: {0}")]
+    /// An I/O error.
+    #[error("cannot read the database: {0}")]
     Io(#[from] io::Error),
-    /// An etcd holds the lock of the file.
+    /// A running etcd holds the file lock.
     #[error("an etcd is running on this database; stop it first")]
     EtcdRuns,
-    /// Somebody reads the file and keeps everyone from writing.
-    #[error("another program is reading this database; wait until it has ended")]
+    /// Another process holds a shared lock on the file.
+    #[error("another process is reading this database; wait until it exits")]
     IsRead,
-    /// Neither of the first two pages is whole.
-    #[error("this file isn't a database of etcd, or its first two pages are damaged")]
+    /// Neither meta page is valid.
+    #[error("not an etcd database, or both of its meta pages are damaged")]
     NoDatabase,
-    /// The file was written on s390x or the like.
-    #[error("this database comes from a machine of the other byte order and can't be read on this one")]
+    /// The file was written on a big-endian machine such as s390x.
+    #[error("unsupported byte order: the database was written on a big-endian machine")]
     ByteOrder,
-    /// Some of the file is missing.
-    #[error("the database is cut short: it should have {expected} bytes and has {found}")]
+    /// The file is truncated.
+    #[error("the database is truncated: expected {expected} bytes, found {found}")]
     Short {
-        /// What the first pages say.
+        /// The length according to the meta page.
         expected: u64,
         /// The file's length.
         found: u64,
     },
-    /// A page that can't have been written so.
+    /// A page is corrupt.
     #[error("page {page} of the database is damaged: {what}")]
     Page {
-        /// The number of the page; 0 for a bucket that has no page of its own.
+        /// The page id; 0 for an inline bucket.
         page: u64,
         /// What is wrong with it.
         what: &'static str,
     },
-    /// The digest at the end of a snapshot file is another one.
+    /// The snapshot file's digest does not match its content.
     #[error("the snapshot is damaged: expected sha256 {expected:?}, got {found:?}")]
     Digest {
         /// The digest in the file.

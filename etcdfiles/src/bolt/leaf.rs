@@ -1,5 +1,4 @@
-//! A page that was read, with every number in it checked: where its keys and values are, or which
-//! pages it leads to.
+//! Decoding of leaf and branch pages. Every offset and length is bounds-checked.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -9,15 +8,14 @@ use bytes::Bytes;
 use super::error::ReadError;
 use super::page::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, array};
 
-/// Pages up to this length are read as a whole. In longer ones there are long values, and these are
-/// read one at a time.
+/// Pages up to this size are read whole. Larger ones hold large values, which are read on demand.
 const TOGETHER_BYTES: u64 = 64 << 10;
 
-/// The file and what its first pages say of it.
+/// The file, with its geometry from the meta page.
 pub struct Source {
     pub file: File,
     pub page_bytes: u64,
-    /// How many pages are in use or free. Beyond them nothing counts.
+    /// The high-water mark: the number of used and free pages. Anything beyond it is ignored.
     pub pages: u64,
 }
 
@@ -32,21 +30,21 @@ impl Source {
     pub fn page(&self, id: u64) -> Result<Page, ReadError> {
         let damage = |what| ReadError::Page { page: id, what };
         if id < 2 || id >= self.pages {
-            return Err(damage("there is no such page, though another one leads to it"));
+            return Err(damage("referenced page id is out of range"));
         }
         let at = id * self.page_bytes;
         let mut bytes = self.read(at, self.page_bytes)?;
-        let header = Header::decode(&bytes).ok_or(damage("it has no header"))?;
+        let header = Header::decode(&bytes).ok_or(damage("missing header"))?;
         if header.id != id {
-            return Err(damage("it says that it is another page"));
+            return Err(damage("header has a different page id"));
         }
         let pages = u64::from(header.overflow) + 1;
         if pages > self.pages - id {
-            return Err(damage("it goes on beyond the end of the file"));
+            return Err(damage("overflow pages extend past the end of the file"));
         }
         let table = (HEADER_BYTES + usize::from(header.count) * ELEMENT_BYTES) as u64;
         if table > pages * self.page_bytes {
-            return Err(damage("it has no room for its elements"));
+            return Err(damage("element table exceeds the page"));
         }
         if table > self.page_bytes {
             bytes = self.read(at, table)?;
@@ -63,7 +61,7 @@ impl Source {
 #[derive(Clone)]
 enum Content {
     Here(Bytes),
-    /// The content was left in the file. The page begins there.
+    /// Not loaded; the page starts at this file offset.
     At(u64),
 }
 
@@ -77,21 +75,21 @@ pub struct Page {
 }
 
 struct Element {
-    /// Where the key is, counted from the page's first byte.
+    /// Offset of the key from the start of the page.
     start: u64,
     key: u32,
     value: u32,
-    /// The page that a branch leads to, or the flags of a record.
+    /// The child page id in a branch, or the record's flags in a leaf.
     link: u64,
 }
 
 impl Page {
-    /// Reads a leaf that lies in the value of a bucket's entry.
+    /// Decodes the leaf of an inline bucket, which is stored in the bucket's value.
     pub fn inline(bytes: Bytes) -> Result<Self, ReadError> {
         let damage = |what| ReadError::Page { page: 0, what };
-        let header = Header::decode(&bytes).ok_or(damage("a small bucket has no page"))?;
+        let header = Header::decode(&bytes).ok_or(damage("inline bucket has no page"))?;
         if header.flags != LEAF || header.overflow != 0 {
-            return Err(damage("a small bucket isn't a leaf"));
+            return Err(damage("inline bucket is not a leaf"));
         }
         let (elements, _) = elements(&header, &bytes, bytes.len() as u64)?;
         Ok(Self { id: 0, is_leaf: true, elements: elements.into(), content: Content::Here(bytes) })
@@ -122,7 +120,7 @@ impl Page {
         Ok((key, value))
     }
 
-    /// Returns the first element whose key isn't before `key`.
+    /// Returns the index of the first element whose key is >= `key`.
     pub fn search(&self, source: &Source, key: &[u8]) -> Result<usize, ReadError> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -140,20 +138,20 @@ impl Page {
     }
 }
 
-/// Returns the elements of a page and where the last of them ends. Each must begin after the one
-/// before, so that no byte is read twice.
+/// Returns a page's elements and the end offset of the last. Elements must ascend without overlap,
+/// so no byte is read twice.
 fn elements(header: &Header, bytes: &[u8], page_bytes: u64) -> Result<(Vec<Element>, u64), ReadError> {
     let damage = |what| ReadError::Page { page: header.id, what };
     let is_leaf = match header.flags {
         LEAF => true,
         BRANCH => false,
-        _ => return Err(damage("it is neither a leaf nor a branch")),
+        _ => return Err(damage("neither a leaf nor a branch")),
     };
     let mut end = (HEADER_BYTES + usize::from(header.count) * ELEMENT_BYTES) as u64;
     let mut elements = Vec::with_capacity(usize::from(header.count));
     for index in 0..usize::from(header.count) {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
-        let words: [u8; ELEMENT_BYTES] = array(bytes, at).ok_or(damage("it has no room for its elements"))?;
+        let words: [u8; ELEMENT_BYTES] = array(bytes, at).ok_or(damage("element table exceeds the page"))?;
         let word = |index: usize| array(&words, 4 * index).map_or(0, u32::from_le_bytes);
         let (position, key, value, link) = match is_leaf {
             true => (word(1), word(2), word(3), u64::from(word(0))),
@@ -161,10 +159,10 @@ fn elements(header: &Header, bytes: &[u8], page_bytes: u64) -> Result<(Vec<Eleme
         };
         let start = at as u64 + u64::from(position);
         if key == 0 || key as usize > KEY_BYTES_MAX {
-            return Err(damage("a key has an impossible length"));
+            return Err(damage("invalid key length"));
         }
         if start < end || start + u64::from(key) + u64::from(value) > page_bytes {
-            return Err(damage("a key or value lies outside of it"));
+            return Err(damage("key or value out of bounds"));
         }
         end = start + u64::from(key) + u64::from(value);
         elements.push(Element { start, key, value, link });

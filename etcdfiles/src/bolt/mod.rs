@@ -1,13 +1,13 @@
-//! A bbolt database: named buckets, each a tree of pages with keys in the order of their bytes.
+//! The bbolt file format: named buckets, each a B+tree with keys in byte order.
 //!
-//! [`mod@write`] makes such a file front to back, so that it can be sent while it is made; [`read`]
-//! goes through one that etcd has written. What a page looks like is in `page.rs`.
+//! [`mod@write`] writes a file sequentially, so it can be streamed; [`read`] reads one written by
+//! etcd. The page layout is in `page.rs`.
 //!
 //! ```text
-//! page 0, 1      meta pages: where the root is, and how many pages there are
-//! page 2         the list of free pages (none)
-//! page 3 ..      trees of the buckets, each page after its children
-//! the last one   the root: names of the buckets, each with the page of its tree
+//! page 0, 1      meta pages: root page id and page count
+//! page 2         freelist (empty)
+//! page 3 ..      bucket trees, each page after its children
+//! last page      root bucket: each bucket's name and root page id
 //! ```
 
 mod digest;

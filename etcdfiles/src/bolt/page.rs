@@ -1,13 +1,12 @@
-//! What pages look like: a header, then fixed elements, then the keys and values that the
-//! elements point to.
+//! bbolt's page layout: a header, fixed-size elements, then the keys and values that they point to.
 //!
-//! A page that is too small goes on over the pages after it, whose number is its `overflow`.
-//! Integers are little-endian, as on every machine that etcd is supported on.
+//! Oversized content continues in the next `overflow` pages. Integers are little-endian, as on
+//! every platform that etcd supports.
 
-/// How large the pages are that are written here. Files that are read say their own size.
+/// Page size of the files written here. A file being read declares its own.
 pub const PAGE_BYTES: u64 = 4096;
 pub const HEADER_BYTES: usize = 16;
-/// How large an element is, in a leaf and in a branch alike.
+/// Size of a leaf or branch element.
 pub const ELEMENT_BYTES: usize = 16;
 pub const META_BYTES: usize = 64;
 pub const KEY_BYTES_MAX: usize = 32_768;
@@ -24,7 +23,7 @@ pub const IS_BUCKET: u32 = 1;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
-/// The head of every page.
+/// The header of every page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub id: u64,
@@ -51,20 +50,19 @@ impl Header {
     }
 }
 
-/// What a meta page says of the whole file. There are two, and the valid one with the higher
-/// transaction counts.
+/// A meta page. Of the two, the valid one with the higher transaction id is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
     pub page_bytes: u32,
     pub root: u64,
     pub freelist: u64,
-    /// The first page that was never used, so the length of the file in pages.
+    /// The first page never used, i.e. the file's length in pages.
     pub high_water: u64,
     pub transaction: u64,
 }
 
 impl Meta {
-    /// Reads a meta page, if it is whole.
+    /// Decodes a meta page; `None` if it is invalid.
     pub fn decode(page: &[u8]) -> Option<Self> {
         let bytes = page.get(HEADER_BYTES..HEADER_BYTES + META_BYTES)?;
         let word = |at| array(bytes, at).map(u64::from_le_bytes);
@@ -74,7 +72,7 @@ impl Meta {
         is_whole.then_some(meta)
     }
 
-    /// Tells whether a machine of the other byte order has written this page.
+    /// Whether this page was written on a big-endian machine.
     pub fn is_mirrored(page: &[u8]) -> bool {
         page.get(HEADER_BYTES..HEADER_BYTES + 4) == Some(&MAGIC.to_be_bytes())
     }
@@ -95,12 +93,12 @@ impl Meta {
     }
 }
 
-/// Computes FNV-1a of 64 bits, which guards a meta page.
+/// 64-bit FNV-1a, the checksum of a meta page.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Returns `N` bytes from `at` on, if there are as many.
+/// Returns the `N` bytes at offset `at`, if in bounds.
 pub fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }

@@ -1,8 +1,8 @@
-//! Reads a database that etcd has written, without trusting any number in it.
+//! Reader for a bbolt database written by etcd. The file is treated as untrusted input.
 //!
-//! Pages are read when they are wanted and never mapped into memory: a file that ends too early is
-//! an error here, not a signal that kills the process. Records come in the order of their keys, a
-//! leaf at a time, so memory doesn't grow with the database.
+//! Pages are read on demand rather than with mmap, so a truncated file gives an error instead of
+//! SIGBUS. Records are streamed in key order, one leaf at a time, so memory use is independent of
+//! the database size.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -16,16 +16,16 @@ use super::leaf::{Page, Source};
 use super::page::{HEADER_BYTES, META_BYTES, Meta, array};
 use super::walk::{Contents, Records};
 
-/// Who else may use the file while it is open. An etcd that starts meanwhile waits for the lock.
+/// The file lock held while the database is open. An etcd that starts meanwhile blocks on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lock {
-    /// Others may read, too.
+    /// Allows other readers.
     Shared,
-    /// Nobody else may read, as if this were the etcd that the file belongs to.
+    /// Excludes other readers, as etcd's own lock does.
     Exclusive,
 }
 
-/// An open database. Clones share the file, and the lock goes with the last of them.
+/// An open database. Clones share the file; the lock is released with the last clone.
 #[derive(Clone)]
 pub struct Database {
     source: Arc<Source>,
@@ -33,7 +33,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens a snapshot file or the `member/snap/db` of an etcd that is stopped.
+    /// Opens a snapshot file or the `member/snap/db` of a stopped etcd.
     pub fn open(path: &Path, lock: Lock) -> Result<Self, ReadError> {
         let file = File::open(path)?;
         take(&file, lock)?;
@@ -53,13 +53,12 @@ impl Database {
         self.root().records().map(|record| record.map(|(name, _)| name))
     }
 
-    /// Returns one bucket, if there is one of that name.
+    /// Returns the bucket with this name, if any.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, ReadError> {
         let Some(value) = self.root().get(name)? else { return Ok(None) };
         let damage = |what| ReadError::Page { page: self.root, what };
-        let root = array(&value, 0).map(u64::from_le_bytes).ok_or(damage("a bucket has no root"))?;
-        // A small bucket lies in its own entry, as a page behind the number of the root
-        // and a sequence.
+        let root = array(&value, 0).map(u64::from_le_bytes).ok_or(damage("bucket has no root"))?;
+        // An inline bucket is stored in its own value: root id, sequence, then a page.
         let tree = match root {
             0 => Tree::Inline(Page::inline(value.slice(16.min(value.len())..))?),
             page => Tree::Page(page),
@@ -67,9 +66,8 @@ impl Database {
         Ok(Some(Bucket { source: Arc::clone(&self.source), tree, contents: Contents::Values }))
     }
 
-    /// Reads the file once from front to back, if it fits into memory together with much
-    /// else that is kept there. Pages of a tree lie scattered, so on a slow disk this makes
-    /// up for what it costs.
+    /// Reads the file sequentially to warm the page cache. A tree's pages are scattered, so this
+    /// pays off on a slow disk if the file fits in memory.
     pub fn warm(&self) -> Result<(), ReadError> {
         let mut piece = vec![0; 1 << 20];
         let mut at = 0;
@@ -81,7 +79,7 @@ impl Database {
         }
     }
 
-    /// Returns the length of the database, without a digest behind it.
+    /// Returns the size of the database, excluding any digest trailer.
     pub fn bytes(&self) -> u64 {
         self.source.pages * self.source.page_bytes
     }
@@ -97,7 +95,7 @@ enum Tree {
     Inline(Page),
 }
 
-/// A bucket, to be read as often as wanted.
+/// A bucket, which can be iterated repeatedly.
 #[derive(Clone)]
 pub struct Bucket {
     source: Arc<Source>,
@@ -106,12 +104,12 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Returns all records in the order of their keys.
+    /// Returns all records in key order.
     pub fn records(&self) -> Records {
         self.records_from(&[])
     }
 
-    /// Returns the records from `key` on. Nothing before them is read but the way there.
+    /// Returns the records from `key` on. Seeks there without reading earlier leaves.
     pub fn records_from(&self, key: &[u8]) -> Records {
         let records = Records::new(Arc::clone(&self.source), self.contents);
         match &self.tree {
@@ -135,15 +133,15 @@ fn take(file: &File, lock: Lock) -> Result<(), ReadError> {
     match tried {
         Ok(()) => Ok(()),
         Err(TryLockError::Error(error)) => Err(error.into()),
-        // An etcd lets nobody else in; who only reads lets in other readers.
+        // etcd holds an exclusive lock; a reader holds a shared one.
         Err(TryLockError::WouldBlock) if lock == Lock::Exclusive && file.try_lock_shared().is_ok() => Err(ReadError::IsRead),
         Err(TryLockError::WouldBlock) => Err(ReadError::EtcdRuns),
     }
 }
 
-/// Returns the meta page that counts: of the two the whole one with the later transaction. Where
-/// the second one is follows from the size of pages, which only a whole one tells. Without the
-/// first one all usual sizes are tried.
+/// Returns the valid meta page with the higher transaction id. The second one's offset depends on
+/// the page size, which only a valid meta page gives. If the first is invalid, all usual sizes are
+/// tried.
 fn newest_meta(file: &File) -> Result<Meta, ReadError> {
     let mut page = [0; HEADER_BYTES + META_BYTES];
     let mut read = |at: u64| -> Result<Option<Meta>, ReadError> {
@@ -171,5 +169,5 @@ fn newest_meta(file: &File) -> Result<Meta, ReadError> {
     Err(ReadError::NoDatabase)
 }
 
-/// The sizes of pages that bbolt looks for.
+/// The page sizes that bbolt probes.
 const SIZES: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;

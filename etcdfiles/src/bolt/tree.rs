@@ -1,31 +1,30 @@
-//! Packs ascending keys into the pages of a tree, each page after its children, with a few
-//! pages of memory.
+//! B+tree bulk loading: packs ascending keys into pages, children first, using a few pages of
+//! memory.
 //!
-//! bbolt accepts more than it can live with: it rewrites pages when keys are deleted, and
-//! what it finds then must be as it would have written it itself. So four rules hold that no
-//! check asks for.
+//! bbolt opens trees that it cannot safely modify: deletions rewrite pages, and assume that they
+//! are shaped as bbolt would write them. So four invariants hold that its consistency check does
+//! not test.
 //!
-//! | rule | otherwise |
+//! | invariant | if violated |
 //! |---|---|
-//! | a branch has two children at least | bbolt panics once a deletion empties the only one |
-//! | a branch names a child by the first key in it | a rewritten child is entered a second time |
-//! | only the root of an empty bucket has no elements | readers meet a page without a first key |
-//! | a leaf fits into a page or has four elements at most | the first deletion makes many of it |
+//! | a branch has at least two children | bbolt panics once a deletion empties the only one |
+//! | a branch's key for a child is its first key | a rewritten child is inserted twice |
+//! | only an empty bucket's root has no elements | readers find a page without a first key |
+//! | a leaf fits in a page or has at most four elements | the first deletion splits it many ways |
 //!
-//! The same code measures a tree and writes it, so both see the same pages.
+//! The same code sizes a tree and writes it, so both passes produce the same pages.
 
 use std::io::{self, Write};
 
 use super::page::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF, PAGE_BYTES};
 
-/// How many elements bbolt keeps in one page, whatever their size.
+/// bbolt never splits a page with up to this many elements, whatever their size.
 const KEPT_TOGETHER: usize = 4;
 
-/// A leaf this large takes no further element, even if bbolt would bear it, because the leaf is in
-/// memory.
+/// A leaf this large is closed even if bbolt would allow more, because it is buffered in memory.
 const LEAF_BYTES_MAX: u64 = 64 << 10;
 
-/// A value, or only how long it is while the file is measured.
+/// A value, or only its length during the sizing pass.
 #[derive(Clone, Copy)]
 pub enum Value<'a> {
     Bytes(&'a [u8]),
@@ -41,16 +40,14 @@ impl Value<'_> {
     }
 }
 
-/// Numbers pages in the order in which they are finished, and writes them if there is
-/// something to write to.
+/// Assigns page ids in order of completion, and writes the pages if there is an output.
 pub struct Pages<W> {
     pub next: u64,
     pub out: Option<W>,
 }
 
 impl<W: Write> Pages<W> {
-    /// Ends a page whose elements and what they point to have `used` bytes with the header.
-    /// Returns its id.
+    /// Emits a page of `used` bytes, header included. Returns its id.
     pub fn put(&mut self, flags: u16, elements: &[[u8; ELEMENT_BYTES]], body: &[u8], used: u64) -> io::Result<u64> {
         let id = self.next;
         let pages = used.div_ceil(PAGE_BYTES);
@@ -68,7 +65,7 @@ impl<W: Write> Pages<W> {
     }
 }
 
-/// The tree of one bucket while it grows.
+/// The tree of one bucket, under construction.
 #[derive(Default)]
 pub struct Tree {
     leaf: Leaf,
@@ -77,7 +74,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Adds an element behind all others. The caller sees to it that keys ascend.
+    /// Appends an element. The caller ensures that keys ascend.
     pub fn add<W: Write>(&mut self, pages: &mut Pages<W>, flags: u32, key: &[u8], value: Value<'_>) -> io::Result<()> {
         let size = (ELEMENT_BYTES + key.len()) as u64 + value.len();
         if !self.leaf.fits(size) {
@@ -87,7 +84,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Ends the tree and returns the page of its root, or nothing if it has no elements.
+    /// Finishes the tree and returns its root page id, or `None` if it is empty.
     pub fn finish<W: Write>(mut self, pages: &mut Pages<W>) -> io::Result<Option<u64>> {
         if self.leaf.elements.is_empty() {
             return Ok(None);
@@ -115,8 +112,8 @@ impl Tree {
         self.enter(pages, 0, first, id)
     }
 
-    /// Enters a page into the branch above it. A full branch ends before its last two children, so
-    /// that the next one has two as well.
+    /// Adds a page to its parent branch. A full branch is cut before its last two children, so that
+    /// the next one also has two.
     fn enter<W: Write>(&mut self, pages: &mut Pages<W>, level: usize, first: Vec<u8>, id: u64) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Branch::default());
@@ -130,7 +127,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Makes a page of the first `count` children of a level.
+    /// Emits a branch page with the first `count` children of a level.
     fn end_branch<W: Write>(&mut self, pages: &mut Pages<W>, level: usize, count: usize) -> io::Result<()> {
         let rest = self.levels[level].children.split_off(count);
         let ended = std::mem::replace(&mut self.levels[level].children, rest);
@@ -147,9 +144,9 @@ struct Leaf {
     first: Vec<u8>,
     /// For each element, its flags, the length of its key, and the length of its value.
     elements: Vec<(u32, u32, u32)>,
-    /// Keys and values, if they are to be written.
+    /// Keys and values; empty in the sizing pass.
     body: Vec<u8>,
-    /// How long keys and values are.
+    /// Total length of the keys and values.
     content: u64,
 }
 
@@ -179,8 +176,7 @@ impl Leaf {
         let mut position = (self.elements.len() * ELEMENT_BYTES) as u32;
         let encode = |&(flags, key, value): &(u32, u32, u32)| {
             let element = [flags, position, key, value].map(u32::to_le_bytes);
-            // The position is counted from the element's own first byte, so the next one is a step
-            // nearer.
+            // The position is relative to the element itself, so the next is one element closer.
             position = position + key + value - ELEMENT_BYTES as u32;
             let mut bytes = [0; ELEMENT_BYTES];
             bytes.as_chunks_mut::<4>().0.copy_from_slice(&element);
@@ -190,7 +186,7 @@ impl Leaf {
     }
 }
 
-/// Pages that a branch leads to, each with the first key in it.
+/// A branch's children: first key and page id.
 #[derive(Default)]
 struct Branch {
     children: Vec<(Vec<u8>, u64)>,
@@ -243,7 +239,7 @@ mod tests {
         (source, u64::from_le_bytes(*bucket.first_chunk().expect("the root of the bucket")))
     }
 
-    /// Checks the four rules below a page, and returns how many elements there are.
+    /// Checks the four invariants in a subtree and returns its element count.
     fn check(source: &Source, id: u64) -> u32 {
         let page = source.page(id).expect("it can be read");
         assert!(page.len() > 0, "page {id} is empty");
@@ -264,7 +260,7 @@ mod tests {
 
     #[test]
     fn pages_are_as_bbolt_needs_them_around_every_edge() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("db");
         let checked = |count, key, value: &dyn Fn(u32) -> usize| {
             let (source, root) = written(&path, count, key, value);

@@ -1,7 +1,7 @@
-//! Goes through the records of a tree in order.
+//! Cursor for in-order traversal of a B+tree.
 //!
-//! A damaged file can lead in circles. Two rules end them: the tree isn't deeper than any that fits
-//! into a file, and keys ascend over the whole way, so no leaf is met twice.
+//! A corrupt file can contain cycles. Two checks guarantee termination: the depth is bounded, and
+//! keys must ascend across the whole traversal, so no leaf is visited twice.
 
 use std::sync::Arc;
 
@@ -10,8 +10,7 @@ use bytes::Bytes;
 use super::error::ReadError;
 use super::leaf::{Page, Source};
 
-/// How deep a tree may be. With two children in each branch, more levels wouldn't fit into the
-/// largest file.
+/// Maximum depth. With two children per branch, a deeper tree would not fit in the largest file.
 const LEVELS_MAX: usize = 48;
 
 /// What a tree must hold.
@@ -21,13 +20,13 @@ pub enum Contents {
     Buckets,
 }
 
-/// Keys and values of a bucket in ascending order. After an error there is nothing more.
+/// Iterator over a bucket's keys and values in ascending order. It ends after an error.
 pub struct Records {
     source: Arc<Source>,
     contents: Contents,
-    /// The way from the root, each page with its element that comes next.
+    /// The path from the root: each page with the index of its next element.
     way: Vec<(Page, usize)>,
-    /// The key that was given out last.
+    /// The last key returned.
     last: Vec<u8>,
     failed: Option<ReadError>,
 }
@@ -37,13 +36,13 @@ impl Records {
         Self { source, contents, way: Vec::new(), last: Vec::new(), failed: None }
     }
 
-    /// Begins at the first key of the tree that isn't before `key`.
+    /// Positions the cursor at the first key >= `key`.
     pub(super) fn begin_at(mut self, root: u64, key: &[u8]) -> Self {
         self.failed = self.descend(root, key).err();
         self
     }
 
-    /// Begins at the first key that isn't before `key`, in a tree that is one leaf.
+    /// Positions the cursor at the first key >= `key` in a single-leaf tree.
     pub(super) fn begin_in(mut self, leaf: Page, key: &[u8]) -> Self {
         match leaf.search(&self.source, key) {
             Ok(index) => self.way.push((leaf, index)),
@@ -61,9 +60,9 @@ impl Records {
                 return Ok(());
             }
             if page.len() == 0 {
-                return Err(ReadError::Page { page: page.id, what: "it is empty" });
+                return Err(ReadError::Page { page: page.id, what: "empty page" });
             }
-            // The child before the first that begins after `key` may hold it.
+            // `key` may be in the child before the first one that starts after it.
             let is_there = found < page.len() && page.key(&self.source, found)? == key;
             let index = if is_there { found } else { found.saturating_sub(1) };
             let child = self.child(&page, index)?;
@@ -72,18 +71,18 @@ impl Records {
         }
     }
 
-    /// Reads a page that a branch leads to.
+    /// Reads a child of a branch.
     fn child(&self, branch: &Page, index: usize) -> Result<Page, ReadError> {
         let child = self.source.page(branch.child(index))?;
         let damage = |what| Err(ReadError::Page { page: child.id, what });
         if self.way.len() >= LEVELS_MAX {
-            return damage("the way to it leads in a circle");
+            return damage("cycle in the tree");
         }
         if child.len() == 0 {
-            return damage("it is empty");
+            return damage("empty page");
         }
         if child.key(&self.source, 0)? < branch.key(&self.source, index)? {
-            return damage("its keys belong to another page");
+            return damage("keys are outside the range given by its parent");
         }
         Ok(child)
     }
@@ -102,7 +101,7 @@ impl Records {
             let page = page.clone();
             let key = page.key(&self.source, index)?;
             if !self.last.is_empty() && key <= self.last {
-                return Err(ReadError::Page { page: page.id, what: "its keys aren't in order" });
+                return Err(ReadError::Page { page: page.id, what: "keys out of order" });
             }
             if !page.is_leaf {
                 let child = self.child(&page, index)?;
@@ -110,7 +109,7 @@ impl Records {
                 continue;
             }
             if page.is_bucket(index) != (self.contents == Contents::Buckets) {
-                return Err(ReadError::Page { page: page.id, what: "it has a value where a bucket should be, or a bucket among values" });
+                return Err(ReadError::Page { page: page.id, what: "value in place of a bucket, or bucket in place of a value" });
             }
             self.last.clear();
             self.last.extend_from_slice(&key);

@@ -1,9 +1,9 @@
-//! Writes a database in one pass from its first byte to its last, without a file in between.
+//! Streaming bbolt writer: writes a database sequentially, without a temporary file.
 //!
-//! The first pages say how many there are and where the root is, which is known only at the end. So
-//! everything is gone through twice: a [`Plan`] is told keys and lengths of values and answers a
-//! [`Layout`]; a [`Writer`] made from it is told the same again with values. Memory holds one leaf
-//! and one branch of each level.
+//! The meta pages come first but hold the page count and the root id, which are known only at the
+//! end. So there are two passes: a [`Plan`] takes keys and value lengths and returns a [`Layout`];
+//! a [`Writer`] built from it takes the same keys with their values. Memory holds one leaf and one
+//! branch per level.
 //!
 //! ```
 //! # use rusd_etcdfiles::bolt::write::{Plan, Writer};
@@ -22,14 +22,14 @@ use std::io::{self, Write};
 use super::page::{FREELIST, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, META, META_BYTES, Meta, PAGE_BYTES, VALUE_BYTES_MAX};
 use super::tree::{Pages, Tree, Value};
 
-/// Why a database can't be written.
+/// A failure to write a database.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The file, or whatever the pages went to, refused them.
-    #[error("the database can't be written: {0}")]
+    /// Writing to the output failed.
+    #[error("cannot write the database: {0}")]
     Io(#[from] io::Error),
-    /// Buckets and the keys in each come in the order of their bytes, each once.
-    #[error("a key or bucket came out of order while the database was written")]
+    /// Bucket names, and the keys in each bucket, must be strictly ascending.
+    #[error("key or bucket out of order while writing the database")]
     Order,
     /// An element came before the first bucket.
     #[error("a key came before the first bucket of the database")]
@@ -42,12 +42,12 @@ pub enum WriteError {
         /// Length of the value.
         value: u64,
     },
-    /// What was written isn't what was measured before.
+    /// The second pass differs from the first.
     #[error("the data changed while the database was written")]
     Changed,
 }
 
-/// How large a database becomes and what its first pages must say.
+/// The size of a database and the values for its meta pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     pages: u64,
@@ -95,15 +95,14 @@ impl Plan {
     }
 }
 
-/// The second pass: writes the database. It writes page by page, in small pieces; a file wants a
-/// buffer around it.
+/// The second pass: writes the database. Writes are small, so wrap a file in a `BufWriter`.
 pub struct Writer<W: Write> {
     layout: Layout,
     buckets: Buckets<W>,
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the first pages.
+    /// Writes the meta pages and the freelist.
     pub fn new(layout: Layout, mut out: W) -> Result<Self, WriteError> {
         for id in 0..2 {
             let header = Header { id, flags: META, count: 0, overflow: 0 };
@@ -114,8 +113,7 @@ impl<W: Write> Writer<W> {
             page[HEADER_BYTES..HEADER_BYTES + META_BYTES].copy_from_slice(&meta.encode());
             out.write_all(&page)?;
         }
-        // An empty list spares the first reader a walk over the whole file to find that
-        // no page is free.
+        // An empty freelist saves the first reader a full scan to rebuild it.
         let mut page = [0; PAGE_BYTES as usize];
         page[..HEADER_BYTES].copy_from_slice(&Header { id: 2, flags: FREELIST, count: 0, overflow: 0 }.encode());
         out.write_all(&page)?;
@@ -134,7 +132,7 @@ impl<W: Write> Writer<W> {
         self.still_fits()
     }
 
-    /// Writes the rest, and gives back what it was written to. Without this the file is of no use.
+    /// Writes the remaining pages and returns the output. The file is invalid without this call.
     pub fn finish(self) -> Result<W, WriteError> {
         let (layout, out) = self.buckets.finish()?;
         let mut out = out.filter(|_| layout == self.layout).ok_or(WriteError::Changed)?;
@@ -147,11 +145,11 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// The buckets as both passes go through them.
+/// Bucket builder shared by both passes.
 struct Buckets<W> {
     pages: Pages<W>,
     root: Tree,
-    /// Name and tree of the bucket that grows.
+    /// Name and tree of the current bucket.
     open: Option<(Vec<u8>, Tree)>,
     last_key: Vec<u8>,
     elements: u64,

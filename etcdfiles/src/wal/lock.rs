@@ -1,11 +1,10 @@
-//! Looks for the lock that an etcd holds on the files of its log. It belongs to the open file, and
-//! is one for writing.
+//! Detects the lock that etcd holds on its WAL segments: an open file description (OFD) write lock.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// Whether somebody holds this lock.
+/// Whether the lock is held.
 pub fn is_held(file: &File) -> io::Result<bool> {
     let mut lock =
         libc::flock { l_type: libc::F_WRLCK as libc::c_short, l_whence: libc::SEEK_SET as libc::c_short, l_start: 0, l_len: 0, l_pid: 0 };

@@ -1,9 +1,9 @@
-//! The messages in the log, as raft and etcd number their fields.
+//! The protobuf messages in the WAL, with the field numbers of raft and etcd.
 
 use bytes::Bytes;
 use prost::Message;
 
-/// A record, which every frame of the log holds.
+/// A WAL record; each frame holds one.
 #[derive(Clone, PartialEq, Message)]
 pub struct Record {
     #[prost(int64, tag = "1")]
@@ -21,7 +21,7 @@ pub const STATE: i64 = 3;
 pub const CRC: i64 = 4;
 pub const SNAPSHOT: i64 = 5;
 
-/// Whose log it is.
+/// WAL metadata: the member and cluster that the WAL belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Owner {
     /// The member's id.
@@ -35,16 +35,16 @@ pub struct Owner {
 /// An entry of the log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Entry {
-    /// What `data` is: see [`EntryKind`]. A number that isn't there must not be passed over.
+    /// The type of `data`; see [`EntryKind`]. An unknown value must not be ignored.
     #[prost(enumeration = "EntryKind", tag = "1")]
     pub kind: i32,
     /// The term of the leader that proposed it.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Its place in the log.
+    /// The log index.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// An `InternalRaftRequest`, nothing for the first entry of a leader, or a [`ConfChange`].
+    /// An `InternalRaftRequest`, a [`ConfChange`], or empty for a leader's first entry.
     #[prost(bytes = "bytes", tag = "4")]
     pub data: Bytes,
 }
@@ -55,22 +55,22 @@ pub struct Entry {
 pub enum EntryKind {
     /// A request.
     Normal = 0,
-    /// A change of the members.
+    /// A membership change.
     ConfChange = 1,
-    /// A change of several members at once, which etcd never makes.
+    /// A joint-consensus change (`ConfChangeV2`), which etcd never proposes.
     ConfChanges = 2,
 }
 
-/// What a member has promised to the others.
+/// Raft's persistent state.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct HardState {
-    /// The newest term it knows of.
+    /// The current term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The member voted for in that term; 0 for none.
     #[prost(uint64, tag = "2")]
     pub vote: u64,
-    /// Entries up to here are committed, and often a few more: this isn't synced by itself.
+    /// The commit index. It may lag, because a change to it alone is not synced.
     #[prost(uint64, tag = "3")]
     pub commit: u64,
 }
@@ -89,31 +89,30 @@ pub struct Snapshot {
     pub members: Option<ConfState>,
 }
 
-/// Who belongs to a cluster, by id.
+/// The cluster's membership, by id.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfState {
-    /// The ids of the members that vote.
+    /// The voters.
     #[prost(uint64, repeated, packed = "false", tag = "1")]
     pub voters: Vec<u64>,
-    /// The ids of the members that only follow.
+    /// The learners.
     #[prost(uint64, repeated, packed = "false", tag = "2")]
     pub learners: Vec<u64>,
 }
 
-/// One member comes, goes or changes.
+/// Adds, removes or updates one member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfChange {
     /// The id of the request.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// What happens: see [`ConfChangeKind`].
+    /// The type of change; see [`ConfChangeKind`].
     #[prost(enumeration = "ConfChangeKind", tag = "2")]
     pub kind: i32,
-    /// Whom it happens to.
+    /// The affected member.
     #[prost(uint64, tag = "3")]
     pub member: u64,
-    /// The member as etcd's JSON, with `isPromote` for a learner that becomes a voter. Empty
-    /// for one that goes.
+    /// The member as etcd's JSON, with `isPromote` for a learner promotion. Empty for a removal.
     #[prost(bytes = "bytes", tag = "4")]
     pub context: Bytes,
 }
@@ -122,12 +121,12 @@ pub struct ConfChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeKind {
-    /// A voter comes, or a learner becomes one.
+    /// Adds a voter or promotes a learner.
     AddNode = 0,
-    /// A member goes for ever.
+    /// Removes a member permanently.
     RemoveNode = 1,
-    /// A member has other peer URLs.
+    /// Updates a member's peer URLs.
     UpdateNode = 2,
-    /// A learner comes.
+    /// Adds a learner.
     AddLearner = 3,
 }

@@ -1,16 +1,15 @@
-//! The log of a member that is stopped: `member/wal`, or where `--wal-dir` says.
+//! Reader for the write-ahead log (WAL) of a stopped etcd member: `member/wal`, or `--wal-dir`.
 //!
-//! It is gone through once when it is opened, and every record is checked against the sum of all
-//! before it. What stays in memory is where each entry lies, eight bytes for one; entries are read
-//! when they are asked for.
+//! Opening scans the WAL once and verifies each record against the rolling CRC. Only the entries'
+//! offsets stay in memory, eight bytes each; entries are read on demand.
 //!
-//! A log is only ever written at its end, so later records overrule earlier ones.
+//! The WAL is append-only, so later records supersede earlier ones.
 //!
-//! | record | what it does to those before it |
+//! | record | effect on earlier records |
 //! |---|---|
-//! | an entry whose index was there already | replaces that entry and all after it |
-//! | a snapshot that a leader has sent | replaces all entries, once a commit says that it counts |
-//! | a half written one at the end | nothing: it was never promised to anybody |
+//! | an entry with an existing index | replaces that entry and all after it |
+//! | a snapshot from the leader | replaces all entries, once the commit index reaches it |
+//! | a torn record at the end | none: it was never acknowledged |
 
 mod lock;
 mod messages;
@@ -24,56 +23,56 @@ use prost::Message;
 pub use messages::{ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Owner, Snapshot};
 use segments::{Frame, Frames, Segments};
 
-/// Why a log can't be read. Each is a sentence for who runs the import.
+/// A failure to read a WAL. The messages address the operator who runs the import.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The disk or the kernel refused.
-    #[error("the log can't be read: {0}")]
+    /// An I/O error.
+    #[error("cannot read the WAL: {0}")]
     Io(#[from] io::Error),
-    /// No file in the folder belongs to a log.
-    #[error("there is no log of etcd in {0}")]
+    /// The directory has no WAL segments.
+    #[error("no etcd WAL in {0}")]
     NoLog(PathBuf),
-    /// The numbers of the files have a gap.
-    #[error("a file of the log is missing after {after}")]
+    /// The segment numbers have a gap.
+    #[error("WAL segment missing after {after}")]
     SegmentMissing {
-        /// The file before the gap.
+        /// The segment before the gap.
         after: String,
     },
-    /// It holds something that a crash can't have left.
-    #[error("{segment} of the log is damaged at byte {at}: {what}")]
+    /// Corruption that a torn write cannot explain.
+    #[error("WAL segment {segment} is damaged at byte {at}: {what}")]
     Damaged {
-        /// The file.
+        /// The segment's file name.
         segment: String,
-        /// Where the record begins.
+        /// Offset of the record.
         at: u64,
         /// What is wrong with it.
         what: &'static str,
     },
     /// Entries are missing in the middle.
-    #[error("entries of the log are missing: after {last} comes {next}")]
+    #[error("WAL entries are missing: entry {last} is followed by {next}")]
     Gap {
         /// The last entry before the gap.
         last: u64,
         /// The first entry after it.
         next: u64,
     },
-    /// The log ends before the entries that it says are committed.
-    #[error("the end of the log is missing: entries up to {commit} are committed, and the last one is {last}")]
+    /// The WAL ends before its commit index.
+    #[error("the WAL is truncated: the commit index is {commit}, but the last entry is {last}")]
     Short {
-        /// What the member has promised to have.
+        /// The commit index.
         commit: u64,
-        /// What it has.
+        /// The last entry's index.
         last: u64,
     },
-    /// Its first record is missing.
-    #[error("the log doesn't say whose it is")]
+    /// The metadata record is missing.
+    #[error("the WAL has no metadata record")]
     NoOwner,
 }
 
-/// Whether there is a log in `folder`.
+/// Whether `directory` contains a WAL.
 ///
 /// # Errors
-/// The disk or the kernel refuses.
+/// The directory cannot be read.
 pub fn is_there(folder: &Path) -> io::Result<bool> {
     match segments::newest(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -81,7 +80,7 @@ pub fn is_there(folder: &Path) -> io::Result<bool> {
     }
 }
 
-/// Whether an etcd runs on the log in `folder`. It locks the newest file for as long as it runs.
+/// Whether an etcd is using the WAL in `directory`. A running etcd locks the newest segment.
 pub fn is_in_use(folder: &Path) -> io::Result<bool> {
     match segments::newest(folder) {
         Ok(Some(path)) => lock::is_held(&std::fs::File::open(path)?),
@@ -91,7 +90,7 @@ pub fn is_in_use(folder: &Path) -> io::Result<bool> {
     }
 }
 
-/// A log that was checked.
+/// A verified WAL.
 pub struct Log {
     segments: Segments,
     owner: Owner,
@@ -99,13 +98,13 @@ pub struct Log {
     snapshot: Snapshot,
     /// The index of the first entry.
     first: u64,
-    /// Where each entry lies.
+    /// The position of each entry.
     entries: Vec<u64>,
 }
 
 impl Log {
-    /// Opens and checks the log in `folder`. Whoever does so holds the lock of the
-    /// database beside it.
+    /// Opens and verifies the WAL in `directory`. The caller must hold the lock of the member's
+    /// database.
     pub fn open(folder: &Path) -> Result<Self, WalError> {
         let segments = Segments::open(folder)?;
         let mut scan = Scan::default();
@@ -116,7 +115,7 @@ impl Log {
             }
         }
         let Scan { owner, state, mut snapshots, first, entries, .. } = scan;
-        // A snapshot that no commit has reached was never taken in.
+        // A snapshot beyond the commit index was never applied.
         snapshots.retain(|(_, snapshot)| snapshot.index <= state.commit);
         let mut log =
             Self { segments, owner: owner.ok_or(WalError::NoOwner)?, state, snapshot: Snapshot::default(), first: first.max(1), entries };
@@ -132,25 +131,25 @@ impl Log {
         self.owner
     }
 
-    /// Returns what the member has promised last.
+    /// Returns the latest hard state.
     pub fn state(&self) -> HardState {
         self.state
     }
 
-    /// Returns the newest snapshot that counts. A database that is older than it was about to be
-    /// replaced by `member/snap/INDEX.snap.db`, with the index in 16 hexadecimal digits.
+    /// Returns the newest valid snapshot. A database older than it was about to be replaced by
+    /// `member/snap/INDEX.snap.db`, with the index in 16 hexadecimal digits.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Returns the indexes of all entries there are. Some may be older than the snapshot, and serve
-    /// members that are behind.
+    /// Returns the index range of all entries. Some may precede the snapshot; they serve lagging
+    /// followers.
     pub fn indexes(&self) -> std::ops::Range<u64> {
         self.first..self.first + self.entries.len() as u64
     }
 
-    /// Returns the oldest index from which on the entries up to `index` take no more than so many
-    /// bytes of the log.
+    /// Returns the lowest index from which the entries up to `index` span at most `bytes` of the
+    /// WAL.
     pub fn within(&self, index: u64, bytes: u64) -> u64 {
         let Some(end) = index.checked_sub(self.first).and_then(|at| self.entries.get(at as usize)) else { return self.first };
         self.first + self.entries.partition_point(|position| position.saturating_add(bytes) < *end) as u64
@@ -162,13 +161,13 @@ impl Log {
         let mut frames = self.segments.frames();
         self.entries[skipped..].iter().map(move |position| {
             frames.go_to(*position);
-            let frame = frames.next()?.ok_or_else(|| frames.damage(*position, "an entry has gone"))?;
+            let frame = frames.next()?.ok_or_else(|| frames.damage(*position, "an entry has disappeared"))?;
             entry(&frames, &frame)
         })
     }
 
-    /// Drops the entries that a snapshot has replaced: all that were written before it, unless it
-    /// was made of them.
+    /// Drops the entries that a snapshot supersedes: all written before it, unless it was taken
+    /// from them.
     fn begin_after(&mut self, position: u64, snapshot: Snapshot) -> Result<(), WalError> {
         let own = self.indexes().contains(&snapshot.index).then(|| self.entries(snapshot.index).next()).flatten().transpose()?;
         if own.is_none_or(|entry| entry.term != snapshot.term) && self.first <= snapshot.index {
@@ -196,11 +195,10 @@ impl Log {
     }
 }
 
-/// The largest index that is accepted. No log comes near it, and counting on from it can't
-/// overflow.
+/// The largest accepted index. No real log comes near it, and incrementing it cannot overflow.
 const INDEX_MAX: u64 = u64::MAX / 2;
 
-/// What the records so far have said.
+/// State accumulated while scanning the records.
 #[derive(Default)]
 struct Scan {
     crc: u32,
@@ -213,21 +211,21 @@ struct Scan {
 }
 
 impl Scan {
-    /// Takes the next record. Returns false if it was half written, which ends the log.
+    /// Processes the next record. Returns false for a torn write, which ends the log.
     fn take(&mut self, frames: &mut Frames<'_>, frame: Frame) -> Result<bool, WalError> {
         let (at, record) = (frame.position, &frame.record);
         if record.kind == messages::CRC {
-            // Each file begins with the sum so far. In the oldest one that is left nothing is known
-            // to compare it with.
+            // Each segment starts with the rolling CRC. The oldest one has nothing to compare it
+            // to.
             if self.crc != 0 && self.crc != record.crc {
-                return Err(frames.damage(at, "it doesn't follow the file before it"));
+                return Err(frames.damage(at, "checksum does not continue the previous segment"));
             }
             self.crc = record.crc;
             return Ok(true);
         }
         let crc = crc32c::crc32c_append(self.crc, &record.data);
         if crc != record.crc {
-            return if frames.is_half_written(&frame) { Ok(false) } else { Err(frames.damage(at, "a record has a wrong checksum")) };
+            return if frames.is_half_written(&frame) { Ok(false) } else { Err(frames.damage(at, "record checksum mismatch")) };
         }
         self.crc = crc;
         match record.kind {
@@ -242,11 +240,11 @@ impl Scan {
             messages::SNAPSHOT => {
                 let snapshot: Snapshot = message(frames, &frame)?;
                 if snapshot.index > INDEX_MAX {
-                    return Err(frames.damage(at, "a snapshot has an impossible index"));
+                    return Err(frames.damage(at, "invalid snapshot index"));
                 }
                 self.snapshots.push((at, snapshot));
             }
-            _ => return Err(frames.damage(at, "a record is of an unknown kind")),
+            _ => return Err(frames.damage(at, "unknown record type")),
         }
         Ok(true)
     }
@@ -268,13 +266,13 @@ impl Scan {
 }
 
 fn message<M: Message + Default>(frames: &Frames<'_>, frame: &Frame) -> Result<M, WalError> {
-    M::decode(&frame.record.data[..]).map_err(|_| frames.damage(frame.position, "a record can't be read"))
+    M::decode(&frame.record.data[..]).map_err(|_| frames.damage(frame.position, "cannot decode a record"))
 }
 
 fn entry(frames: &Frames<'_>, frame: &Frame) -> Result<Entry, WalError> {
     let entry: Entry = message(frames, frame)?;
     if entry.index == 0 || entry.index > INDEX_MAX || EntryKind::try_from(entry.kind).is_err() {
-        return Err(frames.damage(frame.position, "an entry is of an unknown kind or has an impossible index"));
+        return Err(frames.damage(frame.position, "unknown entry type or invalid index"));
     }
     Ok(entry)
 }

@@ -1,7 +1,7 @@
-//! The files of a log as one run of frames: a length, a record, and zeros up to a multiple
+//! WAL segments, read as one stream of frames: a length, a record, and zero padding to a multiple
 //! of eight bytes.
 //!
-//! A position counts from the beginning of the first file, as if they were one.
+//! A position is an offset into the concatenation of all segments.
 
 use std::fs::File;
 use std::io;
@@ -14,12 +14,11 @@ use prost::Message;
 use super::WalError;
 use super::messages::Record;
 
-/// A disk writes whole sectors of this size, so a crash may leave some of a record's and not
-/// others.
+/// Disks write sectors of this size atomically, so a crash may persist only part of a record.
 const SECTOR_BYTES: u64 = 512;
-/// A record longer than this is damage, because no request of etcd's comes near.
+/// A longer record indicates corruption: no etcd request comes near this size.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
-/// How much is read at once, because most records are small.
+/// Readahead size; most records are small.
 const AHEAD_BYTES: u64 = 256 << 10;
 
 struct Segment {
@@ -30,7 +29,7 @@ struct Segment {
     end: u64,
 }
 
-/// Returns the newest file of the log in `folder`.
+/// Returns the newest segment in `directory`.
 pub fn newest(folder: &Path) -> io::Result<Option<PathBuf>> {
     let mut newest = None;
     for entry in std::fs::read_dir(folder)? {
@@ -40,7 +39,7 @@ pub fn newest(folder: &Path) -> io::Result<Option<PathBuf>> {
     Ok(newest.map(|(_, path)| path))
 }
 
-/// All files of the log, open.
+/// All segments of the WAL, opened.
 pub struct Segments(Vec<Segment>);
 
 impl Segments {
@@ -48,7 +47,7 @@ impl Segments {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(folder)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            // Others are files that are being prepared, or that etcd has put aside.
+            // Other files are preallocated segments, or ones that etcd has set aside.
             found.extend(sequence(&name).map(|sequence| (sequence, name)));
         }
         found.sort_unstable();
@@ -75,19 +74,19 @@ impl Segments {
     }
 }
 
-/// Returns the number of a file that belongs to the log.
+/// Parses the sequence number from a segment's file name.
 fn sequence(name: &str) -> Option<u64> {
     let (sequence, first) = name.strip_suffix(".wal")?.split_once('-')?;
     let number = |text: &str| (text.len() == 16).then(|| u64::from_str_radix(text, 16).ok())?;
     number(first).and(number(sequence))
 }
 
-/// Goes from frame to frame and from file to file.
+/// Cursor over the frames of all segments.
 pub struct Frames<'a> {
     segments: &'a [Segment],
     segment: usize,
     position: u64,
-    /// Bytes that were read already, and their position.
+    /// The readahead buffer and its position.
     ahead: Bytes,
     ahead_at: u64,
 }
@@ -96,13 +95,12 @@ pub struct Frames<'a> {
 pub struct Frame {
     pub position: u64,
     pub record: Record,
-    /// The bytes of the record with its padding, to tell a half written frame from a damaged one.
+    /// The record with its padding, used to distinguish a torn write from corruption.
     bytes: Bytes,
 }
 
 impl Frames<'_> {
-    /// Returns the next frame; `None` at the end of the log. That is the end of the last file, or a
-    /// record that was being written when the machine stopped.
+    /// Returns the next frame, or `None` at the end of the last segment or at a torn write.
     pub fn next(&mut self) -> Result<Option<Frame>, WalError> {
         while let Some(segment) = self.segments.get(self.segment) {
             let position = self.position.max(segment.start);
@@ -110,44 +108,43 @@ impl Frames<'_> {
             let length = if left < 8 { 0 } else { self.length(position)? };
             if length == 0 {
                 if left > 0 && left < 8 && !self.is_last() {
-                    return Err(self.damage(position, "it ends within a record"));
+                    return Err(self.damage(position, "truncated record"));
                 }
                 self.segment += 1;
                 continue;
             }
-            // The highest byte says how much padding there is, if any.
+            // The highest byte encodes the padding, if any.
             let padding = if length >> 63 == 1 { (length >> 56) & 7 } else { 0 };
             let record = length & (u64::MAX >> 8);
             if record > RECORD_BYTES_MAX {
-                return Err(self.damage(position, "a record has an impossible length"));
+                return Err(self.damage(position, "invalid record length"));
             }
             if record + padding > left - 8 {
-                return if self.is_last() { Ok(None) } else { Err(self.damage(position, "it ends within a record")) };
+                return if self.is_last() { Ok(None) } else { Err(self.damage(position, "truncated record")) };
             }
             let bytes = self.read(position + 8, record + padding)?;
             self.position = position + 8 + record + padding;
             return match Record::decode(&bytes[..record as usize]) {
                 Ok(record) => Ok(Some(Frame { position, record, bytes })),
                 Err(_) if self.is_torn(position, &bytes) => Ok(None),
-                Err(_) => Err(self.damage(position, "a record can't be read")),
+                Err(_) => Err(self.damage(position, "cannot decode a record")),
             };
         }
         Ok(None)
     }
 
-    /// Goes to the frame at `position`.
+    /// Seeks to the frame at `position`.
     pub fn go_to(&mut self, position: u64) {
         self.segment = self.segments.partition_point(|segment| segment.end <= position);
         self.position = position;
     }
 
-    /// Tells whether a frame with a wrong checksum was only half written when the machine stopped,
-    /// and so never counted.
+    /// Whether a frame with a bad checksum is a torn write, which was never acknowledged.
     pub fn is_half_written(&self, frame: &Frame) -> bool {
         self.is_torn(frame.position, &frame.bytes)
     }
 
-    /// Makes an error about the file that was read last.
+    /// Builds a corruption error for the current segment.
     pub fn damage(&self, position: u64, what: &'static str) -> WalError {
         let segment = &self.segments[self.segment.min(self.segments.len() - 1)];
         WalError::Damaged { segment: segment.name.clone(), at: position - segment.start, what }
@@ -157,8 +154,8 @@ impl Frames<'_> {
         self.segment + 1 == self.segments.len()
     }
 
-    /// Whether a sector of this record never reached the disk. Such a sector is still zeros, as the
-    /// file was before.
+    /// Whether a sector of this record never reached the disk. Such a sector still holds the
+    /// preallocated zeros.
     fn is_torn(&self, position: u64, mut bytes: &[u8]) -> bool {
         let mut at = position + 8 - self.segments[self.segment].start;
         while self.is_last() && !bytes.is_empty() {
@@ -177,7 +174,7 @@ impl Frames<'_> {
         Ok(bytes.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)))
     }
 
-    /// Returns bytes of the current file, which has them.
+    /// Reads from the current segment. The range must be in bounds.
     fn read(&mut self, position: u64, length: u64) -> io::Result<Bytes> {
         if position < self.ahead_at || position + length > self.ahead_at + self.ahead.len() as u64 {
             let segment = &self.segments[self.segment];
