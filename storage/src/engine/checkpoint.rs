@@ -1,8 +1,9 @@
-//! Keeps the file `SYNCED` current and durable, on threads of its own, so that no write waits.
+//! Background checkpoints: keeps the watermark file `SYNCED` current and durable, off the write
+//! path.
 //!
-//! An older copy of a journal looks like a journal to which nothing more was written. Only
-//! `SYNCED` can tell them apart, and after a power cut only if it was synced. Nor does anything
-//! else record that the last entries of a quiet member were committed.
+//! A stale copy of a journal looks like a journal with no later writes. Only `SYNCED` distinguishes
+//! them, and after a power cut only if it was synced. It is also the only record that an idle
+//! member's last entries were committed.
 
 use super::Shared;
 use super::disk::synced::SyncedFile;
@@ -10,15 +11,15 @@ use crate::measure::Stopwatch;
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
-/// The least time between two records of the commit position. They aren't synced, so they are
-/// cheap, and a process that is killed leaves a position that is nearly current.
+/// Minimum interval between writes of the commit position. They are not synced, so they are cheap,
+/// and a killed process leaves a nearly current position.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
-/// The least time between two syncs. etcd commits its backend as often.
+/// Minimum interval between syncs, equal to etcd's backend commit interval.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// On a slow disk the pause is this many times as long as the last sync took, which leaves
-/// nearly all of the disk's time to writes.
+/// On a slow disk the delay is this multiple of the last sync's latency, which leaves nearly all
+/// disk time to writes.
 const PAUSE_FACTOR: u32 = 20;
-/// One long stall of the disk doesn't suspend checkpoints for minutes.
+/// Caps the delay, so that one long disk stall does not suspend checkpoints for minutes.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// What a thread is asked to do.
@@ -42,7 +43,7 @@ impl Requests {
         }
     }
 
-    /// Waits for a request, but at least for `pause` unless the thread is to stop.
+    /// Waits for a request, and for at least `delay` unless the thread must stop.
     fn next(&self, pause: Duration) -> Due {
         let (mut due, waited) = (self.due.lock(), Stopwatch::start());
         while !due.stop {
@@ -55,7 +56,7 @@ impl Requests {
         std::mem::take(&mut due)
     }
 
-    /// Does `work` on request until the thread is to stop. It returns the pause that must follow.
+    /// Runs `work` on each request until stopped. `work` returns the delay before the next run.
     fn serve(&self, shared: &Shared, work: impl Fn(SyncedFile) -> Duration) {
         let mut pause = Duration::ZERO;
         loop {
@@ -74,7 +75,7 @@ impl Requests {
     }
 }
 
-/// Requests to the checkpoint threads. None of them waits.
+/// Signals to the checkpoint threads. No method blocks.
 #[derive(Default)]
 pub struct Checkpoints {
     commits: Requests,
@@ -92,7 +93,7 @@ impl Checkpoints {
         self.syncs.request(|due| &mut due.work);
     }
 
-    /// Ends the threads after a last checkpoint.
+    /// Stops the threads after a final checkpoint.
     pub fn stop(&self) {
         [&self.commits, &self.syncs].into_iter().for_each(|requests| requests.request(|due| &mut due.stop));
     }
@@ -110,7 +111,7 @@ pub fn run(shared: &Shared) {
     };
     std::thread::scope(|scope| {
         if let Err(error) = std::thread::Builder::new().name("commits".into()).spawn_scoped(scope, record_commits) {
-            tracing::warn!(%error, "the commit position is recorded only with the next write");
+            tracing::warn!(%error, "cannot spawn the commit checkpoint thread; the commit position is recorded only with the next write");
         }
         shared.checkpoints.syncs.serve(shared, |file| {
             let took = Stopwatch::start();

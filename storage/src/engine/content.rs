@@ -1,4 +1,4 @@
-//! What an engine keeps: entries of the log, and frames of the state.
+//! The data that the engine stores: Raft log entries and state frames.
 
 use crate::types::LogPosition;
 use bytes::Bytes;
@@ -39,16 +39,16 @@ pub struct StateFrame {
     pub body: Bytes,
 }
 
-/// What the engine shows to the visitor while it opens.
+/// What the engine passes to the visitor during recovery.
 #[derive(Clone, Debug)]
 pub enum Shown {
     /// A state frame.
     Frame(FrameId, StateFrame),
-    /// The visitor must forget everything shown so far; all frames that count follow.
+    /// The visitor must discard everything so far; all valid frames follow.
     Anew,
 }
 
-/// What `open` has found, besides the state frames that it showed to the visitor.
+/// What `open` recovered, besides the state frames passed to the visitor.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     /// The last saved vote, as it was given to `save_vote`.

@@ -12,20 +12,18 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
-/// When a pass has copied no more bytes than this, the writer thread can make the next one.
+/// Once a pass copies at most this much, the writer thread can make the final one.
 const SETTLED_BYTES: u64 = 1 << 20;
-/// How many passes are made at most. Who writes faster than this thread copies would otherwise keep
-/// it busy for ever.
+/// Bounds the passes, in case clients write faster than this thread copies.
 const PASSES_MAX: usize = 12;
-/// After so many passes the copying thread doesn't rest any more.
+/// Only this many passes are throttled.
 const PATIENT_PASSES: usize = 4;
-/// After this many bytes the copying thread rests.
+/// Bytes copied between two calls of the throttle.
 const BATCH_BYTES: u64 = 2 << 20;
-/// A copy is given up when less than this is left on the disk, which others fill, too.
+/// The copy is aborted below this much free space; other processes fill the disk too.
 const FREE_BYTES_MIN: u64 = 2 << 20;
 
-/// Called after each part of the work with the time that it took; it may sleep, so that
-/// others get the disk.
+/// Called after each batch with its duration. It may sleep to yield disk bandwidth.
 pub type Rest<'a> = &'a dyn Fn(Duration);
 
 /// A copy of the current Db.
@@ -33,11 +31,11 @@ pub struct Copied {
     pub(super) incoming: Incoming,
     /// The log frames of the copy, by their ids; their slots are those of the copy.
     pub(super) log: HashMap<u64, LogFrame>,
-    /// The number of the Db that is copied.
+    /// The number of the source Db.
     pub(super) of: u64,
 }
 
-/// What a pass did since it last rested.
+/// Progress and throttling state of one pass.
 struct Pass<'a> {
     directory: &'a Path,
     rest: Rest<'a>,
@@ -52,7 +50,7 @@ impl Pass<'_> {
         self.batch += bytes;
         if self.batch >= BATCH_BYTES {
             if free_bytes(self.directory).is_some_and(|free| free < FREE_BYTES_MIN) {
-                return Err(full(self.directory, "others have filled the disk meanwhile".into()));
+                return Err(full(self.directory, "the disk filled up during the copy".into()));
             }
             (self.rest)(self.watch.elapsed());
             (self.batch, self.watch) = (0, Stopwatch::start());
@@ -67,7 +65,7 @@ pub fn full(directory: &Path, detail: String) -> StorageError {
 }
 
 impl Copied {
-    /// Makes passes until little is missing. Returns the bytes that the last one has copied.
+    /// Runs passes until the copy has nearly caught up. Returns the bytes copied by the last.
     pub fn catch_up_by_passes(&mut self, shared: &Shared, disk: &Disk, rest: Rest<'_>) -> Result<u64, StorageError> {
         let mut copied = 0;
         for pass in 0..PASSES_MAX {
@@ -112,7 +110,7 @@ impl Copied {
     }
 
     fn catch_up_state(&mut self, shared: &Shared, disk: &Disk, pass: &mut Pass<'_>) -> Result<(), StorageError> {
-        // Only ids are gathered with the lock held, for who applies entries needs it, too.
+        // Collect only ids under the lock, because apply needs it too.
         let mut ids: Vec<u64> = shared.state.lock().keys().copied().collect();
         ids.sort_unstable();
         let current: HashSet<u64> = ids.iter().copied().collect();
@@ -126,7 +124,7 @@ impl Copied {
             if self.incoming.states.contains_key(&id) {
                 continue;
             }
-            // What is still queued is written by a later job, or found by the next pass.
+            // A queued frame is written by a later job, or found by the next pass.
             let Some(Stored::Slots { slots, bytes }) = shared.state.lock().get(&id).cloned() else { continue };
             if let Some(slots) = self.copy(disk, RingName::State, id, &slots, None)? {
                 self.incoming.states.insert(id, Stored::Slots { slots, bytes });
@@ -156,7 +154,7 @@ impl Copied {
                 self.incoming.free(ring, &copied)?;
                 return Ok(None);
             };
-            // What the frame has replaced isn't in the copy.
+            // The frames that it replaced are not in the copy.
             header.replaced = Vec::new();
             copied.push(self.incoming.insert(ring, &header, &value[at..])?);
         }

@@ -1,36 +1,34 @@
-//! Writes a file past the system's cache (`O_DIRECT`). A small record that must be durable at once
-//! gains nothing from the cache, which would write a whole page for it and take longer.
+//! Direct I/O (`O_DIRECT`) for the journal. A small record that is synced at once gains nothing
+//! from the page cache, which would write a whole page and take longer.
 //!
-//! The system takes whole sectors only, from memory that is aligned. So the last sector, which the
-//! next record continues, is kept here and written again together with that record.
+//! Direct writes must be whole sectors from aligned memory. So the last partial sector is kept here
+//! and rewritten with the next record.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// The sizes of sectors that disks have; the smaller one is tried first.
+/// Common sector sizes; the smaller is tried first.
 const SECTORS: [usize; 2] = [512, 4096];
-/// Memory that is aligned to this suits every disk.
+/// A buffer alignment that suits every disk.
 const ALIGNMENT: usize = 4096;
 /// A larger buffer isn't kept for the next record.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A file whose blocks exist already, which is written from its beginning to its end, again and
-/// again.
+/// A preallocated file that is repeatedly overwritten sequentially from its start.
 pub struct Direct {
     file: File,
     sector: usize,
-    /// What was written last, from an aligned place on. It begins with a sector.
+    /// The last write, at an aligned address. It starts on a sector boundary.
     buffer: Vec<u8>,
-    /// Where in the file the next record continues the sector that [`Self::tail`] holds.
+    /// File offset of the next record, which continues the sector in [`Self::tail`].
     end: u64,
-    /// The beginning of the sector in which the last record has ended.
+    /// The used part of the last record's final sector.
     tail: Vec<u8>,
 }
 
 impl Direct {
-    /// Returns nothing if the file system doesn't allow it. The file's first sector
-    /// must hold zeros.
+    /// Returns `None` if the file system lacks direct I/O. The file's first sector must be zeroed.
     pub fn open(path: &Path) -> Option<Self> {
         let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok()?;
         let mut direct = Self { file, sector: 0, buffer: Vec::new(), end: 0, tail: Vec::new() };
@@ -44,18 +42,17 @@ impl Direct {
         None
     }
 
-    /// Makes durable what was written. Some network file systems know only of the writes by this
-    /// descriptor.
+    /// Syncs the file. Some network file systems flush only this descriptor's writes.
     pub fn sync(&self) -> std::io::Result<()> {
         self.file.sync_data()
     }
 
-    /// Writes `record`, which begins at the file's first byte or where the last one has ended.
+    /// Writes `record` at offset 0 or directly after the previous record.
     pub fn write(&mut self, record: &[u8], at: u64) -> std::io::Result<()> {
         if at == 0 {
             self.tail.clear();
         } else {
-            assert_eq!(at, self.end, "a record begins where the last one has ended");
+            assert_eq!(at, self.end, "records must be contiguous");
         }
         let (kept, length) = (self.tail.len(), self.tail.len() + record.len());
         let whole = length.next_multiple_of(self.sector);
@@ -86,7 +83,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("file");
         std::fs::write(&path, [0; 1 << 16]).expect("a file");
-        // Some file systems refuse it, and then there is nothing to test.
+        // Nothing to test on a file system without direct I/O.
         let Some(mut direct) = Direct::open(&path) else { return };
         for round in 1..=3u8 {
             let mut expected = Vec::new();

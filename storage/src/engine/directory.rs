@@ -1,14 +1,14 @@
-//! The files around the sled Db: the lock, the format version, and the pointer that names
-//! the current Db.
+//! Layout of the member directory: the lock, the format version, and the pointer to the current
+//! sled Db.
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
 //! | `LOCK` | held (flock) while a process uses the directory |
 //! | `FORMAT` | storage format; `creating` until the first Db is complete |
 //! | `CURRENT` | name of the Db directory in use; replaced by one durable rename |
-//! | `db-N/` | a sled Db; all but the current are half snapshots, which the next start removes |
+//! | `db-N/` | a sled Db; all but the current one are partial snapshots, removed at startup |
 //!
-//! `FORMAT` also says `journal` while a journal may hold the newest writes.
+//! `FORMAT` also contains `journal` while a journal may hold the newest writes.
 
 use super::files::{Locked, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably};
 use super::place::Place;
@@ -37,12 +37,11 @@ pub struct Directory {
     leaving: Arc<Leaving>,
 }
 
-/// The Dbs that were removed just now. Their names go first, and the file system frees their blocks
-/// a moment later.
+/// Recently removed Dbs. The file system may free their blocks some time after the unlink.
 #[derive(Default)]
 pub struct Leaving(Mutex<HashMap<PathBuf, (u64, Option<Stopwatch>)>>);
 
-/// How long a Db's space may still not be free after its removal.
+/// How long reclaiming a removed Db's space may take.
 const LEAVING: Duration = Duration::from_secs(3);
 
 impl Leaving {
@@ -87,8 +86,8 @@ pub enum Current {
 }
 
 impl Directory {
-    /// Locks the directory, checks the format and says which Db to open. Unless it is `read_only`,
-    /// a directory without a store is created (0700) and marked. Nothing is removed.
+    /// Locks the directory, checks the format and returns which Db to open. Unless it is
+    /// `read_only`, a directory without a store is created (0700) and marked. Nothing is removed.
     pub fn open(path: &Path, read_only: bool) -> Result<(Self, Current), StorageError> {
         let lock = if read_only {
             lock_shared(path)?
@@ -104,8 +103,7 @@ impl Directory {
 
     /// Removes every Db but `current`, which has been verified.
     pub fn remove_others(&self, current: Option<u64>) -> Result<(), StorageError> {
-        // The name in CURRENT may not be durable yet, and what it replaced must not
-        // go before it is.
+        // CURRENT may not be durable yet, and the Db that it replaced must stay until it is.
         sync_directory(&self.path).map_err(failed("sync", &self.path))?;
         self.remove_all_but(current.as_slice(), &self.live.lock())
     }
@@ -125,8 +123,7 @@ impl Directory {
         self.path.join(format!("db-{number}"))
     }
 
-    /// How many bytes this process may still write to the directory's file system; `None` if the
-    /// system doesn't say.
+    /// Bytes available to this process on the directory's file system; `None` if unknown.
     pub fn free_bytes(&self) -> Option<u64> {
         free_bytes(&self.path)
     }
@@ -160,7 +157,7 @@ impl Directory {
         for entry in entries.flatten() {
             let name = entry.file_name();
             if name == "CURRENT" || name.to_string_lossy().starts_with("db-") {
-                let detail = "the file FORMAT is missing beside it".to_string();
+                let detail = "the FORMAT file is missing".to_string();
                 return Err(StorageError::Damaged { path: entry.path(), what: "storage format".into(), detail });
             }
         }
@@ -209,18 +206,18 @@ impl Directory {
         write_durably(&self.path.join("FORMAT"), &format!("{FORMAT}\n"))
     }
 
-    /// Says that the newest writes may be in a journal. Earlier builds know no journals, and refuse
-    /// such a directory.
+    /// Records in FORMAT that a journal may hold the newest writes. Releases without journal
+    /// support then reject the directory.
     pub fn note_journal(&self) -> Result<(), StorageError> {
         write_durably(&self.path.join("FORMAT"), &format!("{FORMAT} {JOURNAL}\n"))
     }
 
-    /// Says that nothing is in a journal any more. If that fails, the next start does it.
+    /// Clears the journal flag in FORMAT. On failure the next start clears it.
     pub fn forget_journal(&self) {
         let path = self.path.join("FORMAT");
         let noted = fs::read_to_string(&path).is_ok_and(|text| text.contains(JOURNAL));
         if noted && let Err(error) = write_durably(&path, &format!("{FORMAT}\n")) {
-            tracing::warn!(%error, "earlier releases will refuse this directory");
+            tracing::warn!(%error, "cannot clear the journal flag in FORMAT; earlier releases will refuse this directory");
         }
     }
 
@@ -230,30 +227,30 @@ impl Directory {
         Live { number, live: Arc::clone(&self.live) }
     }
 
-    /// Removes Dbs whose space is still counted for a moment.
+    /// The handle for removing Dbs while accounting for their space.
     pub fn leaving(&self) -> Arc<Leaving> {
         Arc::clone(&self.leaving)
     }
 
-    /// The highest number that a Db here has, whether it counts or couldn't be removed yet.
+    /// The highest Db number in the directory, including leftovers.
     pub fn highest(&self) -> u64 {
-        let names = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
-        names.filter_map(|name| name.to_str()?.strip_prefix("db-")?.parse().ok()).max().unwrap_or(0)
+        let file_names = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        file_names.filter_map(|name| name.to_str()?.strip_prefix("db-")?.parse().ok()).max().unwrap_or(0)
     }
 
-    /// How many bytes the other Dbs take: one that is being filled, or one that is being removed.
+    /// Bytes used by the other Dbs, which are being filled or removed.
     pub fn bytes_beside(&self, db: &Path) -> u64 {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let others = entries.map(|entry| entry.path()).filter(|path| path != db);
         let others: u64 = others.map(|path| blocks_of(&path)).sum();
-        // Looked at afterwards: what is in neither would count as taken.
+        // Read second, so that a Db removed in between is not missed by both.
         others + self.leaving.bytes()
     }
 
-    /// Removes every Db except the one that `current` returns and those that are being filled: one
-    /// snapshot may arrive while the switch to another one is still queued. `current` is called
-    /// under the lock, so no Db can stop being live after it has answered. What CURRENT names stays
-    /// in any case: after a change of CURRENT that failed halfway, that is another one.
+    /// Removes every Db except the one that `current` returns and those being filled: a snapshot
+    /// may arrive while the switch to another is still queued. `current` is called under the lock,
+    /// so no Db can stop being live after it returns. The Db named in CURRENT is always kept; it
+    /// differs after a half-failed update of CURRENT.
     pub fn remove_partial(&self, current: impl FnOnce() -> u64) -> Result<(), StorageError> {
         let live = self.live.lock();
         self.remove_all_but(&[current(), self.pointed()?], &live)
@@ -271,9 +268,8 @@ impl Directory {
                     // A partial Db also removes itself when it is dropped, so it may
                     // be gone already.
                     Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        // The shares of some systems keep a file for as long as anybody has it
-                        // open. It is tried again.
-                        tracing::warn!(path = %entry.path().display(), %error, "this isn't needed any more, and can't be removed now");
+                        // Some network shares cannot delete an open file. This is retried later.
+                        tracing::warn!(path = %entry.path().display(), %error, "cannot remove an obsolete database; will retry");
                     }
                     _ => {}
                 }

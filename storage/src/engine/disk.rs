@@ -1,14 +1,14 @@
-//! One sled Db, used under the rules that make it durable: we call fdatasync ourselves, limit the
-//! bytes inserted between two calls, only insert plain values, and never let sled make blob files.
-//! Only one thread inserts: the writer thread, or the one that receives a snapshot.
+//! Durability wrapper around one sled Db. We call fdatasync ourselves, limit the bytes inserted
+//! between two calls, insert only plain values, and never let sled create blob files. Only one
+//! thread inserts: the writer thread, or the one that receives a snapshot.
 //!
-//! An existing Db is opened in two steps. At first it is only read, without sled
-//! (`disk/stored.rs`). sled gets it once it has been verified (`disk/writable.rs`).
+//! An existing Db is opened in two steps: read-only and without sled (`disk/stored.rs`), then by
+//! sled once it is verified (`disk/writable.rs`).
 //!
-//! Everything after the first unreadable byte of the newest segments counts as a torn write. After
-//! a bit flip or a truncation of the file that would be acknowledged data. So every insertion
-//! carries the next number of a *sequence*, and the file `SYNCED` holds the newest number known to
-//! be durable (`disk/synced.rs`). A Db whose newest insertion is older than that is damaged.
+//! sled treats everything after the first unreadable byte of the newest segments as a torn write.
+//! After a bit flip or a truncation that would silently drop acknowledged data. So every insertion
+//! carries a *sequence* number, and the file `SYNCED` holds the newest one known to be durable
+//! (`disk/synced.rs`). A Db whose newest insertion is older than that is corrupt.
 
 mod stored;
 pub(super) mod synced;
@@ -54,10 +54,10 @@ const BLOB_CHECK_SYNCS: u64 = 4096;
 /// every slot in use a leaf held 9 frames, and the cache took 130 MB (measured over 9,000 frames of
 /// 64 KiB: 283 MB at 1, 60 MB at 8, 42 MB at 16).
 const SPACING: u32 = 8;
-/// How often a large frame is touched after it was used. A cache shard of sled evicts leaves only
-/// when 64 accesses have gathered, which are seven frames written or 32 frames read. These touches,
-/// about 0.4 us each, make it evict sooner: in the measurement above 60 MB become 28, and a LIST or
-/// a start no longer leaves hundreds of megabytes in the cache.
+/// Number of dummy lookups after a large frame is used. A sled cache shard evicts only after 64
+/// accesses, which is seven frames written or 32 read. The lookups, about 0.4 us each, trigger
+/// eviction sooner: the 60 MB above drop to 28, and neither a LIST nor startup leaves hundreds of
+/// megabytes in the cache.
 const TOUCHES: usize = 40;
 /// Frames of at least this many bytes are touched.
 const LARGE_BYTES: usize = 16 << 10;
@@ -84,7 +84,7 @@ impl RingName {
 /// An opened Db with its two rings.
 pub struct Disk {
     path: Place,
-    /// What an existing Db is read through until sled has it.
+    /// Read-only access to an existing Db until sled opens it.
     stored: RwLock<Option<Stored>>,
     writable: OnceLock<Writable>,
     file: File,
@@ -95,18 +95,18 @@ pub struct Disk {
     /// The same without insertions of the journal's key, which earlier releases don't read.
     data_sequence: AtomicU64,
     syncs: AtomicU64,
-    /// Whether the disk has refused a sync.
+    /// Whether a sync has failed.
     refused: AtomicBool,
     ahead: Ahead,
 }
 
-/// The blocks behind the end of the file, at the last look.
+/// The blocks preallocated past the end of the file, as of the last check.
 #[derive(Default)]
 struct Ahead {
-    /// The length of the file. sled cuts it now and then, which frees these blocks, too.
+    /// The file's length. sled truncates it occasionally, which also frees these blocks.
     length: AtomicU64,
-    /// The file has blocks up to here, where the file system doesn't count them, for example
-    /// because it compresses the file; else 0.
+    /// End of the preallocation if the block count does not reflect it, as on a compressing file
+    /// system; otherwise 0.
     uncounted: AtomicU64,
 }
 
@@ -118,7 +118,7 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// Learns of an existing slot at open.
+    /// Registers an existing slot during recovery.
     pub fn found(&mut self, slot: u32, is_free: bool) {
         self.made = self.made.max(slot + 1);
         if is_free {
@@ -126,7 +126,7 @@ impl Slots {
         }
     }
 
-    /// Gives a slot back. The empty slots that keep the used ones apart are never handed out again.
+    /// Returns a slot to the free list. The spacer slots are never handed out.
     pub fn release(&mut self, slot: u32) {
         if slot.is_multiple_of(SPACING) {
             self.free.push_back(slot);
@@ -167,7 +167,7 @@ impl Disk {
         }
     }
 
-    /// Closes the Db, and returns the file in which it was.
+    /// Closes the Db and returns its data file.
     pub fn into_file(self) -> File {
         self.file
     }
@@ -177,7 +177,7 @@ impl Disk {
         &self.path
     }
 
-    /// The directory was renamed. sled looks for nothing there once it has opened its file.
+    /// Records a rename of the directory. sled does not use the path once its file is open.
     pub fn moved_to(&self, path: &Path) {
         self.path.moved_to(path);
     }
@@ -207,8 +207,8 @@ impl Disk {
         Ok(slot)
     }
 
-    /// Inserts a frame like `insert`, for a body that already stands behind [`frame::HEADER`] spare
-    /// bytes; this saves a copy. The frame can't replace others.
+    /// Like `insert`, for a body already preceded by [`frame::HEADER`] spare bytes, which saves a
+    /// copy. The frame cannot replace others.
     pub fn insert_in_place(&self, ring: RingName, slots: &mut Slots, header: &Header, value: &mut [u8]) -> Result<u32, StorageError> {
         let slot = self.free_slot(ring, slots)?;
         frame::seal(value, header, self.next_sequence());
@@ -309,7 +309,7 @@ impl Disk {
             // sled reads its current buffer without pinning it, and another thread that makes sled
             // write may replace the buffer meanwhile.
             let _pinned = sled::pin();
-            // This thread waits for the write, so it may as well write.
+            // This thread waits for the write anyway, so run it inline.
             sled_locks::here(|| self.writable().db.flush().map(drop))
         })?;
         if !self.without_sync {
@@ -322,15 +322,15 @@ impl Disk {
         if count.is_multiple_of(BLOB_CHECK_SYNCS) { self.check_no_blobs() } else { Ok(()) }
     }
 
-    /// Keeps sled from its last sync, if the disk has refused one: it would panic. The process
-    /// is about to end.
+    /// Suppresses sled's final sync after a failed one, because it would panic. The process is
+    /// about to exit.
     pub fn abandon(&self) {
         if self.refused.load(Ordering::Relaxed) {
             std::mem::forget(self.writable().db.clone());
         }
     }
 
-    /// Says that nothing will be written any more, for the next start. Call it right after a sync.
+    /// Records a clean shutdown for the next start. Call it right after a sync.
     pub fn note_end(&self) {
         if !self.without_sync {
             pages::note_end(&self.file, &self.path);
@@ -347,21 +347,20 @@ impl Disk {
         self.ahead.uncounted.load(Ordering::Relaxed).max(blocks).saturating_sub(length)
     }
 
-    /// Gives the file blocks behind its end, into which it will grow; its length doesn't change.
+    /// Preallocates blocks past the end of the file without changing its length.
     pub fn allocate_ahead(&self, bytes: u64) -> std::io::Result<()> {
         let end = self.file.metadata()?.len();
         allocate(&self.file, end, bytes)?;
-        // Counted blocks aren't remembered: sled may cut the file and let it grow again
-        // between two looks.
+        // Counted blocks are not remembered: sled may truncate and regrow the file between checks.
         let are_counted = self.file.metadata()?.blocks() * 512 >= end + bytes;
         self.ahead.uncounted.store(if are_counted { 0 } else { end + bytes }, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Gives the blocks behind the end of the file back to the file system.
+    /// Frees the preallocated blocks.
     pub fn release_ahead(&self) {
         if let Err(error) = self.file.metadata().and_then(|file| self.file.set_len(file.len())) {
-            tracing::debug!(%error, "the headroom wasn't released");
+            tracing::debug!(%error, "cannot release the headroom");
         }
     }
 
@@ -372,7 +371,7 @@ impl Disk {
 }
 
 /// Makes sled's cache evict a frame that was just used. It is rarely needed again soon, but sled
-/// keeps it until it next looks at its cache.
+/// keeps it until its next eviction pass.
 fn let_go(tree: &sled::Tree, slot: u32, bytes: usize) -> sled::Result<()> {
     let touches = if bytes < LARGE_BYTES { 0 } else { TOUCHES };
     (0..touches).try_for_each(|_| tree.contains_key(slot.to_be_bytes()).map(drop))
@@ -384,6 +383,6 @@ fn guarded<T>(path: &Path, what: &str, call: impl FnOnce() -> sled::Result<T>) -
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Io(error))) => Err(failed("use", &path.join("db"))(error)),
         Ok(Err(error)) => Err(StorageError::Damaged { path: path.join("db"), what: what.into(), detail: error.to_string() }),
-        Err(_) => Err(StorageError::Damaged { path: path.join("db"), what: what.into(), detail: "the storage library gave up".into() }),
+        Err(_) => Err(StorageError::Damaged { path: path.join("db"), what: what.into(), detail: "sled panicked".into() }),
     }
 }

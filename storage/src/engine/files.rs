@@ -1,13 +1,13 @@
-//! What the engine asks of a file system. That of a disk can do all of it. The shares of a network
-//! and the shared folders of virtual machines often can't, and what they lack is done without
-//! wherever nothing is lost by it:
+//! File system primitives: durable writes, locks, permissions and preallocation. Local file systems
+//! support them all. Network shares and VM shared directories often do not, so we degrade
+//! gracefully where that is safe:
 //!
-//! | what is unknown | then |
+//! | unsupported | consequence |
 //! |---|---|
-//! | syncing a directory | its names are as durable as that file system makes them |
-//! | permissions | who may read the data is up to the mount |
-//! | blocks behind the end of a file | what is free must do, see `headroom` |
-//! | locks | the start ends: two servers could write into one data dir |
+//! | directory fsync | names are as durable as that file system makes them |
+//! | permissions | the mount decides who may read the data |
+//! | preallocation | free space serves as the headroom, see `headroom` |
+//! | locks | startup fails: two servers could write to one data dir |
 
 use crate::error::{StorageError, advice};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -17,14 +17,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Turns an `io::Error` into a `StorageError` that names the path and, where there is
-/// some, gives advice.
+/// Converts an `io::Error` to a `StorageError` with the path and, if there is one, a remedy.
 pub fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
     let path = path.to_path_buf();
     move |error| StorageError::Io { action, path, detail: format!("{error}{}", advice(&error)) }
 }
 
-/// Gives a file blocks behind its end, into which it can grow; its length doesn't change.
+/// Preallocates blocks past the end of a file without changing its length.
 pub fn allocate(file: &File, end: u64, bytes: u64) -> io::Result<()> {
     // SAFETY: fallocate on a descriptor that `file` owns and keeps open.
     #[allow(unsafe_code)]
@@ -47,10 +46,10 @@ pub fn disable_copy_on_write(file: &File) {
     }
 }
 
-/// Makes the names in a directory durable.
+/// Syncs a directory, making its entries durable.
 ///
 /// # Errors
-/// The disk fails, or the directory isn't there.
+/// An I/O error, or the directory does not exist.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     match File::open(path)?.sync_all() {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOTSUP | libc::ENOSYS | libc::EBADF)) => Ok(()),
@@ -69,25 +68,25 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets nobody but the owner into a directory.
+/// Restricts a directory to its owner (0700).
 pub fn restrict(path: &Path) {
     let restricted = fs::metadata(path).and_then(|metadata| match metadata.permissions().mode() & 0o777 {
         0o700 => Ok(()),
         _ => fs::set_permissions(path, fs::Permissions::from_mode(0o700)),
     });
     if let Err(error) = restricted {
-        tracing::warn!(path = %path.display(), %error, "the permissions of this directory can't be set; others may be able to read the data");
+        tracing::warn!(path = %path.display(), %error, "cannot set the directory's permissions; other users may be able to read the data");
     }
 }
 
-/// A file whose lock ends when this is dropped.
+/// A file that is unlocked on drop.
 ///
-/// Closing the file isn't enough: a child process has it open, too, from its start until its
-/// program is loaded, and the lock would last as long.
+/// Closing it is not enough: a child process inherits the descriptor between fork and exec, and
+/// would hold the lock that long.
 pub struct Locked(File);
 
 impl Locked {
-    /// For a file that was locked just now.
+    /// Wraps a file that was just locked.
     pub fn new(file: File) -> Self {
         Self(file)
     }
@@ -103,15 +102,15 @@ impl Deref for Locked {
 
 impl Drop for Locked {
     fn drop(&mut self) {
-        // If it fails, closing the file ends the lock.
+        // If this fails, closing the file releases the lock.
         let _ = self.0.unlock();
     }
 }
 
-/// Locks a member directory until the returned file is dropped, or the process ends.
+/// Locks a member directory until the returned file is dropped or the process exits.
 ///
 /// # Errors
-/// Another process has the lock, or the file system knows none.
+/// Another process holds the lock, or the file system does not support locks.
 pub fn lock(directory: &Path) -> Result<Locked, StorageError> {
     let path = directory.join("LOCK");
     let is_new = fs::symlink_metadata(&path).is_err();
@@ -150,7 +149,7 @@ pub fn lock_shared(directory: &Path) -> Result<Option<Locked>, StorageError> {
 pub fn write_durably(path: &Path, text: &str) -> Result<(), StorageError> {
     let temporary = path.with_extension("tmp");
     let write = || -> io::Result<()> {
-        // It is closed before it gets its name, since some file systems rename no open file.
+        // Closed before the rename, since some file systems cannot rename an open file.
         write_synced(&temporary, text.as_bytes())?;
         keep_owner(&temporary);
         fs::rename(&temporary, path)?;
@@ -159,8 +158,8 @@ pub fn write_durably(path: &Path, text: &str) -> Result<(), StorageError> {
     write().map_err(failed("write", path))
 }
 
-/// Gives a file to the owner of its directory. Root may defragment the store of a member that
-/// another user runs, and that must be able to start afterwards.
+/// Chowns a file to the owner of its directory. Root may defragment the store of a member that runs
+/// as another user, which must still start afterwards.
 pub fn keep_owner(path: &Path) {
     if let Some(Ok(directory)) = path.parent().map(fs::metadata)
         && fs::symlink_metadata(path).is_ok_and(|file| file.uid() != directory.uid())
@@ -170,25 +169,24 @@ pub fn keep_owner(path: &Path) {
     }
 }
 
-/// Writes a file that nobody reads yet. Its name isn't durable.
+/// Writes and syncs a file that has no readers yet. Its directory entry is not synced.
 pub fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
 
-/// Gives the blocks of a file back that is about to be removed, a few at a time. A file system that
-/// tells its disk of free blocks lets every sync wait meanwhile: about a millisecond for a step,
-/// and a tenth of a second for a whole file of 200 MB. A file that has a second name is somebody's
-/// copy, and stays as it is. After a failure the removal frees the rest.
+/// Truncates a file in small steps before its removal. A file system with online discard stalls
+/// every sync while it frees blocks: about 1 ms per step, against 100 ms for a whole 200 MB file. A
+/// file with another hard link is a backup and is left intact. After a failure the removal frees
+/// the rest.
 pub fn empty_gently(file: &File) {
     const STEP_BYTES: u64 = 2 << 20;
     let Some(about) = file.metadata().ok().filter(|about| about.nlink() == 1) else { return };
     let _ = (0..about.len().div_ceil(STEP_BYTES)).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
 }
 
-/// Whether there is no space for this process, be it that the disk is full or that a
-/// quota is used up.
+/// Whether the error is ENOSPC or EDQUOT.
 pub fn is_refusal(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -207,16 +205,16 @@ mod tests {
             empty_gently(&file);
             file.metadata().expect("it is there").len()
         };
-        fs::hard_link(&path, &link).expect("a second name");
+        fs::hard_link(&path, &link).expect("a hard link");
         assert_eq!(left(), 5_000_000);
-        fs::remove_file(&link).expect("it goes");
+        fs::remove_file(&link).expect("it is removed");
         assert_eq!(left(), 0);
     }
 
     #[test]
     fn a_lock_ends_although_a_child_has_the_file_open() {
         let directory = tempfile::tempdir().expect("a directory");
-        let locked = lock(directory.path()).expect("nobody has it");
+        let locked = lock(directory.path()).expect("it is unlocked");
         let of_a_child = locked.try_clone().expect("another descriptor of the same open file");
         assert!(matches!(lock(directory.path()), Err(StorageError::Locked(_))));
         drop(locked);

@@ -1,7 +1,7 @@
-//! A frame is the value of one slot. It has one checksum over all of it, and an id that
-//! is never reused.
+//! On-disk frame format. A frame is the value of one slot: a checksummed batch of log entries or
+//! state, with an id that is never reused. A *run* is a larger body split over several frames.
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
 //! | 0..4 | crc32c of all that follows |
 //! | 4, 5, 6..8 | version 1, kind (1 log, 2 state), number of replaced ids (u16) |
@@ -12,8 +12,8 @@
 //! | 72..80 | sequence of the insertion, see [`super::disk`] |
 //! | 80.. | replaced frame ids (u64 each), then the body |
 //!
-//! All integers are little endian. A free slot holds [`MARKER`] and the sequence of the
-//! insertion that freed it.
+//! All integers are little endian. A free slot holds [`MARKER`] and the sequence of the insertion
+//! that freed it.
 
 use super::Span;
 use crate::types::LogPosition;
@@ -21,7 +21,7 @@ use crate::types::LogPosition;
 /// The first bytes of a free slot.
 const MARKER: &[u8] = b"free";
 const MARKER_BYTES: usize = 16;
-/// Bytes of the header, which stands before the replaced ids and the body.
+/// Size of the header, which precedes the replaced ids and the body.
 pub const HEADER: usize = 80;
 /// How many ids one frame may replace: even with all of them it must stay far below the size at
 /// which sled makes a blob file.
@@ -52,21 +52,21 @@ pub struct Header {
     pub span: Span,
     /// The commit position that was known when a log frame was written.
     pub committed: Option<LogPosition>,
-    /// Ids of the state frames that this one makes void, at most [`REPLACED_MAX`].
+    /// Ids of the state frames that this one supersedes, at most [`REPLACED_MAX`].
     pub replaced: Vec<u64>,
 }
 
 /// Why some bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
-    /// They are fewer than the header says.
-    #[error("it is cut short")]
+    /// Too short to hold a header.
+    #[error("it is truncated")]
     Short,
     /// The checksum does not match.
     #[error("its checksum does not match")]
     Checksum,
     /// The checksum matches but the fields contradict each other or the version is unknown.
-    #[error("its header is of an unknown version or contradicts itself")]
+    #[error("its header is inconsistent or has an unknown version")]
     Header,
 }
 

@@ -1,29 +1,27 @@
-//! The journal: what was promised since the last sync of the Db. It lies beside the Db, or in a
-//! directory of its own (`--wal-dir`).
+//! Write-ahead log (WAL), called the *journal*: the entries and votes acknowledged since the Db's
+//! last sync, replayed after a crash (`replay.rs`). It is stored next to the Db or in `--wal-dir`.
 //!
-//! An answer waits for an fdatasync of this small file alone. All of its blocks are written when it
-//! is made, and it never grows. So the system has nothing to note about it, and such a sync takes
-//! about a quarter less than one of a file that grows. The Db takes in the same afterwards, while
-//! nobody waits, and is synced once for some hundreds of writes. Then the journal begins anew at
-//! its first byte. After a crash what the Db lacks is read from here.
+//! A response waits only for an fdatasync of this small file. The file is zero-filled at creation
+//! and never grows, so a sync writes no metadata and takes about a quarter less time. The same data
+//! is inserted into the Db afterwards, off the critical path, and the Db is synced once per several
+//! hundred writes. The journal then restarts at offset 0.
 //!
-//! Where the file system allows it, the file is written past the system's cache (`direct.rs`).
+//! It uses direct I/O where the file system supports it (`direct.rs`).
 //!
-//! Only entries that are appended and votes are promised here. Before anything else is done the Db
-//! is synced. So the Db always has the beginning of what is here, and only the rest must be added.
+//! Only appended entries and votes are logged; the Db is synced before any other operation. So the
+//! Db always holds a prefix of the journal, and replay only adds the rest.
 //!
-//! | bytes of a record | what |
+//! | bytes of a record | content |
 //! |---|---|
-//! | 0..4, 4..8 | crc32c of all that follows; bytes of the items |
+//! | 0..4, 4..8 | crc32c of all that follows; length of the items |
 //! | 8..16 | id of the journal |
-//! | 16..24 | epoch, which every sync of the Db ends. Only records of the Db's epoch count |
+//! | 16..24 | epoch, advanced by each sync of the Db. Only records of the Db's epoch are valid |
 //! | 24..32 | number of the record in its epoch |
 //! | 32..48 | commit position (term, index + 1; 0 = none) |
 //! | 48.. | items: 1, length, vote; or 2, length, term, index, entry |
 //!
-//! The Db's key `journal` names the file as long as it may hold something. So nobody need give the
-//! same flag again, and a start without the file is refused. So is a start with a file that is
-//! shorter than it was made, or older than `SYNCED` says.
+//! The Db's key `journal` names the file while it may hold data. So the flag need not be repeated,
+//! and startup fails if the file is missing, truncated, or older than `SYNCED` records.
 
 use super::LogEntry;
 use super::direct::Direct;
@@ -42,20 +40,20 @@ pub const KEY: &str = "journal";
 const HEADER: usize = 48;
 const VOTE: u8 = 1;
 const ENTRY: u8 = 2;
-/// Not `.log`: those are removed by people, and by programs that make room.
+/// Not `.log`, which operators and cleanup jobs tend to delete.
 const SUFFIX: &str = ".journal";
 /// Bytes of an item's kind and length, and of an entry's position.
 const ITEM: usize = 5;
 const POSITION: usize = 16;
-/// The size of the file. The Db takes about twice as much at the same time, log and state, and is
-/// synced after 1.6 MB at the latest, so more would hardly ever be used.
+/// The size of the file. The Db grows about twice as fast (log and state) and is synced after at
+/// most 1.6 MB, so a larger journal would rarely be used.
 const JOURNAL_BYTES: usize = 1 << 20;
-/// The size of the system's pages, or a part of it.
+/// The system's page size, or a divisor of it.
 const PAGE_BYTES: usize = 4096;
-/// A buffer that a large drain has left is made so small again.
+/// The buffer shrinks back to this size after a large batch.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What the Db knows of its journal.
+/// The Db's reference to its journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     id: u64,
@@ -68,7 +66,7 @@ impl Mark {
         [&self.id.to_le_bytes()[..], &self.epoch.to_le_bytes(), self.path.as_os_str().as_bytes()].concat()
     }
 
-    /// Decodes what [`Journal::mark`] or [`CLOSED`] is; `None` for other bytes.
+    /// Decodes the output of [`Journal::mark`] or [`CLOSED`]; `None` for other bytes.
     fn decode(bytes: &[u8]) -> Option<Option<Self>> {
         if bytes == CLOSED {
             return Some(None);
@@ -80,16 +78,16 @@ impl Mark {
     }
 }
 
-/// A record, by the id of the journal, the epoch, and its number.
+/// Identifies a record: journal id, epoch, record number.
 pub type Record = [u64; 3];
 
 /// The value of the key while there is no journal.
 pub const CLOSED: &[u8] = &[];
 
-/// The open journal, which belongs to the writer thread.
+/// The open journal, owned by the writer thread.
 pub struct Journal {
     file: Locked,
-    /// Writes the same file, if that is possible.
+    /// Direct I/O on the same file, if supported.
     direct: Option<Direct>,
     path: PathBuf,
     id: u64,
@@ -97,7 +95,7 @@ pub struct Journal {
     /// Number of records in this epoch, and where the next one begins.
     records: u64,
     end: u64,
-    /// The next record, behind spare bytes for its header.
+    /// The next record, preceded by spare bytes for its header.
     next: Vec<u8>,
 }
 
@@ -109,11 +107,10 @@ impl Journal {
         let path = directory.join(format!("rusd-{id:016x}{SUFFIX}"));
         let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
         disable_copy_on_write(&file);
-        // A second process, which looks at a copy of the Db, must not take the file for one that
-        // was left behind.
+        // The lock keeps a process that opens a copy of the Db from treating the file as orphaned.
         let locked = || if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) { Err(ErrorKind::ResourceBusy.into()) } else { Ok(()) };
-        // Page by page: Linux would keep what one call has written as one large page, and count all
-        // of it as written at each record.
+        // Page by page: Linux would cache one large write as a single large folio, and count all of
+        // it as written on each record.
         let mut pages = (0..JOURNAL_BYTES as u64).step_by(PAGE_BYTES);
         let mut fill = || pages.try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at));
         let filled = locked().and_then(|()| fill()).and_then(|()| file.sync_all());
@@ -123,22 +120,22 @@ impl Journal {
         Ok(Self { file: Locked::new(file), direct, path, id, epoch: 0, records: 0, end: 0, next: vec![0; HEADER] })
     }
 
-    /// Where it is.
+    /// The file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether something was promised since the last sync of the Db.
+    /// Whether any record was written since the Db's last sync.
     pub fn has_records(&self) -> bool {
         self.records > 0
     }
 
-    /// What the Db must know before the next sync, which ends this epoch.
+    /// The key's value to store before the next sync, which ends this epoch.
     pub fn next_mark(&self) -> Vec<u8> {
         self.mark(self.epoch + 1)
     }
 
-    /// What the Db must know before the first record.
+    /// The key's value to store before the first record.
     pub fn first_mark(&self) -> Vec<u8> {
         self.mark(self.epoch)
     }
@@ -147,13 +144,13 @@ impl Journal {
         Mark { id: self.id, epoch, path: self.path.clone() }.encode()
     }
 
-    /// Ends the epoch. The Db was synced with [`Self::next_mark`].
+    /// Starts a new epoch. The Db must have been synced with [`Self::next_mark`].
     pub fn begin_anew(&mut self) {
         (self.epoch, self.records, self.end) = (self.epoch + 1, 0, 0);
     }
 
-    /// Whether a record of these jobs fits into what is left of the file, and whether it would fit
-    /// into all of it.
+    /// Whether a record with `item_bytes` of items fits in the rest of the file, and whether it
+    /// fits in an empty journal.
     pub fn fits(&self, item_bytes: usize) -> (bool, bool) {
         let bytes = HEADER + item_bytes;
         (self.end + bytes as u64 <= JOURNAL_BYTES as u64, bytes <= JOURNAL_BYTES)
@@ -195,7 +192,7 @@ impl Journal {
         let checksum = crc32c::crc32c(&self.next[4..]);
         self.next[..4].copy_from_slice(&checksum.to_le_bytes());
         match &mut self.direct {
-            // Nobody is to wait for the disk.
+            // Do not wait for the disk.
             _ if without_sync => self.file.write_all_at(&self.next, self.end)?,
             Some(direct) => {
                 direct.write(&self.next, self.end)?;
@@ -213,17 +210,17 @@ impl Journal {
         Ok(record)
     }
 
-    /// Returns another journal in the same directory if somebody has removed the file, so that it
-    /// would be gone with this process.
+    /// If the file was unlinked and would vanish with this process, creates a replacement in the
+    /// same directory.
     pub fn lost(&self) -> Option<io::Result<Self>> {
         let is_lost = self.file.metadata().is_ok_and(|file| file.nlink() == 0);
         is_lost.then(|| Self::create(self.path.parent().unwrap_or(Path::new(".")), self.id.wrapping_add(1)))
     }
 
-    /// Removes the file, once the Db doesn't name it any more.
+    /// Removes the file. The Db must not reference it.
     pub fn remove(self) {
         let Self { file, direct, path, .. } = self;
-        // Some file systems remove no open file.
+        // Some file systems cannot remove an open file.
         drop((file, direct));
         if path.exists() {
             remove(&path);
@@ -231,8 +228,8 @@ impl Journal {
     }
 }
 
-/// Removes the files beside the Db that it doesn't name. A start that ended too early has left
-/// them. Nobody else's are there, since the directory is locked.
+/// Removes orphaned journals next to the Db, left by an interrupted startup. The directory is
+/// locked, so they cannot belong to another process.
 pub fn remove_unnamed(directory: &Path) {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_journal = |name: &std::ffi::OsStr| {
@@ -255,22 +252,22 @@ pub fn entries_bytes(entries: &[LogEntry]) -> usize {
 /// Removes an obsolete journal file. A failure is only logged.
 pub fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
-        tracing::warn!(path = %path.display(), %error, "this file isn't needed any more, and can't be removed");
+        tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete journal");
     }
 }
 
-/// What a journal says.
+/// The contents of a journal.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Found {
     records: u64,
     pub(super) vote: Option<Bytes>,
     pub(super) entries: Vec<LogEntry>,
     pub(super) committed: Option<LogPosition>,
-    /// Why this isn't all that was promised.
+    /// Why acknowledged records are missing, if any are.
     pub(super) lost: Option<String>,
 }
 
-/// The numbers that the header of a record begins with, and its items.
+/// The five integers of a record's header, and its items.
 type Whole = ([u64; 5], Bytes);
 
 /// Returns the record that begins at `at`, if one does.
@@ -283,9 +280,9 @@ fn record_at(file: &Bytes, at: usize) -> Option<Whole> {
     (header[..4] == checksum.to_le_bytes()).then(|| ([8, 16, 24, 32, 40].map(number), file.slice(at + HEADER..end)))
 }
 
-/// Reads the records of an epoch. The first one that isn't whole was never promised: the next
-/// begins only once it is durable. So if there is a later one, this one was spoiled, or the Db was
-/// set back. Also returns where the records end.
+/// Reads the records of an epoch, and returns them with their end offset. The first incomplete
+/// record is a torn write and was never acknowledged, since the next starts only once it is
+/// durable. So if a later one exists, this one is corrupt or the Db was rolled back.
 fn read(file: &Bytes, id: u64, epoch: u64) -> (Found, usize) {
     let (mut at, mut found) = (0, Found::default());
     while let Some(([of, during, number, term, next], items)) = record_at(file, at) {
@@ -300,16 +297,16 @@ fn read(file: &Bytes, id: u64, epoch: u64) -> (Found, usize) {
     (found, at)
 }
 
-/// Whether the file has something from `end` on that was written after these records.
+/// Whether the file has a newer record at or after offset `end`.
 fn goes_on(file: &Bytes, end: usize, [id, epoch, records]: Record) -> bool {
     let (bytes, name) = (&file[..], id.to_le_bytes());
-    // A record has its id behind the first eight bytes.
+    // The journal id is at offset 8 of each record.
     let ids = (end + 8..bytes.len()).filter(|at| bytes[*at] == name[0] && bytes[*at..].starts_with(&name));
     ids.filter_map(|at| record_at(file, at - 8)).any(|([_, during, number, ..], _)| (during, number) >= (epoch, records))
 }
 
 impl Found {
-    /// Takes the items of a record. Returns false if they aren't what a journal writes.
+    /// Decodes a record's items. Returns false if they are malformed.
     fn take(&mut self, items: &Bytes) -> bool {
         let mut at = 0;
         while at < items.len() {
@@ -320,7 +317,7 @@ impl Found {
             if items.len() < begin + length {
                 return false;
             }
-            // Copied, for otherwise a small vote would keep all of the record in memory.
+            // Copied, so that a small vote does not keep the whole buffer alive.
             let body = Bytes::copy_from_slice(&items[begin..begin + length]);
             let number = |from: usize| u64::from_le_bytes(items[from..from + 8].try_into().expect("eight bytes"));
             match kind {
@@ -334,13 +331,13 @@ impl Found {
     }
 }
 
-/// Where the journal of the last run is, as the Db's key says.
+/// Decodes the Db's key, which references the previous run's journal, if any.
 pub fn left_behind(key: Option<Vec<u8>>, damaged: impl FnOnce() -> StorageError) -> Result<Option<Mark>, StorageError> {
     key.map_or(Ok(None), |bytes| Mark::decode(&bytes).ok_or_else(damaged))
 }
 
-/// Whether the file is from before `promised` was written. The first record of that epoch has been
-/// at its front since then, unless that of a later epoch has replaced it.
+/// Whether the file predates the given record. Since that was written, the file has started with a
+/// record of the same or a later epoch.
 fn predates(file: &Bytes, [id, epoch, _]: Record) -> bool {
     match record_at(file, 0) {
         Some(([of, during, ..], _)) => of != id || during < epoch,
@@ -348,7 +345,7 @@ fn predates(file: &Bytes, [id, epoch, _]: Record) -> bool {
     }
 }
 
-/// Reads what the last run has promised by the file at `path`.
+/// Reads the previous run's journal at `path` and checks that it is complete.
 pub fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: bool) -> Result<Found, StorageError> {
     let opened = File::open(path).and_then(|file| match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
@@ -357,16 +354,16 @@ pub fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_syn
     let file = match opened {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found { lost: Some(error.to_string()), ..Found::default() }),
-        // Somebody uses it, or keeps it from this process.
-        Err(error) => return Err(failed("read the newest writes of this member in", path)(error)),
+        // In use by another process, or not accessible.
+        Err(error) => return Err(failed("read the journal", path)(error)),
     };
     let mut bytes = Vec::new();
-    // Up to a bad sector it is read nevertheless.
+    // On a read error, keep what precedes the bad sector.
     let failure = file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes).err();
     let bytes = Bytes::from(bytes);
     let (mut found, end) = read(&bytes, mark.id, mark.epoch);
     let had_more = promised.is_some_and(|[id, epoch, number]| (id, epoch) == (mark.id, mark.epoch) && number >= found.records);
-    // Without syncs the disks may have got the newest writes first.
+    // Without syncs, writes may reach the disk out of order.
     if had_more || !without_sync && goes_on(&bytes, end, [mark.id, mark.epoch, found.records]) {
         found.lost = Some(format!("{} records can be read, and there were more", found.records));
     } else if let Some(error) = failure {

@@ -1,5 +1,5 @@
-//! The Raft log as readers see it: the newest entries in memory (the tail, bounded in bytes), and a
-//! directory of the frames that hold the rest.
+//! In-memory view of the Raft log: a cache of the newest entries (the *tail*, bounded in bytes),
+//! and an index of the frames that hold the rest. The *floor* is the last purged position.
 //!
 //! The body of a log frame is `[term u64][len u32][bytes]` per entry. An entry too big for one
 //! frame is stored alone, as a run of frames.
@@ -61,21 +61,21 @@ impl LogFrames {
         self.list.append(newer);
     }
 
-    /// Takes the oldest frame out.
+    /// Removes and returns the oldest frame.
     pub fn pop_front(&mut self) -> Option<LogFrame> {
         let frame = self.list.pop_front()?;
         self.bytes -= frame.bytes;
         Some(frame)
     }
 
-    /// Takes the newest frame out.
+    /// Removes and returns the newest frame.
     pub fn pop_back(&mut self) -> Option<LogFrame> {
         let frame = self.list.pop_back()?;
         self.bytes -= frame.bytes;
         Some(frame)
     }
 
-    /// Puts a frame in the place of the newest one.
+    /// Replaces the newest frame.
     pub fn replace_back(&mut self, frame: LogFrame) {
         if self.pop_back().is_some() {
             self.bytes += frame.bytes;
@@ -84,7 +84,7 @@ impl LogFrames {
     }
 }
 
-/// What the log holds. One mutex protects it and is held only briefly.
+/// The log's contents. One mutex protects it and is held only briefly.
 #[derive(Default)]
 pub struct LogView {
     /// Position up to which everything is purged.
@@ -125,7 +125,7 @@ impl LogView {
         self.last.map_or(0, |last| last.index + 1)
     }
 
-    /// Adds new entries. A gap panics, for openraft promises to append without gaps.
+    /// Adds new entries. Panics on a gap, which openraft guarantees not to leave.
     pub fn extend(&mut self, entries: &[LogEntry], job: u64, tail_bytes_max: usize) {
         for entry in entries {
             let expected = self.end_index();
@@ -224,7 +224,7 @@ pub fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) {
     out.extend_from_slice(&entry.body);
 }
 
-/// Decodes a body whose first entry has index `first`; `None` if it contradicts itself.
+/// Decodes a body whose first entry has index `first`; `None` if it is malformed.
 pub fn decode_entries(first: u64, body: &Bytes) -> Option<Vec<LogEntry>> {
     let mut entries = Vec::new();
     let mut at = 0;

@@ -1,7 +1,7 @@
-//! Measurements of the writer: how many fdatasyncs there were and how long they took, in etcd's
-//! buckets (14 of them, from 1 ms doubling), and whether the disk is sick.
+//! Disk metrics and slow-disk detection: fdatasync counts and latencies, in etcd's buckets (14,
+//! doubling from 1 ms).
 //!
-//! The clock here only measures; it never reaches the state.
+//! The clock is used only for measurement and never affects the state.
 #![allow(clippy::disallowed_methods)]
 
 use crate::measure::{Counter, Histogram};
@@ -21,14 +21,14 @@ pub struct EngineMetrics {
     pub commits: Histogram,
     /// The part of `commits` before the sync: everything is put into sled.
     pub inserts: Histogram,
-    /// Seconds for which all writes have waited each time the store went over to a smaller file.
+    /// Seconds for which each defragmentation's cutover blocked writes.
     pub moves: Histogram,
     recent: Mutex<Recent>,
 }
 
-/// An fdatasync that takes longer is told of, as in etcd.
+/// A slower fdatasync is logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
-/// This many slow syncs in a row count as a sick disk.
+/// This many consecutive slow syncs indicate a slow disk.
 const HABIT: usize = 3;
 
 /// The last syncs, and the one that is running.
@@ -45,7 +45,7 @@ impl Recent {
             return true;
         }
         let habit = self.last.len() == HABIT && self.last.iter().all(|(_, took)| *took >= slow);
-        // Syncs that were slow long ago say nothing about the disk today.
+        // Ignore slow syncs from long ago.
         let fresh = self.last.back().is_some_and(|(began, took)| now - (*began + *took) < long);
         habit && fresh
     }
@@ -57,14 +57,14 @@ impl EngineMetrics {
         self.recent.lock().running = Some(Instant::now());
     }
 
-    /// Whether the disk is sick. It is when each of the last three syncs took `slow` or longer and
-    /// the newest of them ended less than `long` ago, or when one sync has been running for `long`.
+    /// Whether the disk is slow: the last three syncs each took at least `slow` and the newest
+    /// ended less than `stall` ago, or one sync has been running for `stall`.
     pub fn is_sick(&self, slow: Duration, long: Duration) -> bool {
         self.recent.lock().is_sick(Instant::now(), slow, long)
     }
 
-    /// Records that the running fdatasync has ended, and tells of it if it was slow. The words are
-    /// etcd's, for which people look.
+    /// Records the end of the running fdatasync and logs it if slow, with etcd's message, which
+    /// operators search for.
     pub fn fdatasynced(&self, took: Duration) {
         if took > SLOW_SYNC {
             tracing::warn!(?took, expected_duration = ?SLOW_SYNC, "slow fdatasync");
@@ -115,7 +115,7 @@ mod tests {
             last: last.iter().map(|(began, took)| (at(*began), Duration::from_secs(*took))).collect(),
         };
         assert!(!took(&[], None).is_sick(at(9), slow, long));
-        assert!(!took(&[(0, 2), (2, 2)], None).is_sick(at(4), slow, long), "twice is no habit");
+        assert!(!took(&[(0, 2), (2, 2)], None).is_sick(at(4), slow, long), "two are not a streak");
         assert!(took(&[(0, 2), (2, 2), (4, 2)], None).is_sick(at(6), slow, long));
         assert!(!took(&[(0, 2), (2, 0), (4, 2)], None).is_sick(at(6), slow, long), "one was quick");
         assert!(!took(&[(0, 2), (2, 2), (4, 2)], None).is_sick(at(60), slow, long), "long ago");

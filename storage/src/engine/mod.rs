@@ -1,24 +1,22 @@
-//! The engine is the only module that uses sled: one Db with two trees, used as rings of slots that
-//! hold checksummed frames, and one thread that writes.
+//! The storage engine, and the only module that uses sled. It has one Db (sled database) with two
+//! trees and a single writer thread. Each tree is a *ring* of reusable *slots* (keys), and each
+//! slot holds one checksummed *frame*.
 //!
-//! | file | what |
+//! | module | purpose |
 //! |---|---|
-//! | `content`, `options` | what it keeps, and how it is opened |
-//! | `checkpoint` | the thread that keeps `SYNCED` durable |
-//! | `directory` | lock, format version, pointer to the current Db |
-//! | `files` | what is done without on file systems that know less |
-//! | `pages` | what is read from a file is on the disk |
-//! | `place` | where the store is, though its directory is renamed |
-//! | `disk` | the Db, and the rules that make it durable |
-//! | `frame` | the encoding of a slot |
-//! | `journal` | what was promised since the last sync, on a disk of its own |
-//! | `log`, `state` | where entries and state frames are |
+//! | `content`, `options` | stored data types; configuration |
+//! | `checkpoint` | background syncs of the watermark file `SYNCED` |
+//! | `directory`, `store_path` | lock, format version, pointer to the current Db; renames |
+//! | `files` | file system primitives and their fallbacks |
+//! | `page_cache`, `readable` | handling of I/O errors from before the start |
+//! | `disk`, `frame` | the Db and its durability rules; the encoding of a slot |
+//! | `journal`, `direct`, `replay` | the write-ahead log (WAL) and its replay |
+//! | `log`, `state` | indexes of log entries and state frames |
 //! | `queue`, `writer` | group commit: many producers, one thread that inserts and syncs |
-//! | `open`, `start` | verification, which only reads; then repair and the first writes |
-//! | `sled_reader` | reads sled's files without changing them |
-//! | `relocate` | a smaller file, while the store is in use |
-//! | `space`, `headroom` | how much a disk has, and how much may still be written |
-//! | `root` | who may use what is kept for root |
+//! | `open`, `start` | crash recovery: read-only verification, then repair |
+//! | `sled_reader` | read-only parser of sled's files |
+//! | `relocate`, `copy` | online defragmentation |
+//! | `space`, `headroom`, `reserved_blocks` | free space and disk-full protection |
 
 mod checkpoint;
 mod content;
@@ -74,8 +72,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-/// Largest body of a frame. A larger one is written as a run of frames, which counts only when
-/// it is complete.
+/// Maximum size of a frame's body. A larger body is written as a run of frames, which is valid only
+/// when complete.
 pub const FRAME_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes that must stay free on a disk besides a second Db and a quarter of its size.
@@ -94,7 +92,7 @@ pub struct Usage {
     pub file_bytes: u64,
 }
 
-/// What readers, producers and the writer thread share.
+/// State shared by readers, producers and the writer thread.
 struct Shared {
     directory: Directory,
     options: Options,
@@ -116,9 +114,9 @@ struct Shared {
     measures: Arc<Measures>,
     frame_bytes: AtomicU64,
     disk_watch: DiskWatch,
-    /// Whether the opening is over.
+    /// Whether startup has finished.
     is_open: AtomicBool,
-    /// Held by who moves the store into a smaller file.
+    /// Held during an online defragmentation.
     relocating: Mutex<()>,
 }
 
@@ -168,7 +166,7 @@ impl Engine {
 
     fn push(&self, job: Job) {
         if let Err(job) = self.shared().queue.push(job) {
-            job.fail(&StorageError::Ended("the member is going down"));
+            job.fail(&StorageError::Ended("the member is shutting down"));
         }
     }
 
@@ -183,8 +181,8 @@ impl Engine {
     }
 
     /// Reads entries of [first, end): at least one if the log has `first`, then up to `bytes_max`.
-    /// They follow one another from `first` on, so there are none if `first` is purged, even where
-    /// later ones exist. Entries that are only queued are included.
+    /// They are contiguous from `first`, so the result is empty if `first` is purged. Queued
+    /// entries are included.
     pub fn read_log(&self, first: u64, end: u64, bytes_max: usize) -> Result<Vec<LogEntry>, StorageError> {
         let mut out: Vec<LogEntry> = Vec::new();
         let mut bytes_left = bytes_max;
@@ -194,12 +192,12 @@ impl Engine {
                 let log = self.shared().log.lock();
                 let end = end.min(log.end_index());
                 let next = out.last().map_or(first, |entry| entry.position.index + 1);
-                // A purge may have come since the last turn.
+                // A purge may have happened since the last iteration.
                 if next < log.oldest() || next >= end || (bytes_left == 0 && !out.is_empty()) {
                     return Ok(out);
                 }
-                // From the start of the tail on only the tail counts: frames may still hold entries
-                // that a queued truncation removes.
+                // The tail takes precedence over frames, which may still hold entries that a queued
+                // truncation removes.
                 let start = log.tail_start().unwrap_or(u64::MAX);
                 if start <= next {
                     log.read_tail(next, end, &mut bytes_left, &mut out);
@@ -212,8 +210,7 @@ impl Engine {
             };
             let entries = match self.shared().read_frame(&disk, &frame) {
                 Ok(entries) => entries,
-                // The frame may have been freed meanwhile, and then we look again. If it is still
-                // listed, it is damaged.
+                // Retry if the frame was freed meanwhile. If it is still listed, it is corrupt.
                 Err(error) => {
                     let listed = self.shared().log.lock().frame_of(next).is_some_and(|now| now.id == frame.id && now.last == frame.last);
                     if listed { return Err(error) } else { continue }
@@ -269,8 +266,8 @@ impl Engine {
 
     // ---- state: called by statelog
 
-    /// Queues a state frame, which is readable at once through its id. It never waits; callers ask
-    /// [`Self::queue_space`] first.
+    /// Queues a state frame, which is readable at once through its id. It never blocks; callers
+    /// await [`Self::queue_space`] first.
     pub fn put_state(&self, frame: StateFrame) -> FrameId {
         let id = self.register(&frame);
         self.push(Job::State(id, frame));
@@ -283,13 +280,13 @@ impl Engine {
         FrameId(id)
     }
 
-    /// Bytes of log entries that wait for the disk. It must be watched, since a member that is the
-    /// whole cluster goes on accepting requests while its disk hangs.
+    /// Bytes of log entries queued for the disk. Callers must apply backpressure, since a
+    /// single-member cluster keeps accepting requests while its disk hangs.
     pub fn waiting_log_bytes(&self) -> usize {
         self.shared().queue.entry_bytes()
     }
 
-    /// Whether few enough bytes of state wait for the disk that more may be queued.
+    /// Whether the queue can take more state frames.
     pub fn has_queue_space(&self) -> bool {
         self.shared().queue.has_space()
     }
@@ -308,9 +305,9 @@ impl Engine {
         }
     }
 
-    /// Queues `new`, the copy of all live records in `old`, and frees `old`, as one atomic step:
-    /// after a crash either `old` or `new` counts. Without `new` the old frames are only freed.
-    /// `old` may name at most 4096 frames.
+    /// Atomically replaces `old` with `new`, the copy of its live records: after a crash exactly
+    /// one of them is valid. Without `new` the old frames are only freed. `old` may name at most
+    /// 4096 frames.
     pub fn replace_state(&self, new: Option<StateFrame>, old: Vec<FrameId>) -> Option<FrameId> {
         assert!(old.len() <= REPLACED_MAX, "{} frames are to be replaced at once, at most {REPLACED_MAX} can be", old.len());
         let new = new.map(|frame| (self.register(&frame), frame));
@@ -346,7 +343,7 @@ impl Engine {
         Usage { frame_bytes: self.shared().frame_bytes.load(Ordering::Relaxed), file_bytes: self.shared().disk.read().file_bytes() }
     }
 
-    /// Measurements of the writer.
+    /// The writer's metrics.
     pub fn metrics(&self) -> Arc<EngineMetrics> {
         Arc::clone(&self.shared().metrics)
     }
@@ -373,7 +370,7 @@ impl Engine {
     pub fn close(&self) -> Result<(), StorageError> {
         self.shared().queue.close();
         if let Some(thread) = self.inner.thread.lock().take() {
-            thread.join().map_err(|_| StorageError::Assertion("the writer thread ended badly".into()))?;
+            thread.join().map_err(|_| StorageError::Assertion("the writer thread panicked".into()))?;
         }
         self.shared().failure.borrow().clone().map_or(Ok(()), Err)
     }
@@ -389,8 +386,7 @@ impl Engine {
         Incoming::create(&shared.directory, number, &shared.options, Arc::clone(&shared.next_id))
     }
 
-    /// Gives `incoming` the space that it needs beside its frames, while the current Db
-    /// is still there.
+    /// Preallocates the headroom of `incoming` while the current Db still exists.
     ///
     /// # Errors
     /// The disk is too full for both.
@@ -416,7 +412,7 @@ impl Engine {
     fn go_on_in(&self, copy: Copied) -> Result<(), StorageError> {
         let (done, moved) = mpsc::sync_channel(1);
         self.push(Job::Move(Box::new(copy), Box::new(move |result| drop(done.send(result)))));
-        moved.recv().unwrap_or(Err(StorageError::Ended("the writer has ended")))
+        moved.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
     }
 
     /// Bytes of log frames: what a purge can free.
@@ -429,32 +425,30 @@ impl Engine {
         self.shared().log.lock().frames.len()
     }
 
-    /// Bytes that may still be written to the file system of the directory; `None` if the
-    /// system doesn't say.
+    /// Bytes available on the directory's file system; `None` if unknown.
     pub fn free_bytes(&self) -> Option<u64> {
         self.shared().directory.free_bytes()
     }
 
-    /// Returns the free bytes as they will be once there is only one Db again: of the store and a
-    /// copy of it only one stays.
+    /// Bytes that will be free once only one Db remains, the store or its copy.
     pub fn free_bytes_for_long(&self) -> Option<u64> {
         let directory = &self.shared().directory;
         let beside = directory.bytes_beside(self.shared().disk.read().path());
         Some(directory.free_bytes()? + beside)
     }
 
-    /// The space of that file system; `None` if the system doesn't say.
+    /// The size and free space of that file system; `None` if unknown.
     pub fn space(&self) -> Option<Space> {
         disk_space(self.shared().directory.path())
     }
 
-    /// Whether the disk is so full that writes which need space must be refused. It was looked at
-    /// when something was written last.
+    /// Whether the disk is so full that writes which need space must be rejected, as of the last
+    /// write.
     pub fn is_low(&self) -> bool {
         self.shared().disk_watch.is_low()
     }
 
-    /// Looks at the disk now, and fills up what is held ready for a full one if it can.
+    /// Checks the free space, and replenishes the reserve and the headroom if possible.
     pub fn check_space(&self) {
         let shared = self.shared();
         if let Some(_nobody_needs_it) = shared.relocating.try_lock() {
@@ -479,8 +473,8 @@ impl Engine {
         self.shared().directory.path().to_path_buf()
     }
 
-    /// The member directory was renamed to `path`. To be called at once, before anybody else uses
-    /// the store.
+    /// Records that the member directory was renamed to `path`. Call it at once, before any other
+    /// use of the store.
     pub fn moved_to(&self, path: &Path) {
         let (shared, disk) = (self.shared(), self.shared().disk.read());
         shared.directory.moved_to(path);

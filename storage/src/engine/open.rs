@@ -1,13 +1,14 @@
-//! Verifying a store: read every frame and the journal, plan the repair of what a crash may leave,
-//! and refuse everything else. Nothing is written to an existing store here; `start.rs` does that.
+//! Crash recovery, read-only phase: verifies every frame and the journal, plans the repair of what
+//! a crash can leave, and rejects any other inconsistency. An existing store is not written to
+//! here; `start.rs` does that.
 //!
-//! | found | what it means | what happens |
+//! | finding | cause | action |
 //! |---|---|---|
-//! | log frame at or below the floor | it was purged, its slot not reused yet | its slot is free |
-//! | run that lacks its last parts | it was never finished, or was being freed | wiped |
-//! | less than `SYNCED` says was durable | the file was cut or altered | refused |
-//! | run lacking an earlier part, bad checksum, gap or overlap | damage | refused |
-//! | state frame that a complete frame replaces | compaction was cut before the markers | wiped |
+//! | log frame at or below the floor | purged, slot not yet reused | slot is free |
+//! | run without its last parts | interrupted write or free | wiped |
+//! | less data than `SYNCED` records | truncated or altered file | rejected |
+//! | run missing an earlier part, bad checksum, gap, overlap | corruption | rejected |
+//! | state frame replaced by a complete frame | GC interrupted before the markers | wiped |
 
 use super::checkpoint::Checkpoints;
 use super::directory::{Current, Directory};
@@ -65,9 +66,9 @@ impl Engine {
         Self::verify(directory, options, visit)?.start()
     }
 
-    /// Locks the member directory, verifies every frame of the current Db, and shows each complete
-    /// state frame to `visit` (in no particular order). If a frame turns out to be replaced by
-    /// another one, everything is shown again without it. A store that exists isn't changed.
+    /// Locks the member directory, verifies every frame of the current Db, and passes each complete
+    /// state frame to `visit` in no particular order. If a frame turns out to be replaced by
+    /// another, the visit restarts without it. An existing store is not modified.
     pub fn verify(directory: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, StorageError> {
         verify(directory, options, visit)
     }
@@ -156,8 +157,8 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, S
     Ok(Verified { engine, recovered, writer, wiped, journal })
 }
 
-/// How much of the log is committed if `known` is. The leader of its term never replaces an entry,
-/// so an earlier entry of that term is committed, too.
+/// The committed prefix of the log, given that `known` is committed. A leader never overwrites its
+/// own entries, so an earlier entry of the same term is committed too.
 fn committed_part(engine: &Engine, known: Option<LogPosition>, last: Option<LogPosition>) -> Result<Option<LogPosition>, StorageError> {
     let Some((known, last)) = known.zip(last) else { return Ok(None) };
     let index = known.index.min(last.index);
@@ -168,16 +169,16 @@ fn committed_part(engine: &Engine, known: Option<LogPosition>, last: Option<LogP
 /// The position up to which the log was purged.
 fn floor_of(disk: &Disk) -> Result<Option<LogPosition>, StorageError> {
     let Some(bytes) = disk.get_meta("floor")? else { return Ok(None) };
-    decode_position(&bytes).map(Some).ok_or_else(|| damaged(disk, "floor key", "it has another length"))
+    decode_position(&bytes).map(Some).ok_or_else(|| damaged(disk, "floor key", "wrong length"))
 }
 
 fn damaged(disk: &Disk, what: &str, detail: impl Into<String>) -> StorageError {
     StorageError::Damaged { path: disk.file_path(), what: what.into(), detail: detail.into() }
 }
 
-/// Assembles runs while a ring is read, and shows each body that is complete; reading a large state
-/// a second time would take as long again. The parts of a run may lie far apart. A run whose parts
-/// would take too much memory until then is left for a second reading.
+/// Reassembles runs while a ring is scanned and passes each complete body to the visitor; a second
+/// read of a large state would double the time. A run's parts may be far apart, so one that would
+/// exceed the memory budget is deferred to a second pass.
 struct Runs<'a> {
     visit: Visit<'a>,
     /// The parts found so far of runs that are incomplete, by the id of the run.
@@ -220,7 +221,7 @@ impl Runs<'_> {
 
 type See<'a> = &'a mut dyn FnMut(&Header, Bytes) -> Result<(), StorageError>;
 
-/// Verifies the frames of a ring, and passes those that count to `see`.
+/// Verifies the frames of a ring and passes the unpurged ones to `on_frame`.
 fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &Headway, see: See<'_>) -> Result<Ring, StorageError> {
     let doing = if name == RingName::Log { "reading the log" } else { "reading the data and building the index of keys" };
     headway.begin(doing, 0, disk.last_slot(name)?.into());
@@ -235,7 +236,7 @@ fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &Headw
                 let part = (header.part, slot, body.len() as u64);
                 let run = ring.runs.entry(header.id).or_insert_with(|| Run { header: header.clone(), parts: Vec::new() });
                 if run.header.parts != header.parts || run.header.span != header.span {
-                    return Err(disk.damaged(name, slot, format!("its run {} contradicts itself", header.id)));
+                    return Err(disk.damaged(name, slot, format!("run {} has inconsistent headers", header.id)));
                 }
                 run.parts.push(part);
                 see(&header, body)?;
@@ -247,9 +248,8 @@ fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &Headw
     Ok(ring)
 }
 
-/// Takes out of the rings what a crash left half-done. Returns the slots that must be marked as
-/// free, in this order, and whether a complete state frame is among them because another one
-/// replaces it.
+/// Removes a crash's partial writes from the rings. Returns the slots to mark as free, in order,
+/// and whether they include a complete state frame that another one replaces.
 fn plan_repair(disk: &Disk, log: &mut Ring, state: &mut Ring) -> Result<(Vec<(RingName, u32)>, bool), StorageError> {
     let mut repair = Repair { disk, wiped: Vec::new() };
     repair.wipe_incomplete(RingName::Log, log)?;
@@ -320,7 +320,7 @@ fn recover_log(disk: &Disk, log: &mut Ring, floor: Option<LogPosition>) -> Resul
     Ok(RecoveredLog { frames, last, committed: committed.max(floor) })
 }
 
-/// Reads the `wanted` runs again and shows them.
+/// Rereads the `wanted` runs and passes them to the visitor.
 fn show(disk: &Disk, state: &Ring, wanted: &mut dyn FnMut(u64) -> bool, visit: Visit<'_>) -> Result<(), StorageError> {
     let mut in_slot_order: Vec<(u32, u64)> =
         state.runs.iter().filter(|(id, _)| wanted(**id)).map(|(id, run)| (run.parts[0].1, *id)).collect();

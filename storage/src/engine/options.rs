@@ -1,23 +1,23 @@
-//! How an engine is opened.
+//! Engine configuration and fault-injection hooks.
 
 use crate::headway::Headway;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the writer waits by default for more entries to share an fdatasync.
+/// Default time that the writer waits for more entries to share an fdatasync.
 const COALESCE: Duration = Duration::from_micros(1000);
 
-/// How the engine is opened.
+/// Options for opening the engine.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Budget of sled's page cache in bytes. More gains nothing with up to a million keys: what is
-    /// asked for again is in the index, not there.
+    /// Size of sled's page cache in bytes. More does not help with up to a million keys, since hot
+    /// data is served from the index.
     pub cache_bytes: u64,
     /// Bytes of the newest log entries that are kept in memory; older entries are read from frames.
     pub tail_bytes_max: usize,
-    /// How long after its last drain began the writer waits for more entries to share an fdatasync.
-    /// It doesn't wait when little is in flight.
+    /// Group commit delay, measured from the start of the previous batch. It is skipped under low
+    /// concurrency.
     pub coalesce: Duration,
     /// Lets a purge go beyond what the state covers, and entries be applied in any order. Only for
     /// tests: openraft's own suite does both.
@@ -28,21 +28,21 @@ pub struct Options {
     /// How many bytes the parts of incomplete runs may take in memory during the opening. Runs
     /// beyond that are read a second time.
     pub run_bytes_max: usize,
-    /// Takes for durable what the disk hasn't confirmed. A failing machine then loses data.
+    /// Skips fsync. A machine crash then loses acknowledged data.
     pub without_sync: bool,
-    /// Where the journal of the last run is looked for, if it was moved. See
+    /// Where to look for the previous run's journal if it was moved. See
     /// [`super::Engine::keep_journal`].
     pub journal_dir: Option<PathBuf>,
-    /// Opens the store without what the journal of the last run has promised, if that can't be
-    /// read. This member must never vote beside others afterwards.
+    /// Opens the store even if the previous run's journal is unreadable, losing acknowledged
+    /// writes. This member must never again vote in a cluster with others.
     pub without_journal: bool,
     /// Only reads the directory, which may belong to another user or be on a read-only mount.
-    /// Whatever is queued stays in memory, and whatever waits for the disk fails.
+    /// Queued writes stay in memory, and operations that wait for the disk fail.
     pub read_only: bool,
-    /// Recover the commit position that `SYNCED` records, too, as `read_only` does. It is for a
-    /// member that may serve before a leader has told it that position.
+    /// Also recovers the commit position from `SYNCED`, as `read_only` does. For a member that may
+    /// serve before it learns that position from a leader.
     pub newest_commit: bool,
-    /// How far the opening is.
+    /// Receives the startup progress.
     pub headway: Arc<Headway>,
     /// Lets tests make syncs fail.
     pub faults: Option<Arc<dyn Faults>>,
@@ -54,8 +54,7 @@ pub trait Faults: Send + Sync + std::fmt::Debug {
     fn before_sync(&self) -> std::io::Result<()> {
         Ok(())
     }
-    /// Called after each step of a switch with the name of that step; an error stands for a
-    /// crash at this point.
+    /// Called after each step of a switch with its name; an error simulates a crash there.
     fn at(&self, _step: &'static str) -> std::io::Result<()> {
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Where an open store is. Its directory may be renamed once while it is open: open files don't
-//! mind, and whatever is looked for later is looked for under the new name.
+//! The path of an open store, which may be renamed once. Open files are unaffected, and later
+//! lookups use the new name.
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -13,12 +13,12 @@ pub struct Place {
 }
 
 impl Place {
-    /// What is at `path`.
+    /// Starts at `path`.
     pub fn new(path: &Path) -> Self {
         Self { first: path.to_path_buf(), now: OnceLock::new() }
     }
 
-    /// It has just been renamed. A second time counts for nothing.
+    /// Records the rename. A second call is ignored.
     pub fn moved_to(&self, path: &Path) {
         let _ = self.now.set(path.to_path_buf());
     }

@@ -1,10 +1,9 @@
-//! The queue of the writer thread, which always takes all of it at once. The clock here only
+//! The group commit queue. The writer thread takes all queued jobs as one batch. The clock only
 //! paces the writer.
 //!
-//! Adding a job never blocks: the caller may hold locks that others need while the disk is
-//! slow. Instead, code that makes state frames waits for space before it begins, without
-//! holding any lock. So the queue is bounded in bytes, except for the frames that were begun
-//! before it was full.
+//! Pushing never blocks, since the caller may hold locks that others need while the disk is slow.
+//! Backpressure comes earlier: producers of state frames wait for space before they start, holding
+//! no lock. So the queue is bounded in bytes, except for frames started before it filled.
 #![allow(clippy::disallowed_methods)]
 
 use super::copy::Copied;
@@ -19,11 +18,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 use tokio::sync::watch;
 
-/// When more bytes of state frames than this are queued, there is no space for more. Log entries
-/// are bounded by openraft.
+/// The queue is full above this many bytes of state frames. openraft bounds the log entries.
 const STATE_BYTES_MAX: usize = 16 << 20;
 
-/// What an installed snapshot makes of the log.
+/// The log positions after a snapshot is installed.
 #[derive(Clone, Copy)]
 pub struct Switched {
     /// The last entry that the snapshot contains.
@@ -34,7 +32,7 @@ pub struct Switched {
 
 /// Work for the writer thread.
 pub enum Job {
-    /// Log entries, and the job number that tells the tail when they are inserted.
+    /// Log entries, and the job number by which the tail tracks their insertion.
     Append(Vec<LogEntry>, u64, Completion),
     /// Removes the entries from this index on.
     Truncate(u64, Completion),
@@ -52,7 +50,7 @@ pub enum Job {
     Switch(Box<Incoming>, Switched, Completion),
     /// Makes a copy of the current Db the current one.
     Move(Box<Copied>, Completion),
-    /// Promises entries and votes by this journal from now on, or by none.
+    /// Switches to this journal, or to none.
     Journal(Option<Box<Journal>>, Completion),
 }
 
@@ -91,7 +89,7 @@ impl Default for Queue {
     }
 }
 
-/// What the writer took from the queue at once.
+/// The jobs that the writer takes at once.
 pub struct Drain {
     /// The jobs, in the order in which they were queued.
     pub jobs: VecDeque<Job>,
@@ -132,9 +130,9 @@ impl Queue {
         Ok(())
     }
 
-    /// Waits for work and takes all of it. With `company`, it also waits until that time for more
-    /// entries to come, unless `enough` entries or a job that can't wait are there before. Returns
-    /// `None` when the queue is closed and empty.
+    /// Waits for work and takes all of it. With `group_commit`, it also waits until that deadline
+    /// for more entries, unless `enough` entries or an urgent job arrive first. Returns `None` when
+    /// the queue is closed and empty.
     pub fn drain(&self, company: Option<(Instant, usize)>) -> Option<Drain> {
         let mut inner = self.inner.lock();
         while inner.jobs.is_empty() {
@@ -151,22 +149,22 @@ impl Queue {
             while inner.wanted.is_some() && !inner.closed && !self.work.wait_until(&mut inner, until).timed_out() {}
             inner.wanted = None;
         }
-        let drain = Drain { jobs: std::mem::take(&mut inner.jobs), entries: inner.entries };
+        let batch = Drain { jobs: std::mem::take(&mut inner.jobs), entries: inner.entries };
         inner.entries = 0;
         self.entry_bytes.store(0, Relaxed);
         inner.state_bytes = 0;
         self.set_full(false);
-        Some(drain)
+        Some(batch)
     }
 
-    /// Must be called with the queue locked, so that the flag never says full of an empty queue.
+    /// Call with the queue locked, so that an empty queue is never flagged as full.
     fn set_full(&self, full: bool) {
         if self.full.send_if_modified(|was| std::mem::replace(was, full) != full) && !full {
             self.space.notify_all();
         }
     }
 
-    /// Bytes of log entries that wait for the disk, without those it is writing.
+    /// Bytes of queued log entries, excluding the batch being written.
     pub fn entry_bytes(&self) -> usize {
         self.entry_bytes.load(Relaxed)
     }
@@ -189,7 +187,7 @@ impl Queue {
         self.full.subscribe()
     }
 
-    /// Takes out the copies of the store that wait for the writer thread.
+    /// Removes and returns the queued defragmentation cutovers.
     pub fn take_moves(&self) -> Vec<Job> {
         take_moves(&mut self.inner.lock().jobs)
     }
@@ -199,18 +197,18 @@ impl Queue {
         self.inner.lock().closed
     }
 
-    /// Refuses jobs from now on. The writer ends after those that are queued.
+    /// Rejects further jobs. The writer exits after the queued ones.
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        // New jobs are refused now, so nobody need wait for space.
+        // Release the producers that wait for space.
         self.set_full(false);
         drop(inner);
         self.work.notify_all();
     }
 }
 
-/// Takes the copies of the store out of these jobs.
+/// Removes the defragmentation cutovers from `jobs` and returns them.
 pub fn take_moves(jobs: &mut VecDeque<Job>) -> Vec<Job> {
     let is_move = |job: &Job| matches!(job, Job::Move(..));
     if !jobs.iter().any(is_move) {
@@ -227,7 +225,8 @@ impl Job {
         matches!(self, Self::Append(..) | Self::State(..) | Self::Replace(..))
     }
 
-    /// Whether the job only adds something, or promises nothing. A journal can promise such jobs.
+    /// Whether the job only appends, or needs no acknowledgement. The journal suffices for such
+    /// jobs.
     pub fn is_addition(&self) -> bool {
         matches!(self, Self::Append(..) | Self::Vote(..) | Self::State(..) | Self::Replace(..))
     }
@@ -250,7 +249,7 @@ impl Job {
         }
     }
 
-    /// Takes the completion out of a job that a journal has promised.
+    /// Takes the completion of a job that the journal has made durable.
     pub fn take_promised(&mut self) -> Option<Completion> {
         match self {
             Self::Append(_, _, done) | Self::Vote(_, done) => Some(std::mem::replace(done, Box::new(|_| ()))),

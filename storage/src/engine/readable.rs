@@ -1,12 +1,11 @@
-//! Makes sure that the whole file of a store can be read, before sled gets it.
+//! Read-error check: verifies that the whole data file is readable before sled opens it.
 //!
-//! sled takes a segment that it can't read for one that was never written, and fills it with zeros.
-//! So a read error that passes would destroy what was acknowledged. Here it ends the start, and the
-//! file stays as it is.
+//! sled treats an unreadable segment as never written and zeroes it, so a transient read error
+//! would destroy acknowledged data. Here it fails startup instead, and the file is left intact.
 //!
-//! One such error is mended. After a write has failed, ext4 of newer kernels refuses to read those
-//! blocks until it is mounted again. It also says that they have no place on the disk, so nothing
-//! that was durable is in them, and they are given zeros.
+//! One case is repaired. After a failed write, ext4 on newer kernels fails reads of those blocks
+//! until it is remounted. It also reports them as unmapped, so they hold nothing durable and are
+//! overwritten with zeros.
 
 use std::fs::File;
 use std::io;
@@ -14,17 +13,17 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
-/// How much is read at a time. It fits into the cache of a core.
+/// The read size. It fits in a core's cache.
 const PIECE_BYTES: usize = 256 << 10;
-/// Linux's `FS_IOC_FIEMAP`, which tells where the parts of a file lie.
+/// Linux's `FS_IOC_FIEMAP`, which returns a file's extents.
 const FIEMAP: u32 = 0xC020_660B;
-/// Linux's `FIEMAP_EXTENT_UNKNOWN`: this part has no place on the disk.
+/// Linux's `FIEMAP_EXTENT_UNKNOWN`: the extent has no location on disk.
 const NOWHERE: u32 = 0x2;
 
 /// Reads all of a file that has just been synced.
 ///
 /// # Errors
-/// The disk refuses a part of it.
+/// Part of it is unreadable.
 pub fn check(file: &File) -> io::Result<()> {
     let length = file.metadata()?.len();
     let Err(error) = read_all(file) else { return Ok(()) };
@@ -32,7 +31,7 @@ pub fn check(file: &File) -> io::Result<()> {
     if nowhere.is_empty() {
         return Err(error);
     }
-    tracing::warn!(%error, ?nowhere, "the disk has refused to write these bytes before this start; going on without them");
+    tracing::warn!(%error, nowhere = ?nowhere, "a disk write of these byte ranges failed before this start; continuing without them");
     let zeros = vec![0; PIECE_BYTES];
     for bytes in nowhere {
         for at in bytes.clone().step_by(PIECE_BYTES) {
@@ -55,7 +54,7 @@ fn read_all(file: &File) -> io::Result<()> {
     }
 }
 
-/// Linux's `struct fiemap` with a place for one `struct fiemap_extent`.
+/// Linux's `struct fiemap`, followed by one `struct fiemap_extent`.
 #[derive(Default)]
 #[repr(C)]
 struct Question {
@@ -73,14 +72,13 @@ struct Question {
     extent_spare: [u32; 3],
 }
 
-/// Returns the parts of a file that are below `length`, with their flags; none if the file system
-/// doesn't tell.
+/// Returns a file's extents below `length`, with their flags; none if FIEMAP is unsupported.
 fn extents(file: &File, length: u64) -> impl Iterator<Item = (Range<u64>, u32)> {
     let mut start = 0;
     std::iter::from_fn(move || {
         let mut question = Question { start, length: length.checked_sub(start)?, places: 1, ..Question::default() };
-        // SAFETY: the call gets a descriptor that `file` keeps open, and a structure of its own
-        // layout that has the one place which it announces.
+        // SAFETY: `file` keeps the descriptor open, and the struct has the kernel's layout, with
+        // the one extent that it declares.
         #[allow(unsafe_code)]
         let code = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP as _, &raw mut question) };
         let bytes = question.extent_start.max(start)..question.extent_start.saturating_add(question.extent_length).min(length);

@@ -1,11 +1,11 @@
-//! Moves all that counts into a new file while the store is in use, since sled's file hardly
-//! ever gets smaller.
+//! Online defragmentation: copies the live frames into a new file while the store is in use, since
+//! sled's file hardly ever shrinks.
 //!
-//! Frames are copied as they are, ids included, by whoever asked for it; the writer thread goes on
-//! meanwhile. So a first pass misses what was written during it, and keeps what was freed. Each
-//! further pass makes up for the one before, until little is missing. The writer thread makes the
-//! last pass itself, between two jobs, and then names the copy in the pointer. Until then the old
-//! file is the store, and a failure of the copy costs nothing.
+//! The calling thread copies frames verbatim, ids included, while the writer thread continues
+//! (`copy.rs`). A pass misses what is written or freed during it, so passes repeat until little is
+//! missing. The writer thread makes the last pass between two jobs and then points `CURRENT` at the
+//! copy (`writer/cutover.rs`). Until then the old file is authoritative, and a failed copy is
+//! harmless.
 
 use super::Engine;
 use super::copy::{Copied, Rest, full};
@@ -16,25 +16,24 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// If the last pass has copied more than this, the writer thread would hold up everybody
-/// with the next one.
+/// If the last pass copied more than this, the cutover would block writes for too long.
 const MISSING_BYTES_MAX: u64 = 16 << 20;
-/// A file that was just made is larger than its frames by about this much.
+/// Approximate overhead of a new file beyond its frames.
 const LOOSE_BYTES: u64 = 16 << 20;
 
 impl Engine {
-    /// Copies all that counts into a new file, goes on with that and removes the old one. It blocks
-    /// the caller, but nobody else: `rest` says how much of the time this thread may use.
+    /// Copies the live data into a new file, switches to it and removes the old one. It blocks only
+    /// the caller; `throttle` paces the copy.
     ///
     /// # Errors
-    /// The disk has no room for a copy, or it failed. The store goes on as before, unless
-    /// [`Engine::failure`] says otherwise.
+    /// There is not enough disk space, or an I/O error. The store continues unchanged, unless
+    /// [`Engine::failure`] reports otherwise.
     pub fn relocate(&self, rest: Rest<'_>) -> Result<(), StorageError> {
         let shared = self.shared();
         let before = shared.current_db.load(Ordering::Acquire);
         let _alone = shared.relocating.lock();
         if shared.current_db.load(Ordering::Acquire) != before && !self.is_loose() {
-            // Who had the lock has done it.
+            // The previous holder of the lock has just done it.
             return Ok(());
         }
         self.make_room_for_a_copy()?;
@@ -46,12 +45,12 @@ impl Engine {
         let mut copy = Copied { incoming: self.begin_install()?, log: HashMap::new(), of };
         let missing = copy.catch_up_by_passes(shared, &old, rest)?;
         if missing > MISSING_BYTES_MAX {
-            return Err(StorageError::Abandoned("more is written than can be copied meanwhile"));
+            return Err(StorageError::Abandoned("the copy cannot keep up with the write rate"));
         }
         copy.incoming.finish()?;
         let moved = self.go_on_in(copy);
-        // Closing and removing a large file takes long, so the writer thread leaves
-        // both to this one. While somebody still reads the old file it must stay whole.
+        // Closing and removing a large file is slow, so it happens here rather than on the writer
+        // thread. The file must stay intact while it has readers.
         if let Some(old) = Arc::into_inner(old).filter(|_| moved.is_ok()) {
             empty_gently(&old.into_file());
         }
@@ -60,7 +59,7 @@ impl Engine {
 }
 
 impl Engine {
-    /// How many bytes of free space are lacking for a copy of the store.
+    /// Additional bytes of free space needed for a copy of the store.
     pub fn lacks_for_a_copy(&self) -> u64 {
         let used = self.usage().frame_bytes;
         self.space().map_or(0, |space| (used + used / 4 + space.beside_a_copy()).saturating_sub(space.free))
@@ -80,7 +79,7 @@ impl Engine {
         }
         match self.lacks_for_a_copy() {
             0 => Ok(()),
-            bytes => Err(full(directory, format!("a smaller copy lacks {} MiB of free space", (bytes >> 20) + 1))),
+            bytes => Err(full(directory, format!("not enough disk space: the copy needs {} MiB more", (bytes >> 20) + 1))),
         }
     }
 }

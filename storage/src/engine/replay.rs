@@ -9,14 +9,14 @@ use crate::error::StorageError;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-/// A journal of the last run whose content is queued for the writer.
+/// A previous run's journal whose content is queued for the writer.
 pub struct Replayed {
-    /// The file, unless it must stay.
+    /// The file to remove, unless it must be kept.
     obsolete: Option<PathBuf>,
 }
 
 impl Replayed {
-    /// Waits until the Db has all of it, and removes the file.
+    /// Waits until the content is durable in the Db, then removes the file.
     pub fn retire(self, engine: &Engine) -> Result<(), StorageError> {
         use_journal(engine, None)?;
         self.obsolete.iter().for_each(|path| remove(path));
@@ -24,9 +24,9 @@ impl Replayed {
     }
 }
 
-/// Reads the journal of the last run, and adds what only it has to `recovered` and to the engine's
-/// queue. The file may have been moved, so it is first looked for in the directory of the flag and
-/// beside the Db. `promised` is the newest record that `SYNCED` knows.
+/// Reads the previous run's journal and adds what the Db lacks to `recovered` and to the engine's
+/// queue. The file may have been moved, so `--wal-dir` and the member directory are searched first.
+/// `last_durable` is the newest record noted in `SYNCED`.
 pub fn replay(engine: &Engine, mark: &Mark, promised: Option<Record>, recovered: &mut Recovered) -> Result<Replayed, StorageError> {
     let (options, beside) = (&engine.shared().options, engine.shared().directory.path());
     let directories = [options.journal_dir.as_deref(), Some(beside)];
@@ -39,10 +39,10 @@ pub fn replay(engine: &Engine, mark: &Mark, promised: Option<Record>, recovered:
         if !options.without_journal {
             return Err(error);
         }
-        tracing::warn!(%error, "going on without what is lost");
+        tracing::warn!(%error, "continuing without the lost journal records");
     }
-    // What is found by its old path alone may belong to the store of which this one is a copy, so
-    // it stays. So does an incomplete one: the disk that belongs to it may turn up.
+    // Keep a file found only at its recorded path: this store may be a copy of the one that owns
+    // it. Keep an incomplete one too, in case the matching disk turns up.
     let obsolete = moved.filter(|_| found.lost.is_none());
     take_in(engine, found, recovered)?;
     Ok(Replayed { obsolete })
@@ -53,11 +53,11 @@ fn take_in(engine: &Engine, found: Found, recovered: &mut Recovered) -> Result<(
     let next = recovered.last.map(|last| last.index + 1).or(found.entries.first().map(|first| first.position.index)).unwrap_or(0);
     let lacking: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
     if let Some((expected, entry)) = (next..).zip(&lacking).find(|(expected, entry)| entry.position.index != *expected) {
-        let detail = format!("entry {} stands where entry {expected} should", entry.position.index);
-        return Err(StorageError::Damaged { path: engine.directory(), what: "the newest writes".into(), detail });
+        let detail = format!("found entry {} where entry {expected} was expected", entry.position.index);
+        return Err(StorageError::Damaged { path: engine.directory(), what: "journal".into(), detail });
     }
     if !engine.shared().options.read_only {
-        tracing::info!(entries = lacking.len(), "taking in what was written last");
+        tracing::info!(entries = lacking.len(), "replaying the journal");
     }
     recovered.vote = found.vote.or(recovered.vote.take());
     recovered.last = lacking.last().map(|entry| entry.position).or(recovered.last);
@@ -72,20 +72,20 @@ fn take_in(engine: &Engine, found: Found, recovered: &mut Recovered) -> Result<(
     Ok(())
 }
 
-/// Gives the writer thread another journal, or none, and waits until it counts.
+/// Hands the writer thread a new journal, or none, and waits until it is in effect.
 fn use_journal(engine: &Engine, journal: Option<Journal>) -> Result<(), StorageError> {
     let (done, used) = mpsc::sync_channel(1);
     engine.push(Job::Journal(journal.map(Box::new), Box::new(move |result| drop(done.send(result)))));
-    used.recv().unwrap_or(Err(StorageError::Ended("the writer has ended")))
+    used.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
 }
 
 impl Engine {
-    /// From now on what is appended is promised by a file in `directory`. It blocks. `id` tells the
-    /// file from those of other members and of earlier runs. If that disk is full, the Db is synced
-    /// for every write.
+    /// Creates a journal in `directory` and logs all further appends to it. It blocks. `id`
+    /// distinguishes the file from those of other members and earlier runs. If that disk is full,
+    /// the Db is synced on every write.
     ///
     /// # Errors
-    /// The directory can't be used, or the disk fails.
+    /// The directory is unusable, or an I/O error.
     pub fn keep_journal(&self, directory: &Path, id: u64) -> Result<(), StorageError> {
         match Journal::create(directory, id) {
             Ok(journal) => use_journal(self, Some(journal)),

@@ -1,16 +1,15 @@
-//! Who may use what a file system keeps for root: ext4 does so with a twentieth of a disk. Where
-//! others find it full, a server that root runs goes on, as an etcd does.
+//! Reserved blocks: whether this process may use the 5% of a disk that ext4 reserves for root. Like
+//! etcd, a server running as root continues on a disk that is full for other users.
 //!
-//! Root is who has user id 0 or CAP_SYS_RESOURCE outside of any user namespace. A mount may give
-//! the reserve to another user (`resuid`), and quotas may forbid what is free. That isn't asked:
-//! then the headroom of the store can't be filled up, by which `headroom` sees that the disk is
-//! low, long before a write is refused.
+//! Root means user id 0 or CAP_SYS_RESOURCE in the initial user namespace. The `resuid` mount
+//! option and quotas are not checked: if they deny the space, the headroom cannot be replenished,
+//! and `headroom` reports a low disk long before a write fails.
 
 use std::sync::LazyLock;
 
 const CAP_SYS_RESOURCE: u32 = 24;
 
-/// Whether this process may. It doesn't change while the process runs.
+/// Whether this process may use reserved blocks. The result is cached.
 pub fn may_use_reserve() -> bool {
     static ANSWER: LazyLock<bool> = LazyLock::new(|| {
         let read = |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
@@ -19,8 +18,8 @@ pub fn may_use_reserve() -> bool {
     *ANSWER
 }
 
-/// `status` names the real, effective, saved and file system's user id. `uid_map` of the first
-/// namespace maps all ids to themselves.
+/// `status` lists the real, effective, saved and file system user ids. The initial namespace's
+/// `uid_map` is the identity.
 fn is_root(status: &str, uid_map: &str) -> bool {
     let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
     let is_user_0 = field("Uid:").split_whitespace().nth(3) == Some("0");
@@ -40,7 +39,7 @@ mod tests {
         assert!(is_root(&status(0, "0000000000000000"), first));
         assert!(is_root(&status(1000, "0000000001000000"), first));
         assert!(!is_root(&status(1000, "000001fffeffffff"), first));
-        assert!(!is_root(&status(0, "000001ffffffffff"), "0 100000 65536\n"), "root in a namespace of its own is nobody here");
+        assert!(!is_root(&status(0, "000001ffffffffff"), "0 100000 65536\n"), "root in a user namespace is unprivileged here");
         assert!(!is_root("", "") && !is_root("Uid:\nCapEff:\tx\n", first));
     }
 }

@@ -1,4 +1,4 @@
-//! How much space a disk has, and how much of that is little.
+//! Free disk space, and the thresholds derived from the disk's size.
 
 use super::root::may_use_reserve;
 use std::path::Path;
@@ -14,9 +14,9 @@ const LOW_MAX: u64 = 128 << 20;
 /// The space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// How much there is.
+    /// The capacity.
     pub total: u64,
-    /// How much this process may still use.
+    /// The space available to this process.
     pub free: u64,
 }
 
@@ -31,46 +31,45 @@ impl Space {
         self.free < self.low()
     }
 
-    /// How much is held ready behind the end of the file.
+    /// The size of the headroom preallocated past the end of the data file.
     pub fn headroom(self) -> u64 {
         (self.total / 8).clamp(HEADROOM_MIN, HEADROOM_MAX)
     }
 
-    /// How much is held ready for a copy.
+    /// The size of the reserve kept for defragmentation.
     pub fn reserve(self) -> u64 {
         self.headroom() / 2
     }
 
-    /// How much a copy of a store needs besides its own size: the least headroom, and something for
-    /// the log that is written meanwhile.
+    /// The space that a copy of the store needs beyond its own size: the minimum headroom, plus an
+    /// allowance for log written meanwhile.
     pub fn beside_a_copy(self) -> u64 {
         self.headroom() / 4 + HEADROOM_MIN / 2
     }
 }
 
-/// Writes a number of bytes for people, in MB: with a digit after the point if there are few.
+/// Formats a size in MiB, with one decimal below 10.
 pub fn megabytes(bytes: u64) -> String {
-    let tenths = bytes.saturating_add(50_000) / 100_000;
-    if tenths < 100 { format!("{}.{} MB", tenths / 10, tenths % 10) } else { format!("{} MB", bytes.saturating_add(500_000) / 1_000_000) }
+    let tenths = bytes.saturating_mul(10).saturating_add(1 << 19) >> 20;
+    if tenths < 100 { format!("{}.{} MiB", tenths / 10, tenths % 10) } else { format!("{} MiB", bytes.saturating_add(1 << 19) >> 20) }
 }
 
-/// The space of the file system of a path; `None` if the system doesn't say.
+/// The space on the file system containing `path`; `None` if unknown.
 pub fn disk_space(path: &Path) -> Option<Space> {
     let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).ok()?;
     let mut answer = std::mem::MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: the path is a valid C string, and `answer` has room for the result, which is only
-    // read if the call has succeeded.
+    // SAFETY: the path is a valid C string, and `stats` is large enough for the result, which is
+    // read only if the call succeeded.
     #[allow(unsafe_code)]
     let answer = unsafe { (libc::statfs(path.as_ptr(), answer.as_mut_ptr()) == 0).then(|| answer.assume_init())? };
     let bytes = |blocks: u64| blocks.saturating_mul(answer.f_frsize as u64);
-    // Elsewhere the difference between the two is nothing that root could use.
+    // On other file systems root cannot use the difference between the two counts.
     let keeps_for_root = answer.f_type as u64 == libc::EXT4_SUPER_MAGIC as u64;
     let free = if keeps_for_root && may_use_reserve() { answer.f_bfree } else { answer.f_bavail };
     Some(Space { total: bytes(answer.f_blocks), free: bytes(free) })
 }
 
-/// How many bytes this process may still write to the file system of a path; `None` if the
-/// system doesn't say.
+/// Bytes available to this process on the file system containing `path`; `None` if unknown.
 pub fn free_bytes(path: &Path) -> Option<u64> {
     disk_space(path).map(|space| space.free)
 }
@@ -89,8 +88,8 @@ mod tests {
     #[test]
     fn megabytes_are_those_of_people() {
         assert_eq!(
-            [0, 49_999, 1_250_000, 9_949_999, 9_950_000, 2 << 30].map(megabytes),
-            ["0.0 MB", "0.0 MB", "1.3 MB", "9.9 MB", "10 MB", "2147 MB"]
+            [0, 52_428, 1_310_720, 10_433_331, 10_433_332, 2 << 30].map(megabytes),
+            ["0.0 MiB", "0.0 MiB", "1.3 MiB", "9.9 MiB", "10 MiB", "2048 MiB"]
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Starts a store that has been verified. This is the first moment at which anything in its
-//! directory is overwritten or removed.
+//! Crash recovery, write phase: repairs a verified store and starts its threads. Nothing in the
+//! directory is overwritten or removed before this.
 
 use super::disk::{INSERTED_BYTES_MIN, RingName, UNSYNCED_BYTES_MAX};
 use super::headroom::free_reserve;
@@ -14,28 +14,28 @@ use std::thread::{Builder, JoinHandle};
 
 /// With less space than this a Db may not open.
 const OPEN_BYTES: u64 = 8 << 20;
-/// With less than this even without the reserve, the headroom is given back too. The writer takes
-/// again what is left of it.
+/// If less than this is free even without the reserve, the headroom is released too. The writer
+/// reclaims what is left of it.
 const FULL_BYTES: u64 = 1 << 20;
 
 /// A store that was read and found intact. If this is dropped, its files stay as they are.
 pub struct Verified {
-    /// It can be read. Whatever is queued waits for [`Self::start`].
+    /// Readable already; queued jobs wait for [`Self::start`].
     pub engine: Engine,
-    /// What was found, the journal included.
+    /// What was recovered, including the journal.
     pub recovered: Recovered,
     pub(super) writer: Writer,
-    /// The slots of what a crash has left half-done.
+    /// The slots that hold a crash's partial writes.
     pub(super) wiped: Vec<(RingName, u32)>,
     pub(super) journal: Option<Replayed>,
 }
 
 impl Verified {
-    /// Repairs what a crash has left, removes leftovers and starts the writer; with
-    /// [`super::Options::read_only`] none of that.
+    /// Repairs partial writes, removes leftovers and starts the writer. With
+    /// [`super::Options::read_only`] it does none of that.
     ///
     /// # Errors
-    /// The disk fails.
+    /// An I/O error.
     pub fn start(self) -> Result<(Engine, Recovered), StorageError> {
         let Self { engine, recovered, writer, wiped, journal } = self;
         let shared = engine.shared();
@@ -72,7 +72,7 @@ impl Verified {
     }
 }
 
-/// Starts the writer thread, and the checkpoint thread, which ends with it.
+/// Starts the writer thread, and the checkpoint thread, which exits with it.
 fn spawn(writer: Writer) -> Result<JoinHandle<()>, StorageError> {
     let no_thread = |task| move |error: std::io::Error| StorageError::NoThread { task, detail: error.to_string() };
     let [shared, for_checkpoints, for_writer] = [(); 3].map(|()| Arc::clone(&writer.shared));

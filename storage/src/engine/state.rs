@@ -1,4 +1,4 @@
-//! Where each state frame is stored, and the Db that is filled by a snapshot.
+//! The index of state frames, and the staging Db that a snapshot or a defragmentation fills.
 
 use super::directory::{Directory, Leaving, Live};
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
@@ -39,9 +39,8 @@ impl Stored {
 /// All state frames by id.
 pub type States = HashMap<u64, Stored>;
 
-/// A Db that is being filled by a snapshot. If it is dropped without a switch, its directory is
-/// removed. It waits for each of its syncs, so that the disk never has much to write at once and
-/// others who use the disk wait only briefly.
+/// A staging Db. If it is dropped without a switch, its directory is removed. It waits for each of
+/// its syncs, which bounds the dirty data and so the stalls of the disk's other users.
 pub struct Incoming {
     disk: Arc<Disk>,
     number: u64,
@@ -55,7 +54,7 @@ pub struct Incoming {
     failed: bool,
     // Declared after the Db, so that the Db is closed before its directory is removed.
     partial: Partial,
-    // Declared last: until the directory is removed here, nobody else may remove it.
+    // Declared last, so that no other thread removes the directory before this does.
     live: Live,
 }
 
@@ -77,7 +76,7 @@ pub struct Ready {
     pub live: Live,
 }
 
-/// Removes a directory unless told to keep it.
+/// Removes a directory on drop unless `keep` is set.
 struct Partial {
     path: PathBuf,
     leaving: Arc<Leaving>,
@@ -100,8 +99,8 @@ impl Incoming {
         let live = directory.live(number);
         let path = directory.db(number);
         if path.exists() {
-            // What somebody has left there would count again.
-            return Err(StorageError::Occupied(format!("{} is in the way, and can't be removed", path.display())));
+            // Leftover frames would be recovered as valid.
+            return Err(StorageError::Occupied(format!("{} already exists and cannot be removed", path.display())));
         }
         let partial = Partial { path, leaving: directory.leaving(), keep: false };
         let disk = Arc::new(Disk::create(&partial.path, options)?);
@@ -141,7 +140,7 @@ impl Incoming {
         disk.insert(ring, self.slots(ring), header, body)
     }
 
-    /// Frees slots. Nobody reads this Db yet, so the order doesn't matter.
+    /// Frees slots. This Db has no readers yet, so the order does not matter.
     pub(super) fn free(&mut self, ring: RingName, slots: &[u32]) -> Result<(), StorageError> {
         for slot in slots {
             self.count(INSERTED_BYTES_MIN)?;
@@ -162,11 +161,11 @@ impl Incoming {
         Ok(())
     }
 
-    /// Gives the Db its headroom, before the other one has gone.
+    /// Preallocates this Db's headroom while the current Db still exists.
     pub(super) fn reserve(&self, shared: &Shared) -> Result<(), StorageError> {
         match DiskWatch::default().fill_headroom(&shared.directory, &self.disk) {
             Headroom::Left => Ok(()),
-            _ => Err(StorageError::DiskFull("the disk has no room for both files")),
+            _ => Err(StorageError::DiskFull("not enough disk space for both database files")),
         }
     }
 
@@ -195,7 +194,7 @@ impl Incoming {
 mod tests {
     use super::*;
 
-    /// Old frames would count again, and bring back what was deleted.
+    /// Old frames would be recovered and resurrect deleted data.
     #[test]
     fn nothing_is_filled_where_something_is_left() {
         let path = tempfile::tempdir().expect("a directory");

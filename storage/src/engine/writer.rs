@@ -1,18 +1,18 @@
-//! The only thread that inserts into the current Db. It drains the queue, and makes all that it has
-//! taken durable with one fdatasync before it calls the completions. The first failure takes the
-//! store out of service: nothing is acknowledged after it.
+//! The writer thread, which implements group commit. It is the only thread that inserts into the
+//! current Db. It takes the whole queue as a batch, makes it durable with one fdatasync, and then
+//! calls the completions. It is fail-stop: nothing is acknowledged after the first failure.
 //!
-//! | the jobs that were taken | what is synced | when they are inserted |
+//! | the batch | what is synced | insertion into the Db |
 //! |---|---|---|
-//! | only add something, and fit into the journal | the journal | afterwards |
-//! | anything else, or there is no journal | the Db | before |
+//! | only appends, and fits in the journal | the journal | after the sync |
+//! | anything else, or there is no journal | the Db | before the sync |
 //!
-//! Entries that are in the journal wait until they fill a frame.
+//! Journaled entries are buffered until they fill a frame.
 //!
-//! `writer/changes.rs` says what each job changes, `switch.rs` how an installed snapshot becomes
-//! the store, and `full.rs` what happens on a full disk.
+//! In `writer/`, `changes.rs` applies each job, `switch.rs` installs a snapshot, `cutover.rs`
+//! finishes a defragmentation, and `disk_full.rs` handles a full disk.
 //!
-//! The clock here only paces the writer and measures syncs; it never reaches the state.
+//! The clock only paces the writer and measures syncs; it never affects the state.
 #![allow(clippy::disallowed_methods)]
 
 mod changes;
@@ -35,11 +35,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The writer doesn't wait for more entries once this many are queued. A longer wait was measured
-/// to cost more than one sync for more entries saves.
+/// The writer stops waiting for more entries once this many are queued. In measurements a longer
+/// wait cost more than the larger batch saved.
 const COMPANY_ENTRIES: usize = 24;
-/// Nor does it wait if its last drain had fewer entries than this, for then few clients are writing
-/// at the same time.
+/// It does not wait at all if the previous batch had fewer entries than this, which indicates few
+/// concurrent clients.
 const COMPANY_LAST_MIN: usize = 4;
 
 /// The state of the writer thread.
@@ -50,26 +50,26 @@ pub struct Writer {
     pub(super) state_slots: Slots,
     /// The last vote, which a switch copies into the new Db.
     pub(super) vote: Option<Bytes>,
-    /// The floor as it is in the Db. That of the log's view is ahead of it while a purge is queued.
+    /// The floor stored in the Db. The log view's is ahead of it while a purge is queued.
     pub(super) floor: Option<LogPosition>,
     /// Newest log position that an inserted state frame covers. A purge must not go beyond it.
     pub(super) state_upto: Option<LogPosition>,
     pub(super) unsynced: usize,
-    /// The entries that wait to be framed, behind spare bytes for the frame's header.
+    /// The entries buffered for the next frame, preceded by spare bytes for its header.
     pub(super) packed: Vec<u8>,
     pub(super) packed_span: Option<(LogPosition, LogPosition)>,
-    /// The first append whose entries are among them.
+    /// The job number of the first append in `packed`.
     pub(super) packed_from: u64,
-    /// The append that is being carried out.
+    /// The job number of the current append.
     pub(super) appending: u64,
-    /// Log frames that are inserted but not yet shown to readers, who still find their
-    /// entries in the tail.
+    /// Log frames that are inserted but not yet published. Readers still find their entries in the
+    /// tail.
     pub(super) framed: VecDeque<LogFrame>,
-    /// What promises entries and votes in the place of the Db.
+    /// The WAL, which makes entries and votes durable ahead of the Db.
     pub(super) journal: Option<Journal>,
-    /// Whether the jobs of this drain were answered before they are inserted.
+    /// Whether this batch was acknowledged before its insertion.
     pub(super) answered: bool,
-    /// Jobs of the current drain that are not begun yet.
+    /// Jobs of the current batch that have not started.
     pub(super) pending: VecDeque<Job>,
     /// Completions to be called after the next sync.
     pub(super) waiting: VecDeque<Completion>,
@@ -106,7 +106,7 @@ impl Writer {
         }
     }
 
-    /// Works until the queue is closed and empty.
+    /// Runs until the queue is closed and empty.
     pub fn run(mut self) {
         let mut last_drain = (Instant::now(), 0);
         loop {
@@ -128,7 +128,7 @@ impl Writer {
         }
     }
 
-    /// Makes durable what nobody has waited for.
+    /// Syncs the remaining writes and records a clean shutdown.
     fn end(&mut self) {
         if self.shared.failure.borrow().is_some() {
             return;
@@ -143,8 +143,7 @@ impl Writer {
         }
     }
 
-    /// Takes the store out of service for good: every waiting job gets this error, and so does
-    /// every later one.
+    /// Fails the store permanently: every waiting or later job gets this error.
     fn fail(&mut self, error: &StorageError) {
         tracing::error!(%error, "storage failed: the member leaves service");
         self.disk.abandon();
@@ -178,8 +177,7 @@ impl Writer {
         }
         self.shared.metrics.inserts.took(begun.elapsed());
         if self.answered {
-            // Half of what sled bears, so that it needn't be synced in the middle of
-            // the next drain.
+            // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
             if self.unsynced + self.packed.len() < UNSYNCED_BYTES_MAX / 2 { Ok(()) } else { self.sync_all() }
         } else if self.waiting.is_empty() {
             Ok(())
@@ -192,21 +190,21 @@ impl Writer {
         }
     }
 
-    /// Makes durable what the jobs of this drain promise, by the journal alone, and answers them.
-    /// Returns false if that is impossible: then the Db has all that was promised before, and must
-    /// be synced for these jobs, too.
+    /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if
+    /// that is impossible: the Db then holds all earlier acknowledged writes, and must be synced
+    /// for this batch too.
     fn promise(&mut self) -> Result<bool, StorageError> {
         let Some(journal) = &mut self.journal else { return Ok(false) };
         let (fits, would_fit) = journal.fits(self.pending.iter().map(Job::journal_bytes).sum());
         let by_journal = would_fit && self.pending.iter().all(Job::is_addition);
         if !(by_journal && fits) && journal.has_records() {
-            // Additions alone can be repeated after a crash, whatever part of them the Db has.
+            // Only appends can be replayed after a crash regardless of how many the Db has.
             self.sync_all()?;
         }
         let Some(journal) = self.journal.as_mut().filter(|_| by_journal) else { return Ok(false) };
         self.pending.iter().for_each(|job| job.add_to(journal));
         if !journal.has_next() {
-            // What was promised before is durable, and these jobs promise nothing.
+            // Earlier writes are durable, and these jobs have nothing to log.
             self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_promised));
             self.complete_waiting();
             return Ok(true);
@@ -226,14 +224,13 @@ impl Writer {
             }
             Err(error) => {
                 let path = journal.path().display();
-                tracing::error!(%path, %error, "this file can't be written to: until the next start each write waits for the disk of --data-dir");
+                tracing::error!(%path, %error, "journal write failed; syncing the database on every write until restart");
                 self.replace_journal(None).map(|()| false)
             }
         }
     }
 
-    /// Goes on with another journal, or with none. All that the old one has promised is durable
-    /// in the Db then.
+    /// Switches to another journal, or to none, making the old one's content durable in the Db.
     fn replace_journal(&mut self, new: Option<Journal>) -> Result<(), StorageError> {
         let old = self.journal.take();
         self.flush_packed()?;
@@ -247,16 +244,15 @@ impl Writer {
         Ok(())
     }
 
-    /// The newest completion is called first: openraft only looks at the newest, so it wakes up
-    /// once instead of once for each.
+    /// Calls the newest completion first: openraft tracks only the newest, so it wakes once per
+    /// batch.
     fn complete_waiting(&mut self) {
         while let Some(done) = self.waiting.pop_back() {
             done(Ok(()));
         }
     }
 
-    /// Calls `done` after the next sync of the Db, unless the journal has promised
-    /// this drain already.
+    /// Calls `done` after the Db's next sync, unless the batch is already acknowledged.
     fn wait(&mut self, done: Completion) {
         if !self.answered {
             self.waiting.push_back(done);
@@ -308,8 +304,8 @@ impl Writer {
                 }
             },
             Job::Move(copy, done) => {
-                // All of it is durable already, and who waits removes the old file, whose space may
-                // be needed next.
+                // Everything is durable, so complete at once: the caller removes the old file,
+                // whose space may be needed next.
                 let begun = Instant::now();
                 let moved = self.move_to(*copy)?;
                 self.shared.metrics.moves.took(begun.elapsed());
@@ -331,7 +327,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes all that was promised durable in the Db, so that the journal can begin anew.
+    /// Makes all acknowledged writes durable in the Db, so that the journal can be reused.
     fn sync_all(&mut self) -> Result<(), StorageError> {
         self.flush_packed()?;
         self.publish();
@@ -340,7 +336,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs the Db, which has all that was promised, and lets the journal begin anew.
+    /// Syncs the Db, which must hold all acknowledged writes, and starts a new journal epoch.
     fn renew_journal(&mut self) -> Result<(), StorageError> {
         if let Some(journal) = &self.journal {
             self.disk.put_meta(journal::KEY, &journal.next_mark())?;
@@ -350,13 +346,13 @@ impl Writer {
         match self.journal.as_ref().and_then(Journal::lost) {
             None => Ok(()),
             Some(new) => {
-                tracing::warn!("somebody has removed the journal, which this member needs after a crash; it goes on with another one");
+                tracing::warn!("the journal was deleted while in use, and is needed for crash recovery; continuing with a new one");
                 self.replace_journal(new.ok())
             }
         }
     }
 
-    /// Makes what is in the Db durable. The journal goes on: there may be more in it.
+    /// Syncs the Db. The journal keeps its epoch, since it may hold more.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
         let begun = Instant::now();
         self.shared.metrics.syncing();
@@ -371,7 +367,7 @@ impl Writer {
         self.shared.checkpoints.written();
     }
 
-    /// A point at which a test may simulate a crash.
+    /// A fault-injection point at which a test may simulate a crash.
     pub(super) fn step(&self, name: &'static str) -> Result<(), StorageError> {
         match &self.shared.options.faults {
             None => Ok(()),
@@ -396,7 +392,7 @@ pub fn decode_position(bytes: &[u8]) -> Option<LogPosition> {
 }
 
 impl Shared {
-    /// Reads the entries of a frame from disk, and checks them against the directory of frames.
+    /// Reads a frame's entries from disk and checks them against the frame index.
     pub(super) fn read_frame(&self, disk: &Disk, frame: &LogFrame) -> Result<Vec<LogEntry>, StorageError> {
         let body = disk.read_run(RingName::Log, frame.id, &frame.slots)?;
         let entries = body.as_ref().and_then(|body| decode_entries(frame.first.index, body));

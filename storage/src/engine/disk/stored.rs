@@ -1,5 +1,5 @@
-//! An existing Db before sled has it: everything here only reads. A Db that was just created has
-//! nothing stored.
+//! Read-only access to an existing Db, for verification before sled opens it. A newly created Db
+//! skips this phase.
 
 use super::synced::Synced;
 use super::{Disk, RingName};
@@ -27,12 +27,11 @@ pub struct Stored {
 }
 
 impl Disk {
-    /// Opens the Db at `path` for reading. Unless it is [`Options::read_only`], what is read is
-    /// what the disk has, since more will be written on top of it.
+    /// Opens the Db at `path` for reading. Unless [`Options::read_only`] is set, it ensures that
+    /// reads return durable data, since later writes build on it.
     pub fn open(path: &Path, options: &Options) -> Result<Self, StorageError> {
         let file_path = path.join("db");
-        // Linux tells each open file of the writes that have failed since it was opened, so this
-        // one is kept.
+        // Linux reports writeback errors to each descriptor open at the time, so keep this one.
         let file = OpenOptions::new().read(true).write(!options.read_only).open(&file_path).map_err(failed("open", &file_path))?;
         if !options.read_only {
             pages::settle(&file, path).map_err(failed("sync", &file_path))?;
@@ -69,13 +68,13 @@ impl Disk {
         Ok(Some(value.to_vec()))
     }
 
-    /// The last slot of a ring, from which a scan can tell how far it is; 0 if there is none.
+    /// The last slot of a ring, for progress reporting; 0 if there is none.
     pub fn last_slot(&self, ring: RingName) -> Result<u32, StorageError> {
         let last = self.stored.read().as_ref().map_or(Ok(None), |stored| stored.reader.last_key(ring.tree()))?;
         Ok(last.and_then(|key| <[u8; 4]>::try_from(key).ok()).map_or(0, u32::from_be_bytes))
     }
 
-    /// Passes every slot to `see` in slot order: its verified frame, or `None` for a free slot.
+    /// Passes every slot to `visit` in slot order: its verified frame, or `None` for a free slot.
     pub fn scan(
         &self,
         ring: RingName,

@@ -1,14 +1,14 @@
-//! The file `SYNCED`, by which a lost end of the Db or of the journal is noticed.
+//! The durability watermark file `SYNCED`, which detects a lost tail of the Db or the journal.
 //!
-//! Each field is written after the fact that it states, and nobody waits until it is durable
-//! (`checkpoint.rs`). After a power cut a field may be too old, but never too new. Each is followed
-//! by its CRC-32C.
+//! Each field is written after the fact that it records and is synced in the background
+//! (`checkpoint.rs`). After a power cut a field may be stale, but never ahead. Each is followed by
+//! its CRC-32C.
 //!
 //! | offset | field |
 //! |---|---|
 //! | 0 | sequence number of the newest durable insertion, not counting the journal's key |
 //! | 16 | the newest durable record of the journal: id, epoch, number |
-//! | 48 | sequence number of the newest durable insertion of all |
+//! | 48 | sequence number of the newest durable insertion of any kind |
 //! | 64 | a committed log position: term, index |
 //!
 //! Releases without a journal read only the first field, and must be able to find its insertion.
@@ -32,7 +32,7 @@ const COMMITTED_AT: usize = 64;
 /// The fields are within one sector.
 const FILE_BYTES_MAX: u64 = 512;
 
-/// What the file said when the Db was opened.
+/// The file's content when the Db was opened.
 #[derive(Clone, Copy, Default)]
 pub struct Synced {
     sequence: Option<u64>,
@@ -94,7 +94,7 @@ impl SyncedFile {
 }
 
 impl Disk {
-    /// What `SYNCED` said when the Db was opened. To be called before the Db becomes writable.
+    /// The content of `SYNCED` at open. Call it before the Db becomes writable.
     pub fn synced(&self) -> Synced {
         self.stored.read().as_ref().map(|stored| stored.synced).unwrap_or_default()
     }
@@ -104,22 +104,22 @@ impl Disk {
         SyncedFile(Arc::clone(&self.writable().watermark))
     }
 
-    /// Checks that the newest insertion found is at least as new as the one that `SYNCED`
-    /// says was durable. To be called after both rings and all keys were read.
+    /// Checks that the newest insertion found is not older than the watermark in `SYNCED`. Call it
+    /// after reading both rings and all keys.
     pub fn check_watermark(&self) -> Result<(), StorageError> {
         let found = self.sequence.load(Ordering::Relaxed);
         let foreign = self.stored.read().as_ref().and_then(|stored| stored.reader.foreign_snapshots().first().cloned());
         let detail = match (self.synced().sequence, foreign) {
             (Some(synced), _) if found < synced => format!("{synced} changes were durable, the newest that can be read is {found}"),
-            // Only SYNCED can tell an older copy of the directory from a file that was cut.
+            // Only SYNCED distinguishes an older copy of the directory from a truncated file.
             (None, Some(foreign)) => format!("{} lists pages that aren't there", foreign.display()),
             _ => return Ok(()),
         };
         Err(StorageError::Damaged { path: self.file_path(), what: "the newest frames".into(), detail })
     }
 
-    /// Writes the newest sequence numbers to `SYNCED`. Call it after a sync, before anything else
-    /// is inserted, but not while somebody waits for that sync: a delay does no harm.
+    /// Writes the newest sequence numbers to `SYNCED`. Call it after a sync and before the next
+    /// insert, but after the sync's completions: a delay is harmless.
     pub fn raise_watermark(&self) {
         if !self.without_sync {
             let file = self.synced_file();

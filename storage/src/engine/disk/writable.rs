@@ -1,4 +1,4 @@
-//! Hands a Db to sled, which writes to it from the first moment.
+//! Opens a Db with sled. sled writes as soon as it opens, so this must follow verification.
 
 use super::{Disk, RingName, guarded};
 use crate::engine::files::{disable_copy_on_write, failed, keep_owner, sync_directory};
@@ -9,12 +9,12 @@ use std::fs::{self, File, OpenOptions};
 use std::path::Path;
 use std::sync::Arc;
 
-/// How often opening is retried while our own previous Db still holds sled's lock, and the pause
-/// between two tries: 2 s in all.
+/// Retries, and the delay between them, while our own previous Db still holds sled's lock: 2 s in
+/// total.
 const LOCK_TRIES: usize = 200;
 const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 
-/// What is open for writing.
+/// The handles of a writable Db.
 pub struct Writable {
     pub db: sled::Db,
     pub log: sled::Tree,
@@ -69,7 +69,7 @@ impl Disk {
         self.settle()
     }
 
-    /// Makes durable what sled has written while it opened.
+    /// Syncs what sled wrote while opening.
     fn settle(&self) -> Result<(), StorageError> {
         self.file.sync_all().map_err(failed("sync", &self.path))?;
         if let Ok(file) = File::open(self.path.join("conf")) {

@@ -1,12 +1,13 @@
-//! The bytes of sled 0.34: integers, segment headers, messages, and snapshot files.
+//! The on-disk format of sled 0.34: integers, segment headers, messages and snapshot files.
 //!
-//! | what | layout |
+//! | structure | layout |
 //! |---|---|
 //! | segment | header (CRC-32, LSN, newest stable LSN), then messages |
 //! | message | CRC-32, kind, length, segment number, page id, body |
 //! | snapshot file | stable LSN, active segment, the page table, length, CRC-32 |
 //!
-//! An LSN is a position in the endless log. Its offset in the file depends on where its segment is.
+//! A log sequence number (LSN) is an offset in the logical log. Its file offset depends on where
+//! its segment is.
 
 use std::ops::Range;
 
@@ -49,7 +50,7 @@ impl<'a> Cursor<'a> {
         Some(self.take(bytes)?.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
-    /// An integer of variable length.
+    /// A varint.
     pub fn number(&mut self) -> Option<u64> {
         match u64::from(self.byte()?) {
             small @ 0..=240 => Some(small),
@@ -59,7 +60,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Where a byte string with its length in front lies in the slice.
+    /// The range of a length-prefixed byte string in the slice.
     pub fn range(&mut self) -> Option<Range<usize>> {
         let length = usize::try_from(self.number()?).ok()?;
         self.take(length).map(|_| self.at - length..self.at)
@@ -81,7 +82,7 @@ pub(super) fn segment_header(bytes: &[u8; SEGMENT_HEADER]) -> Option<(u64, u64)>
     Some((u64::try_from(lsn()?).ok()?, u64::try_from(lsn()?).unwrap_or(0)))
 }
 
-/// What a message does.
+/// The type of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Nothing: its write was canceled.

@@ -1,17 +1,16 @@
-//! Reads a database of sled 0.34 without changing it.
+//! Read-only parser for a sled 0.34 database.
 //!
-//! sled has no read-only mode. While it opens a database it overwrites everything after the first
-//! unreadable byte, zeroes the segments that it takes for free, and replaces its snapshot file. So
-//! a store is read and verified here first, and sled gets only a store that has passed. Offline
-//! commands never open sled at all.
+//! sled has no read-only mode. On open it overwrites everything after the first unreadable byte,
+//! zeroes the segments that it considers free, and replaces its snapshot file. So a store is
+//! verified here first, and sled opens only one that has passed. Offline commands never open sled.
 //!
-//! This reader must find exactly what sled finds. sled writes its page table into a snapshot file
-//! when it opens, and every start compares the two tables.
+//! This reader must recover exactly what sled does. sled writes its page table to a snapshot file
+//! on open, and every start compares the two tables.
 //!
-//! | file | what |
+//! | module | purpose |
 //! |---|---|
-//! | `format` | the bytes |
-//! | `table` | which messages make up each page |
+//! | `format` | the byte layout |
+//! | `table` | the page table: which messages make up each page |
 //! | `tree` | keys and values |
 
 mod format;
@@ -32,7 +31,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use tree::Value;
 
-/// The name of the tree that `sled::Db` itself stands for.
+/// The name of `sled::Db`'s default tree.
 pub const DEFAULT_TREE: &str = "__sled__default";
 /// The page with the counter of sled's ids, without which sled doesn't open.
 const COUNTER_PAGE: u64 = 1;
@@ -81,8 +80,8 @@ impl SledReader {
         Ok(())
     }
 
-    /// The snapshot files that don't belong to this file, and must go before sled opens it. A file
-    /// that has lost its end has such snapshots too, so the caller must rule that out.
+    /// The snapshot files that do not match the data file and must be removed before sled opens it.
+    /// A truncated data file has such snapshots too, so the caller must rule that out.
     pub fn foreign_snapshots(&self) -> &[PathBuf] {
         &self.foreign_snapshots
     }
@@ -160,7 +159,7 @@ fn check_settings(path: &Path) -> Result<(), StorageError> {
     let expected = format!("segment_size: {SEGMENT_BYTES}\nuse_compression: false\nversion: 0.34\n");
     match fs::read(path) {
         Ok(found) if found.len() <= 8 || found[..found.len() - 4] == *expected.as_bytes() => Ok(()),
-        Ok(_) => Err(StorageError::Damaged { path: path.into(), what: "settings".into(), detail: "they aren't those of rusd".into() }),
+        Ok(_) => Err(StorageError::Damaged { path: path.into(), what: "settings".into(), detail: "they differ from rusd's".into() }),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(failed("read", path)(error)),
     }

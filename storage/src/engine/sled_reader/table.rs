@@ -1,10 +1,10 @@
-//! Rebuilds sled's page table from a snapshot and the segments that were written after it.
+//! Log replay: rebuilds sled's page table from a snapshot and the segments written after it.
 //!
-//! | the log breaks off in | it means | result |
+//! | the log breaks off in | cause | result |
 //! |---|---|---|
-//! | the tail: segments that no header calls stable | a torn write | the log ends there |
+//! | the tail: segments not yet marked stable | a torn write | the log ends there |
 //! | an older segment that no page uses | it was being reused | the rest of it is skipped |
-//! | an older segment that a page uses | damage, which sled would skip silently | refused |
+//! | an older segment that a page uses | corruption, which sled would skip silently | rejected |
 
 use super::DataFile;
 use super::format::{self, Kind, MESSAGE_HEADER_MAX, Page, Pointer, SEGMENT, SEGMENT_BYTES, SEGMENT_HEADER, Snapshot};
@@ -68,7 +68,7 @@ impl Replay<'_> {
             let pointer = Pointer { lsn: lsn + at as u64, offset: offset + at as u64, bytes: message.body.end as u64 };
             match message.kind {
                 Kind::Cap => break,
-                Kind::Unsupported => return Err(self.file.damaged(pointer.offset, "rusd writes no such message")),
+                Kind::Unsupported => return Err(self.file.damaged(pointer.offset, "unsupported message type")),
                 _ if pointer.lsn < self.from => {}
                 Kind::Canceled => {}
                 Kind::Free => drop(self.pages.insert(message.page, Page::new())),

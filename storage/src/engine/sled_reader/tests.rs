@@ -1,4 +1,4 @@
-//! The reader against sled itself.
+//! Differential tests of the reader against sled.
 
 use super::*;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Reads sled's trees. Each level of a tree is a linked list of nodes, whose key ranges adjoin. A
-//! parent may not know yet that its child was split, so the list of leaves is what counts.
+//! Reader for sled's B-link trees. Each level is a linked list of nodes with adjacent key ranges. A
+//! parent may not reflect a child's split yet, so the list of leaves is authoritative.
 
 use super::SledReader;
 use super::format::Cursor;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// A value of a tree.
 pub struct Value {
-    /// Where it is in the file.
+    /// Its offset in the file.
     pub offset: u64,
     /// It shares its memory with the other values of its leaf.
     pub bytes: Bytes,
@@ -18,10 +18,10 @@ pub struct Value {
 /// A node with all of its deltas applied.
 struct Node {
     next: Option<u64>,
-    /// The keys are from `low` on and below `high`, which is empty in the last node of a level.
+    /// The key range is `low..high`; `high` is empty in the last node of a level.
     low: Vec<u8>,
     high: Vec<u8>,
-    /// The keys are stored without this beginning.
+    /// The common prefix, which is stripped from the stored keys.
     prefix: Vec<u8>,
     /// Empty in a leaf.
     children: Vec<u64>,
@@ -77,17 +77,17 @@ impl SledReader {
             let mut node = Node::decode(base)?;
             deltas.iter().try_for_each(|delta| node.apply(delta)).map(|()| node)
         });
-        node.ok_or_else(|| self.file.damaged_page(id, "it is no node of a tree"))
+        node.ok_or_else(|| self.file.damaged_page(id, "not a tree node"))
     }
 
-    /// Reads every node of a tree, and passes keys and values to `see` in the order of keys.
+    /// Reads every node of a tree and passes keys and values to `visit` in key order.
     pub fn scan(&self, tree: &str, mut see: impl FnMut(&[u8], Value) -> Result<(), StorageError>) -> Result<(), StorageError> {
         let (mut next, mut below, mut low) = (Some(self.root(tree)?), None, Vec::new());
         let mut left = self.pages.len();
         while let Some(id) = next {
             let node = self.node(id)?;
             if left == 0 || node.low != low || node.next.is_some() == node.high.is_empty() {
-                return Err(self.file.damaged_page(id, "it doesn't adjoin its neighbours"));
+                return Err(self.file.damaged_page(id, "its key range is not adjacent to its neighbours'"));
             }
             below = below.or(node.children.first().copied());
             (next, low, left) = (node.next.or_else(|| below.take()), node.high, left - 1);

@@ -1,4 +1,4 @@
-//! What each kind of job changes in the Db.
+//! Applies each kind of job to the Db: append, truncate, purge, and state frame writes.
 
 use super::{Writer, encode_position};
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
@@ -100,8 +100,8 @@ impl Writer {
         let span = Span { first: frame.first, last, ..Span::default() };
         let header = Header { kind: FrameKind::Log, id: frame.id, part: 0, parts: 1, span, committed: None, replaced: Vec::new() };
         self.count(body.len() + HEADER)?;
-        // The lock is held over both changes; otherwise a reader could take the new content of the
-        // slot for damage.
+        // The lock is held over both changes; otherwise a reader could mistake the slot's new
+        // content for corruption.
         let mut log = self.shared.log.lock();
         self.disk.overwrite(RingName::Log, frame.slots[0], &header, &body)?;
         let bytes = body.len() as u64;
@@ -157,8 +157,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the copy first and the markers after it: after a crash either the copy or the old
-    /// frames count, never both and never neither.
+    /// Writes the copy before the markers, so that after a crash exactly one of the copy and the
+    /// old frames is valid.
     pub(super) fn replace(&mut self, new: Option<(FrameId, StateFrame)>, old: Vec<FrameId>) -> Result<(), StorageError> {
         if let Some((id, frame)) = new {
             self.put_state(id, &frame, old.iter().map(|id| id.0).collect())?;

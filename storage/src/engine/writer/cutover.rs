@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Writer {
-    /// Makes the last pass and goes on with the copy. The outer error ends the store's service;
-    /// with the inner one it goes on with the old file.
+    /// Makes the last pass and switches to the copy. The outer error is fatal; after the inner one
+    /// the store continues with the old file.
     pub(super) fn move_to(&mut self, mut copy: Copied) -> Result<Result<(), StorageError>, StorageError> {
         if copy.of != self.shared.current_db.load(Ordering::Acquire) {
             return Ok(Err(StorageError::Abandoned("a snapshot was installed meanwhile")));
@@ -28,8 +28,7 @@ impl Writer {
         let (Ready { disk, states, number, slots, log_slots, unsynced, live }, frames) = ready;
         self.step("move: synced")?;
         if let Err(error) = shared.directory.point_to(number) {
-            // Without room for the pointer's new content the old one stands, and so
-            // does the old file.
+            // If there was no space to rewrite CURRENT, the old pointer and file remain valid.
             return if shared.directory.names(of) { Ok(Err(error)) } else { Err(error) };
         }
         self.step("move: pointed")?;
@@ -41,7 +40,7 @@ impl Writer {
         Ok(Ok(()))
     }
 
-    /// Gives the copy what isn't in frames, and makes it durable.
+    /// Writes the metadata keys to the copy and syncs it.
     fn complete(&self, copy: Copied) -> Result<(Ready, VecDeque<LogFrame>), StorageError> {
         let Copied { incoming, mut log, .. } = copy;
         let frames: Vec<u64> = self.shared.log.lock().frames.iter().map(|frame| frame.id).collect();

@@ -1,4 +1,4 @@
-//! How the writer bears a full disk.
+//! Write stall on a full disk: the writer blocks until space is freed.
 
 use super::Writer;
 use crate::engine::headroom::Headroom;
@@ -9,16 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How often a full disk is looked at.
+/// How often a full disk is rechecked.
 const FULL_LOOK: Duration = Duration::from_millis(100);
 
 impl Writer {
-    /// Waits while the disk is so full that sled might be refused space: it couldn't
-    /// go on after that.
+    /// Blocks while the disk is so full that sled might get ENOSPC, from which it cannot recover.
     pub(super) fn wait_for_disk_space(&mut self) -> Result<(), StorageError> {
         let shared = Arc::clone(&self.shared);
         let mut waits_since = None;
-        // What a journal adds to the Db at a start is small, and without it nobody could read.
+        // Do not block journal replay: it is small, and reads depend on it.
         let is_open = shared.is_open.load(Ordering::Relaxed);
         while is_open && shared.disk_watch.fill_headroom(&shared.directory, &self.disk) == Headroom::Spent {
             if waits_since.is_none() {
@@ -26,13 +25,12 @@ impl Writer {
                 let (path, free) = (shared.directory.path(), disk_space(shared.directory.path()).map_or(0, |space| space.free));
                 tracing::error!(
                     path = %path.display(),
-                    "the disk is full: this member waits until there is room on it ({} are free). \
-                     Delete other files there, and it goes on by itself",
+                    "the disk is full: writes are blocked ({} free). Delete other files on that disk; the member then resumes automatically",
                     megabytes(free)
                 );
                 shared.metrics.syncing();
             }
-            // A copy that waits for this thread may be what takes the space.
+            // A copy awaiting its cutover may be what fills the disk.
             let moves = take_moves(&mut self.pending).into_iter().chain(shared.queue.take_moves());
             moves.for_each(|copy| copy.fail(&StorageError::DiskFull("the disk is full")));
             if shared.queue.is_closed() {
@@ -43,7 +41,7 @@ impl Writer {
         }
         if let Some(begun) = waits_since {
             shared.metrics.synced(begun.elapsed());
-            tracing::info!("there is room on the disk again");
+            tracing::info!("disk space is available again; resuming writes");
         }
         Ok(())
     }

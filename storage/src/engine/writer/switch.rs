@@ -1,4 +1,4 @@
-//! How the store goes on in the Db of an installed snapshot.
+//! Snapshot installation: atomically switches the store to the received Db.
 
 use super::{Writer, encode_position};
 use crate::engine::headroom::free_reserve;
@@ -9,13 +9,12 @@ use crate::error::StorageError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// With less than this on the disk the pointer to the current Db may find no room.
+/// Below this much free space, rewriting CURRENT may fail.
 const POINTER_ROOM: u64 = 1 << 20;
 
 impl Writer {
-    /// Makes a received Db the current one. The vote, the floor and the log entries after the
-    /// snapshot are promises to other members, so they are copied into the new Db before the
-    /// pointer names it.
+    /// Makes a received Db the current one. Raft requires the vote, the floor and the log entries
+    /// after the snapshot to survive, so they are copied into it before CURRENT names it.
     pub(super) fn switch(&mut self, incoming: Incoming, Switched { applied, floor }: Switched) -> Result<(), StorageError> {
         self.sync()?;
         let Ready { disk, states, number, slots, log_slots, unsynced, live } = incoming.into_ready()?;
@@ -43,8 +42,8 @@ impl Writer {
         self.renew_journal()?;
         self.disk.raise_watermark();
         self.step("switch: synced")?;
-        // Others may have taken the last of the space. To try again after a failure wouldn't do:
-        // the system tells of a failed sync only once.
+        // Other processes may have used the remaining space. Retrying after a failure would be
+        // unsafe: the kernel reports a failed sync only once.
         if self.shared.directory.free_bytes().is_some_and(|free| free < POINTER_ROOM) {
             free_reserve(self.shared.directory.path());
         }
@@ -52,12 +51,12 @@ impl Writer {
         self.step("switch: pointed")?;
         self.shared.become_current(number, Arc::clone(&self.disk), states, std::mem::take(&mut self.framed), Some(floor));
         self.step("switch: done")?;
-        // Until the state is replaced, too, whoever reads finds nothing. To remove a large file
-        // would take long.
+        // Complete first: reads fail until the state is replaced too, and removing a large file is
+        // slow.
         self.complete_waiting();
         drop((old, live));
         if let Err(error) = self.shared.directory.remove_partial(|| number) {
-            tracing::warn!(%error, "what the snapshot has replaced is still there; the next start or snapshot removes it");
+            tracing::warn!(%error, "cannot remove the database that the snapshot replaced; the next start or snapshot removes it");
         }
         self.wait_for_disk_space()
     }
