@@ -1,28 +1,27 @@
-//! Errors by consequence: a `StorageError` breaks this node, a `Rejection` is the same "no"
-//! on every member.
+//! Error types, by consequence: a `StorageError` is a local failure of this member; a `Rejection`
+//! is a deterministic result, identical on every member.
 
 use bytes::Bytes;
 use std::path::PathBuf;
 
-/// What to do about a data dir that can't be used. Whoever deletes one whose disk is only not
-/// mounted loses what he has.
-pub const REPLACE: &str = "See first that its disk is mounted and works, and keep a copy of the data dir. Replace this member \
-                           (rusd replace NAME) and start it with an empty data dir, or restore from a backup if no majority is left without it";
+/// The remedy for an unusable data dir. It starts with the mount, because deleting a data dir whose
+/// disk is merely unmounted loses data.
+pub const REPLACE: &str = "First check that its disk is mounted and healthy, and keep a copy of the data dir. Replace this member (rusd replace NAME) and start it with an empty data dir, or restore from a backup if there is no quorum without it";
 
-/// This node is broken: openraft is told, the process leaves service.
+/// A local storage failure. It is reported to openraft, and the member stops serving.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// The operating system or the disk failed.
     #[error("{action} {}: {detail}", path.display())]
     Io {
-        /// What was tried.
+        /// The attempted operation.
         action: &'static str,
         /// The file or directory on which it failed.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error message.
         detail: String,
     },
-    /// The store holds something it was never given, or lacks something it was.
+    /// Corruption: the store holds data that was never written, or lacks data that was.
     #[error("{} is damaged: {what}: {detail}. {REPLACE}", path.display())]
     Damaged {
         /// The file.
@@ -32,24 +31,20 @@ pub enum StorageError {
         /// What is wrong with it.
         detail: String,
     },
-    /// The journal of the last run is gone, or a part of it. Without it the store is whole, but
-    /// lacks what was promised last.
+    /// The previous run's journal is missing or incomplete. The store is consistent without it, but
+    /// lacks the last acknowledged writes.
     #[error(
-        "the newest writes of this member are in {}, which can't be read as a whole: {detail}. See that its disk is mounted, and start with \
-         the --wal-dir where it is. If that file is lost, replace this member (rusd replace NAME). If it is the only one, start it once with \
-         --force-new-cluster: it goes on with all that it has", path.display()
+        "journal {} is missing or incomplete: {detail}. It holds the newest writes of this member. Check that its disk is mounted, and start with the --wal-dir where it is. If that file is lost, replace this member (rusd replace NAME). If this is the only member, start it once with --force-new-cluster to continue with the remaining data", path.display()
     )]
     JournalLost {
-        /// Where it should be.
+        /// The expected path.
         path: PathBuf,
         /// What is wrong with it.
         detail: String,
     },
-    /// The index of keys and the records on disk say different things: one of them is wrong, by a
-    /// fault of this program or of the memory.
+    /// The key index is inconsistent with the records on disk, because of a bug or faulty memory.
     #[error(
-        "the index of keys contradicts the records on disk: {0}. This member stops before it answers wrongly. Start it again, it builds \
-        the index anew; then compare `etcdctl endpoint hashkv` of all members, and replace this one if it differs. Please report it"
+        "the index of keys contradicts the records on disk: {0}. This member stops to avoid returning wrong data. Start it again to rebuild the index; then compare `etcdctl endpoint hashkv` of all members, and replace this one if it differs. Please report it"
     )]
     Contradiction(String),
     /// The store was written by a version that this one does not know.
@@ -57,40 +52,40 @@ pub enum StorageError {
     UnknownFormat {
         /// The format file.
         path: PathBuf,
-        /// What it says.
+        /// The file's content.
         found: String,
-        /// What would have been understood.
+        /// The supported format.
         known: u32,
     },
     /// Another process holds the data dir.
     #[error("data dir {} is in use by another process. Stop it first, or choose another --data-dir", .0.display())]
     Locked(PathBuf),
-    /// A thread that had to do this is gone, after an earlier error or because the member ends.
-    /// Only a new start helps.
+    /// A required thread has exited, after an earlier error or during shutdown. Only a restart
+    /// helps.
     #[error("storage is closed: {0}")]
     Ended(&'static str),
-    /// The system gives this process no further thread, so the store doesn't open.
+    /// A thread could not be spawned, so the store does not open.
     #[error("storage is closed: no thread for the {task}: {detail}")]
     NoThread {
         /// What the thread is for.
         task: &'static str,
-        /// What the system said.
+        /// The system's error message.
         detail: String,
     },
-    /// Our own code has broken a rule on which it relies: a fault to be reported.
+    /// An internal invariant was violated: a bug to report.
     #[error("storage is closed: {0}")]
     Assertion(String),
-    /// The disk has no room for a second file. The store goes on in the one that it has.
+    /// There is no disk space for a second file. The store continues with the current one.
     #[error("storage is closed: {0}")]
     DiskFull(&'static str),
-    /// The file that was being filled can't be used. The store goes on in the one that it has, and
-    /// the work can be begun anew.
+    /// The file being filled is unusable. The store continues with the current one, and the
+    /// operation can be retried.
     #[error("storage is closed: {0}")]
     Abandoned(&'static str),
-    /// Something stands where a new store is to be. It isn't overwritten: somebody must look.
+    /// The path for a new store is occupied. It is not overwritten; an operator must check.
     #[error("storage is closed: {0}")]
     Occupied(String),
-    /// A snapshot was installed while somebody read. The new state can answer.
+    /// A snapshot was installed during a read. Retry on the new state.
     #[error("a snapshot has replaced this state")]
     Replaced,
     /// The log holds a command this version does not know; skipping it would diverge.
@@ -103,8 +98,7 @@ pub enum StorageError {
     },
 }
 
-/// What an operator can do about a failure of the system, to be put behind its sentence; empty
-/// where only he knows.
+/// The remedy to append to an I/O error's message; empty if there is no general one.
 pub fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => ". Make room on that disk, nothing is lost",
@@ -120,8 +114,8 @@ impl From<StorageError> for std::io::Error {
     }
 }
 
-/// The answer is no, the same on every member; travels as the entry's result. Texts and codes are
-/// etcd's and live in `grpc::status`.
+/// A deterministic rejection, returned as the entry's result on every member. etcd's messages and
+/// codes are in `grpc::status`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// The revision lies below the compact revision.
@@ -154,7 +148,7 @@ pub enum Rejection {
     /// A CORRUPT alarm is on.
     #[error("corrupt cluster")]
     Corrupt,
-    /// Member id in use or removed for ever.
+    /// The member id is in use or was permanently removed.
     #[error("member ID already exist")]
     MemberExists,
     /// A peer URL belongs to another member.
@@ -163,7 +157,7 @@ pub enum Rejection {
     /// No such member.
     #[error("member not found")]
     MemberNotFound,
-    /// A member publishes another data dir than before: it was wiped.
+    /// A member published a different data dir id than before: it was wiped.
     #[error("the data dir is not the one this member joined with")]
     OtherDataDir,
     /// Promotion of a voter.
@@ -172,21 +166,21 @@ pub enum Rejection {
     /// `--max-learners` reached.
     #[error("too many learner members in cluster")]
     TooManyLearners,
-    /// A "no" of users, roles and permissions.
+    /// An authentication or authorization error.
     #[error("{0}")]
     Auth(#[from] AuthRejection),
-    /// A "no" to a change of limits.
+    /// A rejected change of limits.
     #[error("{0}")]
     Limit(#[from] LimitRejection),
 }
 
-/// Why limits don't change.
+/// Why a change of limits is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitRejection {
-    /// None of those that are to be removed is there.
+    /// None of the limits to remove exists.
     #[error("limit not found")]
     NotFound,
-    /// There may be no more of them.
+    /// The maximum number of limits is reached.
     #[error("too many limits")]
     TooMany,
     /// A prefix, a user or an address is too long.
@@ -194,7 +188,7 @@ pub enum LimitRejection {
     NameTooLong,
 }
 
-/// Refusals by `auth`.
+/// Rejections by `auth`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum AuthRejection {

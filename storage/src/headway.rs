@@ -1,21 +1,21 @@
-//! How far long work is, for whoever tells people why they wait; and how often they are told.
+//! Progress reporting for long operations, and backoff for the log lines that report it.
 //!
-//! The clock here only measures; it never reaches the state.
+//! The clock is used only for measurement and never affects the state.
 
 use crate::measure::Stopwatch;
 use parking_lot::Mutex;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// After how many seconds something that goes on is told again. Whoever looks at the log finds it
-/// soon, and a night of it doesn't fill a disk.
+/// Seconds after which an ongoing condition is logged again: soon enough to be noticed, yet too
+/// rarely to fill a disk overnight.
 const TOLD_AFTER_SECS: [u64; 5] = [2, 5, 15, 30, 60];
-/// Later the time between two lines grows as the whole time does, up to this.
+/// After that the interval doubles, up to this.
 const PAUSE_SECS_MAX: u64 = 600;
-/// Before so much time has passed nobody can say how long the rest takes.
+/// No estimate of the remaining time is given before this.
 const ESTIMATED_AFTER: Duration = Duration::from_secs(1);
 
-/// Says when something that goes on is to be told again: ever more rarely.
+/// Schedules repeated log lines about an ongoing condition, at growing intervals.
 #[derive(Clone, Copy, Debug)]
 pub struct Reminder {
     since: Stopwatch,
@@ -29,12 +29,12 @@ impl Default for Reminder {
 }
 
 impl Reminder {
-    /// Begins now, and is due for the first time after so many seconds.
+    /// Starts now; first due after `first_secs`.
     pub fn after(first_secs: u64) -> Self {
         Self { since: Stopwatch::start(), next_secs: first_secs }
     }
 
-    /// Whether it is time to tell. Then it isn't until the next time.
+    /// Whether a report is due. If so, schedules the next one.
     pub fn is_due(&mut self) -> bool {
         let is_due = self.left().is_zero();
         while self.left().is_zero() {
@@ -59,8 +59,7 @@ fn following(secs: u64) -> u64 {
     early.unwrap_or_else(|| secs.saturating_add(secs.min(PAUSE_SECS_MAX)))
 }
 
-/// How far the long work of one place is, if any is under way. Whoever does it keeps this up to
-/// date.
+/// The progress of one long operation, if any is running. The worker updates it.
 #[derive(Debug, Default)]
 pub struct Headway(Mutex<Option<Stage>>);
 
@@ -68,34 +67,33 @@ pub struct Headway(Mutex<Option<Stage>>);
 struct Stage {
     doing: &'static str,
     since: Stopwatch,
-    /// What was there when the stage began, as when a broken transfer is continued.
+    /// The progress when the stage began, e.g. for a resumed snapshot transfer.
     begun_at: u64,
     done: u64,
-    /// 0 if nobody knows it.
+    /// 0 if unknown.
     total: u64,
     bytes: u64,
 }
 
 impl Headway {
-    /// Work begins, of which `done` out of `total` is there already. The unit is the caller's; a
-    /// `total` of 0 means that it isn't known.
+    /// Starts a stage at `done` of `total`, in the caller's unit. A `total` of 0 means unknown.
     pub fn begin(&self, doing: &'static str, done: u64, total: u64) {
         *self.0.lock() = Some(Stage { doing, since: Stopwatch::start(), begun_at: done, done, total, bytes: 0 });
     }
 
-    /// The work has come to `done`, and has read or written so many more bytes.
+    /// Sets the progress to `done` and adds `bytes` to the bytes processed.
     pub fn reached(&self, done: u64, bytes: u64) {
         if let Some(stage) = &mut *self.0.lock() {
             (stage.done, stage.bytes) = (done, stage.bytes + bytes);
         }
     }
 
-    /// The work is over.
+    /// Ends the operation.
     pub fn end(&self) {
         *self.0.lock() = None;
     }
 
-    /// Says what is done, how far it is and how long it may take; `None` if nothing is under way.
+    /// Describes the activity, its progress and the estimated time left; `None` if idle.
     pub fn describe(&self) -> Option<String> {
         let stage = *self.0.lock();
         stage.map(|stage| stage.describe(stage.since.elapsed()))
@@ -107,7 +105,7 @@ impl Stage {
         let mut text = self.doing.to_owned();
         let done = self.done.min(self.total);
         let percent = (u128::from(done) * 100).checked_div(u128::from(self.total));
-        let bytes = (self.bytes > 0).then(|| format!("{} MB", self.bytes / 1_000_000));
+        let bytes = (self.bytes > 0).then(|| format!("{} MiB", self.bytes >> 20));
         // Writing to a String can't fail.
         let _ = match (percent, bytes) {
             (Some(percent), Some(bytes)) => write!(text, ": {percent} % ({bytes} so far)"),
@@ -124,7 +122,7 @@ impl Stage {
     }
 }
 
-/// Writes a duration as people say it: `12 s`, `3 min`, `2 h 5 min`.
+/// Formats a rounded duration: `12 s`, `3 min`, `2 h 5 min`.
 pub fn rounded(time: Duration) -> String {
     let secs = time.as_secs().saturating_add(u64::from(time.subsec_millis() >= 500));
     match secs {
@@ -155,8 +153,8 @@ mod tests {
         let stage = |begun_at, done, total, bytes| Stage { doing: "reading", since: Stopwatch::start(), begun_at, done, total, bytes };
         let after = |stage: Stage, secs| stage.describe(Duration::from_secs(secs));
         assert_eq!(after(stage(0, 0, 0, 0), 9), "reading");
-        assert_eq!(after(stage(0, 0, 0, 7_900_000), 9), "reading: 7 MB so far");
-        assert_eq!(after(stage(0, 25, 100, 5_000_000), 10), "reading: 25 % (5 MB so far), about 30 s left");
+        assert_eq!(after(stage(0, 0, 0, 7_900_000), 9), "reading: 7 MiB so far");
+        assert_eq!(after(stage(0, 25, 100, 5 << 20), 10), "reading: 25 % (5 MiB so far), about 30 s left");
         assert_eq!(after(stage(50, 75, 100, 0), 10), "reading: 75 %, about 10 s left");
         assert_eq!(after(stage(0, 25, 100, 0), 0), "reading: 25 %", "too early to say");
         assert_eq!(after(stage(0, 200, 100, 0), 10), "reading: 100 %, about 0 s left");

@@ -1,12 +1,12 @@
-//! rusd-storage: the replicated state, on which every member must agree.
+//! rusd-storage: the replicated state machine and its durable storage.
 //!
-//! The same log always makes the same state, so this crate uses no clock, no randomness, no
-//! network, and no configuration.
+//! The same log must always produce the same state, so this crate uses no clock, randomness,
+//! network or configuration.
 //!
-//! Read it in the order in which a write passes it: [`command`] says what an entry can ask for,
-//! [`raft`] hands entries to [`apply`], which changes the parts of the state ([`mvcc`], [`lessor`],
-//! [`auth`] and others). [`statelog`] packs what has changed into frames, and [`engine`] makes
-//! frames durable. [`transfer`] brings all of it to another member.
+//! Read it along the write path: [`command`] defines what an entry can request, and [`raft`] passes
+//! entries to [`apply`], which updates the parts of the state ([`mvcc`], [`lessor`], [`auth`] and
+//! others). [`statelog`] packs the changes into frames, and [`engine`] makes frames durable.
+//! [`transfer`] sends snapshots to other members.
 
 pub mod alarm;
 pub mod apply;

@@ -1,5 +1,5 @@
-//! Counters of the state, for metrics. All of them begin at zero with the process, and survive the
-//! installation of a snapshot.
+//! Metrics of the state machine. They start at zero with the process and survive snapshot
+//! installation.
 
 mod instruments;
 mod kind;
@@ -67,7 +67,7 @@ pub struct Leases {
     pub ttl: Histogram,
 }
 
-/// Physical compactions, and hashes that were asked for.
+/// Metrics of physical compactions and of hash requests.
 #[derive(Debug)]
 pub struct Compactions {
     /// Number of changes removed from the index.
@@ -98,7 +98,7 @@ impl Compactions {
     }
 }
 
-/// How far the store is with checking itself.
+/// Progress of the background consistency check.
 #[derive(Debug, Default)]
 pub struct Checks {
     /// Number of keys checked in the index.
@@ -109,7 +109,7 @@ pub struct Checks {
     pub passes: Counter,
     /// When the last pass was complete.
     last: Mutex<Option<Stopwatch>>,
-    /// Number of contradictions found. A single one ends the member's service.
+    /// Number of inconsistencies found. The first one stops the member.
     pub failures: Counter,
 }
 
@@ -164,7 +164,7 @@ pub struct Measures {
     pub applies: [Outcomes; CommandKind::ALL.len()],
     /// Number of requests that took longer to apply or to read than the limit for slow requests.
     pub slow: Counter,
-    /// The store's checks of itself.
+    /// The background consistency check.
     pub checks: Checks,
     /// Snapshots.
     pub snapshots: SnapshotMeasures,

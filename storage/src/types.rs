@@ -1,4 +1,5 @@
-//! The basic types that all modules of this crate use. They depend on no other module.
+//! Core types shared by the whole crate: revisions, log positions and key-values. They depend on no
+//! other module.
 
 use bytes::Bytes;
 
@@ -20,13 +21,12 @@ impl Revision {
     }
 }
 
-/// The last revision of a store. Only a restore with `--bump-revision` can bring one near it.
-/// Writes after it are refused by all members alike (`apply`), since no revision may be given
-/// twice. There is one more number, so that the revision after the last can always be named, as all
-/// do who read history in parts.
+/// The maximum revision. Only a restore with `--bump-revision` can come near it. Later writes are
+/// rejected on every member (`apply`), since revisions are never reused. It is one below
+/// `i64::MAX`, so that paginated history reads can always name the next revision.
 pub const REVISION_MAX: i64 = i64::MAX - 1;
 
-/// The largest sub revision: the index keeps so many bits of it.
+/// The maximum sub revision, limited by the bits that the index stores.
 pub const SUB_MAX: i64 = (1 << 36) - 1;
 
 /// A position in the Raft log.
@@ -67,15 +67,15 @@ pub struct Record {
     pub kv: KeyValue,
 }
 
-/// The answer to a range request.
+/// The result of a range request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResult {
-    /// The store's revision when the range was read, not the revision that was asked for.
+    /// The store's revision at the time of the read, not the requested revision.
     pub revision: i64,
     /// The keys that are left after filters, sort order and limit.
     pub kvs: Vec<KeyValue>,
     /// Whether there were more keys than `limit`.
     pub more: bool,
-    /// Number of keys in the range at that revision, whatever limit and filters say.
+    /// Number of keys in the range at that revision, regardless of limit and filters.
     pub count: i64,
 }

@@ -1,30 +1,30 @@
-//! The gate of the log. An entry is read by others than its proposer, later and for ever, and a
-//! reader that can't take one ends its member, at each start again. So whatever is to be appended
-//! is held against all of them first, here and nowhere else:
+//! Proposal validation. An entry that a member cannot process is a poison pill: it stops that
+//! member again at every restart. So every proposal is checked here, and only here, against all
+//! consumers of the log before it is appended:
 //!
-//! | reader | what it can't take |
+//! | consumer | what it cannot handle |
 //! |---|---|
-//! | apply | what can't be decoded or is unknown; txns more than [`NESTED_MAX`] levels deep |
-//! | openraft | voters that change without their records, or the other way round |
-//! | forwarding, replication | more than a message holds ([`PROPOSAL_BYTES_MAX`]) |
-//! | engine, snapshot, restart | nothing beyond that: they cut what is long |
+//! | apply | undecodable or unknown commands; txns nested deeper than [`NESTED_MAX`] |
+//! | openraft | a voter change without a member record change, or vice versa |
+//! | forwarding, replication | more than one message holds ([`PROPOSAL_BYTES_MAX`]) |
+//! | engine, snapshot, restart | no further limits: they split large data |
 //!
-//! Whatever else a command may say, apply answers, if need be with a rejection that is the same
-//! on every member.
+//! Apply handles any other command, if necessary with a rejection that is identical on every
+//! member.
 
 use super::{ChangeMember, NESTED_MAX, Proposal, Txn, change_member, operation, proposal};
 use bytes::Bytes;
 use prost::Message;
 
-/// The largest encoded proposal. Below what members take in one message by enough for all that may
-/// surround it, a membership too.
+/// Maximum size of an encoded proposal. It is far enough below the peer message limit to leave
+/// space for the envelope, including a membership.
 pub const PROPOSAL_BYTES_MAX: usize = 48 << 20;
 
-/// Why something can't be appended.
+/// Why a proposal must not be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
     /// It could never be replicated.
-    #[error("it has {0} bytes, at most {PROPOSAL_BYTES_MAX} can be replicated")]
+    #[error("{0} bytes exceed the replication limit of {PROPOSAL_BYTES_MAX}")]
     TooLarge(usize),
     /// No member could apply it.
     #[error("{0}")]
@@ -36,20 +36,19 @@ pub enum Unfit {
 pub enum Carries {
     /// A command.
     Command,
-    /// A change of a member's record, together with openraft's new membership.
+    /// A member record change, together with openraft's new membership.
     Members,
 }
 
-/// An encoded proposal that every reader of the log can take.
+/// An encoded proposal that has passed validation.
 #[derive(Clone, Debug)]
 pub struct Encoded(Bytes);
 
 impl Encoded {
-    /// Encodes a proposal of our own. It was made of typed parts, so little is left
-    /// to be looked at.
+    /// Validates and encodes a local proposal. It is built from typed parts, so few checks remain.
     ///
     /// # Errors
-    /// It must not be appended.
+    /// The proposal must not be appended.
     pub fn of(proposal: &Proposal, carries: Carries) -> Result<Self, Unfit> {
         check(proposal, carries)?;
         let length = proposal.encoded_len();
@@ -59,14 +58,14 @@ impl Encoded {
         Ok(Self(bytes.into()))
     }
 
-    /// Takes what another member has encoded, and reads it as apply will. Keys and values are
-    /// shared, so that of a put takes no allocation.
+    /// Validates a proposal forwarded by another member by decoding it as apply will. Keys and
+    /// values are zero-copy, so a put does not allocate.
     ///
     /// # Errors
-    /// It must not be appended.
+    /// The proposal must not be appended.
     pub fn received(bytes: Bytes, carries: Carries) -> Result<(Self, Proposal), Unfit> {
         fits(bytes.len())?;
-        let proposal = Proposal::decode(bytes.clone()).map_err(|_| Unfit::Unknown("it can't be decoded"))?;
+        let proposal = Proposal::decode(bytes.clone()).map_err(|_| Unfit::Unknown("undecodable proposal"))?;
         check(&proposal, carries)?;
         Ok((Self(bytes), proposal))
     }
@@ -90,14 +89,14 @@ fn check(proposal: &Proposal, carries: Carries) -> Result<(), Unfit> {
     use proposal::Command;
     let members = matches!(proposal.command, Some(Command::ChangeMember(_)));
     if members != (carries == Carries::Members) {
-        return Err(Unfit::Unknown("voters and their records change together only"));
+        return Err(Unfit::Unknown("voters and member records must change together"));
     }
-    // All commands are named, so that the compiler asks whether every reader can take a new one.
+    // No wildcard, so that adding a command forces a check that every consumer handles it.
     match &proposal.command {
-        None => Err(Unfit::Unknown("it says nothing")),
+        None => Err(Unfit::Unknown("no command")),
         Some(Command::Txn(txn)) => check_txn(txn, 0),
         Some(Command::ChangeMember(change)) => check_change(change, proposal.term),
-        Some(Command::ChangeLimits(change)) if !change.is_known() => Err(Unfit::Unknown("a limit of an unknown kind")),
+        Some(Command::ChangeLimits(change)) if !change.is_known() => Err(Unfit::Unknown("unknown kind of limit")),
         Some(
             Command::Put(_)
             | Command::DeleteRange(_)
@@ -130,23 +129,23 @@ fn check(proposal: &Proposal, carries: Carries) -> Result<(), Unfit> {
 
 fn check_txn(txn: &Txn, level: usize) -> Result<(), Unfit> {
     if level > NESTED_MAX {
-        return Err(Unfit::Unknown("its txns are too deep"));
+        return Err(Unfit::Unknown("txns nested too deeply"));
     }
     txn.success.iter().chain(&txn.failure).try_for_each(|operation| match &operation.operation {
-        None => Err(Unfit::Unknown("an operation says nothing")),
+        None => Err(Unfit::Unknown("empty txn operation")),
         Some(operation::Operation::Txn(nested)) => check_txn(&nested.0, level + 1),
         Some(_) => Ok(()),
     })
 }
 
-/// One that names a term would be passed over in another, while the voters change.
+/// A change bound to a term would be skipped in another term, while the voters still changed.
 fn check_change(change: &ChangeMember, term: u64) -> Result<(), Unfit> {
     use change_member::Change;
     match &change.change {
-        _ if term != 0 => Err(Unfit::Unknown("a change of members holds in any term")),
+        _ if term != 0 => Err(Unfit::Unknown("a membership change must not be bound to a term")),
         Some(Change::Add(_) | Change::Remove(_) | Change::Promote(_) | Change::Update(_)) => Ok(()),
-        Some(Change::KeepOnly(_)) => Err(Unfit::Unknown("only a survivor may say that it is alone, to itself")),
-        None => Err(Unfit::Unknown("the change says nothing")),
+        Some(Change::KeepOnly(_)) => Err(Unfit::Unknown("a forced single-member configuration cannot be proposed")),
+        None => Err(Unfit::Unknown("empty membership change")),
     }
 }
 
@@ -160,7 +159,7 @@ mod tests {
         Proposal { origin: 1, sequence: 2, command: Some(command), ..Proposal::default() }
     }
 
-    /// Both ways in say the same.
+    /// Validates through both entry points, which must agree.
     fn judged(proposal: &Proposal, carries: Carries) -> Result<(), Unfit> {
         let own = Encoded::of(proposal, carries).map(|encoded| assert_eq!(encoded.bytes()[..], proposal.encode_to_vec()));
         let received = Encoded::received(proposal.encode_to_vec().into(), carries).map(|(_, read)| assert_eq!(read, *proposal));
@@ -171,7 +170,7 @@ mod tests {
     #[test]
     fn what_nobody_could_apply_stays_out() {
         assert_eq!(judged(&proposal(Command::Compact(Compact { revision: i64::MIN })), Carries::Command), Ok(()));
-        // Apply refuses it in words that a client knows.
+        // Apply rejects it with an error that clients know.
         assert_eq!(judged(&proposal(Command::RoleGrantPermission(RoleGrantPermission::default())), Carries::Command), Ok(()));
         let deep = |levels| {
             let innermost = Txn::default();
@@ -204,7 +203,7 @@ mod tests {
         let change = proposal(Command::ChangeMember(change));
         assert_eq!(judged(&change, Carries::Members), Ok(()));
         assert!(judged(&change, Carries::Command).is_err());
-        assert!(judged(&Proposal { term: 3, ..change }, Carries::Members).is_err(), "it would be passed over in term 4");
+        assert!(judged(&Proposal { term: 3, ..change }, Carries::Members).is_err(), "it would be skipped in term 4");
         assert!(judged(&proposal(Command::Compact(Compact { revision: 1 })), Carries::Members).is_err());
     }
 

@@ -1,11 +1,11 @@
-//! Messages with passwords' hashes or tokens, as logs and errors may show them: all but
-//! the secret itself.
+//! Secret redaction: `Debug` for messages with password hashes or tokens, so that logs and errors
+//! omit them.
 
 use super::state::User;
 use super::{Authenticate, UserAdd, UserChangePassword};
 use std::fmt;
 
-/// Stands for a secret; says how many bytes it has, for an empty one is worth knowing of.
+/// Placeholder for a secret. It shows the length, because an empty secret is worth noticing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Hidden(pub usize);
 
@@ -15,7 +15,7 @@ impl fmt::Debug for Hidden {
     }
 }
 
-// Fields are taken apart by name, so that a new one must be thought of here.
+// Fields are destructured, so that a new one must be handled here.
 
 impl fmt::Debug for Authenticate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

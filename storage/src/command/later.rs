@@ -1,17 +1,17 @@
-//! Answers that are read from disk only for who wants to know: every member applies an entry, one
-//! answers its client.
+//! Deferred responses, read from disk on demand: every member applies an entry, but only one
+//! responds to the client.
 
 use super::Response;
 use crate::error::StorageError;
 use std::fmt;
 use std::sync::Arc;
 
-/// How to get an answer. What it needs stays on disk while this lives.
+/// A closure that produces a response. The data it needs is pinned while it lives.
 #[derive(Clone)]
 pub struct Later(Arc<dyn Fn() -> Result<Response, StorageError> + Send + Sync>);
 
 impl Later {
-    /// Calls `read` when the answer is asked for, not on the apply thread.
+    /// Calls `read` when the response is needed, off the apply thread.
     pub fn new(read: impl Fn() -> Result<Response, StorageError> + Send + Sync + 'static) -> Self {
         Self(Arc::new(read))
     }
@@ -24,14 +24,14 @@ impl fmt::Debug for Later {
 }
 
 impl PartialEq for Later {
-    /// Unread answers are the same only if they are one.
+    /// Deferred responses are compared by identity.
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
 impl Response {
-    /// Whether all of it is here.
+    /// Whether no part is deferred.
     pub fn is_read(&self) -> bool {
         match self {
             Self::Later(_) => false,
@@ -40,10 +40,10 @@ impl Response {
         }
     }
 
-    /// Reads what is still to be read. May take long.
+    /// Resolves all deferred parts. May be slow.
     ///
     /// # Errors
-    /// The disk fails, or another state has taken the place of this one.
+    /// A disk read fails, or a snapshot has replaced the state.
     pub fn read(self) -> Result<Self, StorageError> {
         match self {
             Self::Later(later) => (later.0)(),

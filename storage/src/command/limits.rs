@@ -1,22 +1,21 @@
-//! Limits in the log and in the stored state.
+//! Encoding of operator-set limits in the log and in the stored state.
 
 use super::state::{Delta, Image, delta};
 use super::{ChangeLimits, limit::Kind};
 
 impl ChangeLimits {
-    /// Whether all its kinds are known. Other ones come from a later release, whose members would
-    /// do more than this one can.
+    /// Whether all kinds are known. An unknown kind comes from a later release and cannot be
+    /// enforced here.
     pub fn is_known(&self) -> bool {
         self.set.iter().chain(&self.removed).all(|limit| !matches!(Kind::try_from(limit.kind), Ok(Kind::None) | Err(_)))
     }
 }
 
 impl Image {
-    /// Makes of it what is stored.
+    /// Converts the image to its stored form.
     ///
-    /// Limits stand behind the image and not in it. A release that doesn't know them would pass
-    /// over a field, and go on without them: it would write what other members refuse. A change
-    /// that it doesn't know ends it.
+    /// Limits follow the image as a separate delta. An older release would ignore an unknown field
+    /// and accept writes that other members reject; an unknown delta stops it instead.
     pub(crate) fn stored(mut self) -> impl Iterator<Item = Delta> {
         let limits = std::mem::take(&mut self.limits);
         let limits = (!limits.is_empty()).then(|| delta::Delta::Limits(ChangeLimits { set: limits, removed: Vec::new() }));

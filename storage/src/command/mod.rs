@@ -1,5 +1,5 @@
-//! The log's language: proposals (prost, `proto/rusd/command.proto`), and what
-//! applying one answers.
+//! State machine commands: the proposals in the Raft log (prost, `proto/rusd/command.proto`) and
+//! the responses from applying them.
 
 mod encoded;
 mod hidden;
@@ -26,17 +26,17 @@ pub use nested::{NESTED_MAX, Nested};
 pub use since::{DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE, since};
 pub use tokens::TokenChange;
 
-/// The state ring's messages beside key-value records.
+/// Messages stored in the state ring besides key-value records.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod state {
     include!("generated/rusd.state.rs");
 }
 
-/// What an applied command answers. `revision` is what the response header says. It is neither
-/// stored nor sent: each member makes its own, and uses it at once. So it may change freely.
+/// The response to an applied command. `revision` goes into the response header. Each member
+/// computes its own and neither stores nor sends it, so the type may change freely.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// The answer has nothing beyond the header.
+    /// Only a header.
     Empty {
         /// Store revision after the command.
         revision: i64,
@@ -45,21 +45,21 @@ pub enum Response {
     Put {
         /// Revision of the put.
         revision: i64,
-        /// The value before, if asked for and there was one.
+        /// The previous value, if requested and present.
         prev_kv: Option<KeyValue>,
     },
     /// A delete.
     DeleteRange {
         /// Revision of the delete, or the current one if nothing was deleted.
         revision: i64,
-        /// How many keys went.
+        /// Number of keys deleted.
         deleted: i64,
-        /// What they were, if asked for.
+        /// The deleted key-values, if requested.
         prev_kvs: Vec<KeyValue>,
     },
     /// A range inside a txn.
     Range(RangeResult),
-    /// One of the others, which is still to be read; see [`Response::read`].
+    /// A deferred response; see [`Response::read`].
     Later(Later),
     /// A txn.
     Txn {
@@ -67,7 +67,7 @@ pub enum Response {
         revision: i64,
         /// Which branch ran.
         succeeded: bool,
-        /// One response per operation of it.
+        /// One response per operation in that branch.
         responses: Vec<Response>,
     },
     /// A granted lease.
@@ -78,7 +78,7 @@ pub enum Response {
         id: i64,
         /// Granted TTL.
         ttl_secs: i64,
-        /// Index of the entry, by which this grant differs from others of the id.
+        /// Log index of the grant, which distinguishes it from other grants of the same id.
         granted: u64,
     },
     /// Alarms touched.
@@ -88,13 +88,13 @@ pub enum Response {
         /// The alarms raised or disarmed; empty when nothing changed.
         alarms: Vec<state::AlarmMember>,
     },
-    /// A token counts now. What it is its proposer knows; it stands here no more than in the state.
+    /// A token was issued. Its proposer knows it; it is kept neither here nor in the state.
     Authenticated {
         /// Store revision.
         revision: i64,
-        /// Index of the entry. Who has applied it knows the token.
+        /// Log index of the entry. A member that has applied it knows the token.
         index: u64,
-        /// The auth revision the token was given at.
+        /// The auth revision at which the token was issued.
         auth_revision: u64,
     },
     /// Members after a membership change.
@@ -107,7 +107,7 @@ pub enum Response {
 }
 
 impl Response {
-    /// What the header of the answer says.
+    /// The revision for the response header.
     pub fn revision(&self) -> i64 {
         match self {
             Self::Empty { revision }
@@ -119,7 +119,7 @@ impl Response {
             | Self::Authenticated { revision, .. }
             | Self::Members { revision, .. } => *revision,
             Self::Range(range) => range.revision,
-            Self::Later(_) => unreachable!("whoever has proposed the command has read its answer"),
+            Self::Later(_) => unreachable!("the proposer resolves a deferred response first"),
         }
     }
 }

@@ -1,29 +1,27 @@
-//! Txns inside of txns. etcd takes them as deep as `--max-txn-ops` lets them be, 128 levels by
-//! default; prost gives up after a hundred messages inside of each other, which are fifty txns,
-//! and counts what surrounds them. So whether a txn could be read would depend on where it
-//! stands: a request might be taken, and be unreadable in the log. [`Nested`] lets each level
-//! begin a new count instead.
+//! Recursion limit for nested txns. etcd allows nesting up to `--max-txn-ops`, 128 levels by
+//! default. prost stops at 100 nested messages (50 txns) and counts the enclosing ones too, so a
+//! txn could be accepted as a request yet be undecodable in the log. [`Nested`] resets prost's
+//! count at each level instead.
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType};
 use prost::{DecodeError, Message};
 use std::cell::Cell;
 
-/// Txns inside of each other, the outermost not counted, that a request may have: what etcd's
-/// default flags allow. Whoever proposes a txn has looked at it.
+/// Maximum txn nesting in a request, excluding the outermost: what etcd's default flags allow. The
+/// proposer checks it.
 pub const NESTED_MAX: usize = 128;
 
-/// How many levels are read, wherever they stand. There is a bound because each takes space on the
-/// stack. It is above [`NESTED_MAX`], so that whatever was proposed can be read.
+/// Maximum depth decoded in any context, which bounds stack use. It exceeds [`NESTED_MAX`], so
+/// every proposal can be decoded.
 const READ_MAX: usize = NESTED_MAX + 32;
 
 thread_local! {
-    /// Levels that are being read on this thread.
+    /// Current decoding depth on this thread.
     static LEVELS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// A message whose insides may be as deep as if it were the outermost. On the wire it is the
-/// message itself.
+/// A wrapper that resets prost's recursion count. It is transparent on the wire.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Nested<T>(pub T);
 
@@ -34,7 +32,7 @@ impl<T: Message + Default> Message for Nested<T> {
 
     fn merge_field(&mut self, tag: u32, wire_type: WireType, buf: &mut impl Buf, ctx: DecodeContext) -> Result<(), DecodeError> {
         let level = Level::enter();
-        // Beyond the bound the count goes on, and prost refuses soon.
+        // Past the bound the count is no longer reset, so prost soon fails.
         let ctx = if level.0 <= READ_MAX { DecodeContext::default() } else { ctx };
         self.0.merge_field(tag, wire_type, buf, ctx)
     }
@@ -48,7 +46,7 @@ impl<T: Message + Default> Message for Nested<T> {
     }
 }
 
-/// A level while it is read.
+/// Guard for one level of decoding.
 struct Level(usize);
 
 impl Level {
@@ -93,6 +91,6 @@ mod tests {
     fn what_never_ends_is_refused_and_forgotten() {
         let error = read(2 * READ_MAX).expect_err("there is a bound");
         assert!(error.to_string().contains("recursion limit reached"), "{error}");
-        assert_eq!((LEVELS.get(), read(READ_MAX)), (0, Ok(true)), "the next one is counted from the start");
+        assert_eq!((LEVELS.get(), read(READ_MAX)), (0, Ok(true)), "the depth counter is reset");
     }
 }

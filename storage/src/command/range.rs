@@ -1,21 +1,21 @@
-//! What a range asks of whoever reads it.
+//! Sorting, filtering and limit semantics of a range request.
 
 use super::{Range, SortOrder, SortTarget};
 
 impl Range {
-    /// Whether the answer has another order than that of the keys. As in etcd, a target other than
-    /// the key sorts without an order, too.
+    /// Whether the response is not in ascending key order. As in etcd, a target other than the key
+    /// sorts even without a sort order.
     pub fn is_sorted(&self) -> bool {
         self.sort_target() != SortTarget::Key || self.sort_order() == SortOrder::Descend
     }
 
-    /// Whether keys are left out by their revisions.
+    /// Whether keys are filtered by revision.
     pub fn is_filtered(&self) -> bool {
         (self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision) != (0, 0, 0, 0)
     }
 
-    /// Whether reading may stop when the limit is reached. As in etcd, it may without an order even
-    /// if the target is another than the key: only those keys are sorted then.
+    /// Whether the scan may stop at the limit. As in etcd, it may when there is no sort order, even
+    /// if the target is not the key: only the scanned keys are then sorted.
     pub fn stops_at_limit(&self) -> bool {
         !self.is_filtered() && (self.sort_order() == SortOrder::None || !self.is_sorted())
     }

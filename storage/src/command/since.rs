@@ -1,21 +1,20 @@
-//! With which peer protocol a command came.
+//! Version gating: the peer protocol version that introduced each command.
 //!
-//! All members read the log, and one that meets a command which it doesn't know stops, because its
-//! state would differ from the others'. So a command of a later protocol is proposed only when all
-//! members speak that one, and once it is in the log, members that don't are refused
-//! (`State::oldest_reader`).
+//! A member stops at an unknown command, because skipping it would make its state diverge. So a
+//! command is proposed only once all members support its version, and once it is in the log, older
+//! members are rejected (`State::oldest_reader`).
 
 use super::proposal::Command;
 
 /// The protocol of the first release.
 pub const FIRST_PROTOCOL: u32 = 1;
-/// The one with which [`super::SetDowngrade`] came.
+/// The version that introduced [`super::SetDowngrade`].
 pub const DOWNGRADES_SINCE: u32 = 2;
-/// The one with which [`super::LeaseExpire`] came.
+/// The version that introduced [`super::LeaseExpire`].
 pub const LEASE_GRANTS_SINCE: u32 = 3;
-/// The one with which [`Command::RoleAddPermission`] came.
+/// The version that introduced [`Command::RoleAddPermission`].
 pub const GRANTS_SINCE: u32 = 3;
-/// The one with which [`super::ChangeLimits`] came.
+/// The version that introduced [`super::ChangeLimits`].
 pub const LIMITS_SINCE: u32 = 4;
 
 /// The oldest peer protocol whose members can read a command.

@@ -1,26 +1,26 @@
-//! What entries do to tokens. These are no part of the state, for they end by a clock: each member
-//! keeps a table of its own, and learns from the log what belongs into it.
+//! Effects of entries on auth tokens. Tokens expire by the clock, so they are not replicated state:
+//! each member maintains its own table from the log.
 
 use super::proposal::Command;
 
-/// A change of the table of tokens. Without `Debug`, for tokens are secrets.
+/// A change to the token table. It has no `Debug`, because tokens are secrets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TokenChange<'a> {
-    /// The token stands for the user.
+    /// A token was issued to a user.
     Issued {
-        /// Whom it stands for.
+        /// The token's user.
         user: &'a str,
         /// The token as it was proposed.
         token: &'a str,
     },
-    /// The user is gone or has another password: the tokens issued for it before are void.
+    /// The user was deleted or changed password: its earlier tokens are invalid.
     UserRevoked(&'a str),
-    /// Auth is off: all tokens are void.
+    /// Authentication was disabled: all tokens are invalid.
     AllRevoked,
 }
 
 impl<'a> TokenChange<'a> {
-    /// Returns how a command that was accepted changes the table.
+    /// Returns the effect of an accepted command on the table.
     pub fn of(command: &'a Command) -> Option<Self> {
         match command {
             Command::Authenticate(login) => Some(Self::Issued { user: &login.name, token: &login.token }),

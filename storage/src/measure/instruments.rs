@@ -1,7 +1,7 @@
-//! What counts and measures. Counting is a relaxed atomic add, so values that are read together
-//! match only roughly.
+//! Metric primitives: counters, gauges, histograms and timers. Updates are relaxed atomic adds, so
+//! values read together are only approximately consistent.
 //!
-//! The clock here only measures; it never reaches the state.
+//! The clock is used only for measurement and never affects the state.
 #![allow(clippy::disallowed_methods)]
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -52,7 +52,7 @@ impl Drop for Begun<'_> {
     }
 }
 
-/// A histogram. The bounds of most double, like etcd's.
+/// A histogram. Most have exponential buckets, like etcd's.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Box<[f64]>,
@@ -142,12 +142,12 @@ impl Stopwatch {
     }
 }
 
-/// Since when the oldest revision has been published that its reader hasn't asked for yet. One
-/// thread publishes, and one reads. Who publishes has looked at the clock anyway, and nobody waits.
+/// Tracks when the oldest unread revision was published. It is lock-free, for one publisher and one
+/// reader, and reuses the publisher's clock reading.
 #[derive(Debug)]
 pub struct Unread {
     begin: Instant,
-    /// 0 while the reader has asked for all.
+    /// 0 while the reader is caught up.
     revision: AtomicI64,
     micros: AtomicU64,
 }
@@ -159,7 +159,7 @@ impl Default for Unread {
 }
 
 impl Unread {
-    /// A revision was published so long after `watch` was started.
+    /// Records that a revision was published `took` after `watch` was started.
     pub fn published(&self, revision: i64, watch: Stopwatch, took: Duration) {
         if self.revision.load(Acquire) == 0 {
             let at = (watch.0 + took).saturating_duration_since(self.begin);
@@ -168,8 +168,8 @@ impl Unread {
         }
     }
 
-    /// Since when `from`, or the first one noted after it, has been published. If both threads come
-    /// at once, a revision may be handed out before it is noted, and the next one isn't noted then.
+    /// When `from`, or the first revision recorded after it, was published. In a race a revision
+    /// may be delivered before it is recorded; the next one is then not recorded.
     pub fn since(&self, from: i64) -> Option<Instant> {
         let revision = self.revision.load(Acquire);
         if revision == 0 {

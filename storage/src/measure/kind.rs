@@ -1,10 +1,11 @@
-//! The kinds of commands, as metrics and log name them.
+//! Command type labels for metrics and logs.
 
 use crate::command::proposal::Command;
 
 macro_rules! kinds {
     ($($kind:ident)*) => {
-        /// What a command asks for, by etcd's name. Its number is its place in [`Self::ALL`].
+        /// The type of a command, under etcd's name. Its discriminant is its index in
+        /// [`Self::ALL`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(missing_docs)]
         pub enum CommandKind {

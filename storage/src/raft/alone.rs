@@ -1,22 +1,22 @@
-//! How one member goes on alone after the majority of its cluster is lost for ever
-//! (`--force-new-cluster`).
+//! Disaster recovery after permanent quorum loss (`--force-new-cluster`): turns one member into a
+//! single-member cluster.
 //!
 //! ```text
 //! the log:   .. applied .. committed, as far as this member knows | tail | forced entry
 //! after it:  .......... all of it is committed by the cluster of one .................. |
 //! ```
 //!
-//! The forced entry has a term that nobody had.
+//! The forced entry has a new term.
 //!
-//! The whole tail of the log stays. A write that a majority acknowledged is in the log of every
-//! member of that majority, but this member may not have heard yet that it was committed. Since the
-//! tail is kept, every acknowledged write that this member has lies before the forced entry, and
-//! nothing can take it away any more. Entries of the tail that were never acknowledged have an
-//! unknown fate, as after every change of leaders, and are kept too. (etcd drops everything after
-//! the commit index that this member knew, and with it what was acknowledged in the last moment.)
+//! The whole tail is kept. A write that a quorum acknowledged is in the log of every member of that
+//! quorum, but this member may not know yet that it was committed. Keeping the tail puts every
+//! acknowledged write that this member has before the forced entry, where it cannot be lost.
+//! Unacknowledged entries have an unknown outcome, as after any leader change, and are kept too.
+//! (etcd discards everything after the local commit index, and with it the last acknowledged
+//! writes.)
 //!
-//! The vote is saved first. A crash between the two writes then leaves a member that has only
-//! seen a higher term.
+//! The vote is saved first, so a crash between the two writes leaves a member that has merely seen
+//! a higher term.
 
 use super::log_store::{self, encode_payload};
 use super::types::{Command, Membership, Node, Payload, Vote, membership_from_state};
@@ -33,11 +33,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const CHUNK: u64 = 1024;
 
 impl Opened {
-    /// The membership that consensus would go on with: the newest one in the log, or else the
-    /// applied one. It has no voters if the member has neither.
+    /// The effective membership: the newest in the log, or else the applied one. It has no voters
+    /// if there is neither.
     ///
     /// # Errors
-    /// The log can't be read.
+    /// The log cannot be read.
     pub fn newest_membership(&self) -> Result<Membership, StorageError> {
         let applied = || self.state.parts().membership.read().membership.as_ref().and_then(membership_from_state);
         Ok(self.membership_to_come()?.map(|(_, membership)| membership).or_else(applied).unwrap_or_default())
@@ -58,28 +58,28 @@ impl Opened {
         Ok(newest)
     }
 
-    /// The index of an entry, not applied yet, that makes `id` the only member. Until that entry is
-    /// applied the member must not listen to any peer: peers don't know that they were removed, and
-    /// might take the entry away.
+    /// The index of an unapplied entry that makes `id` the only member. Until it is applied the
+    /// member must ignore all peers, which do not know that they were removed and might overwrite
+    /// the entry.
     ///
     /// # Errors
-    /// The log can't be read.
+    /// The log cannot be read.
     pub fn will_be_alone(&self, id: u64) -> Result<Option<u64>, StorageError> {
         let alone = |membership: &Membership| membership.nodes().count() == 1 && membership.get_node(&id).is_some();
         Ok(self.membership_to_come()?.filter(|(_, membership)| alone(membership)).map(|(index, _)| index))
     }
 
-    /// Makes `id` the only member, for ever. To be called before consensus starts. Returns the
-    /// position of the entry that says so, once that entry is durable.
+    /// Permanently makes `id` the only member. Call it before Raft starts. Returns the position of
+    /// the forced entry once it is durable.
     ///
     /// # Errors
-    /// The log can't be read or written.
+    /// The log cannot be read or written.
     ///
     /// # Panics
-    /// If `id` isn't in the membership. Ask [`Self::newest_membership`] first.
+    /// If `id` is not in the membership. Check [`Self::newest_membership`] first.
     pub async fn go_on_alone(&mut self, id: u64) -> Result<LogPosition, StorageError> {
         let membership = self.newest_membership()?;
-        let node = membership.get_node(&id).cloned().expect("the caller has looked");
+        let node = membership.get_node(&id).cloned().expect("the caller checked the membership");
         let (bounds, floor) = self.engine.log_bounds();
         let last = bounds.map(|(_, last)| last).or(floor);
         let voted = self.log_store.vote_cell().get().map_or(0, |vote| vote.leader_id.term);

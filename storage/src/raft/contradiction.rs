@@ -1,30 +1,29 @@
-//! Whether a leader's log contradicts what is committed here.
+//! Log divergence detection: checks that a leader's log contains what is committed here.
 //!
-//! Nothing that is committed can ever be replaced, so Raft takes it for granted that every later
-//! leader has it, and openraft only asserts it in debug builds. But a disk or a machine that was
-//! set back makes it false: the members that forgot may elect a leader among themselves. The member
-//! that still has the committed entries would then acknowledge others in their place, and take the
-//! last copy away. So it looks before openraft does.
+//! Raft's Leader Completeness property guarantees this, and openraft asserts it only in debug
+//! builds. But a disk or VM rollback breaks it: the members that lost entries may elect a leader
+//! among themselves. The member that still has the committed entries would then overwrite the last
+//! copy. So it checks before openraft handles the request.
 //!
-//! Only positions are compared. If the members that forgot use the number of a term again, entries
-//! may differ that have the same position; the hashes of the histories tell that (`corruption.rs`).
+//! Only positions are compared. If the rolled-back members reuse a term, different entries may
+//! share a position; the hash check detects that (`corruption.rs`).
 
 use super::LogStore;
 use super::types::{Entry, LogId, position};
 use crate::types::LogPosition;
 
-/// What a leader says of its log.
+/// What a leader's request reveals about its log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Claim<'a> {
     /// The entry before the ones that it sends, or the last one of a snapshot.
     pub previous: Option<LogId>,
-    /// Up to where its log is committed.
+    /// Its commit position.
     pub committed: Option<LogId>,
     /// The entries that it sends.
     pub entries: &'a [Entry],
 }
 
-/// Whether both positions can be in one log, where terms never fall.
+/// Whether both positions can be in the same log, in which terms never decrease.
 pub fn of_one_log(one: &LogId, other: &LogId) -> bool {
     let terms = one.leader_id.term.cmp(&other.leader_id.term);
     terms.is_eq() || terms == one.index.cmp(&other.index)
@@ -33,8 +32,8 @@ pub fn of_one_log(one: &LogId, other: &LogId) -> bool {
 impl Claim<'_> {
     fn contradicts(&self, committed: &LogId) -> bool {
         let first = self.entries.first().map(|entry| entry.log_id.index);
-        // Logs that agree in one entry agree in all before it, unless a term's number
-        // was used twice.
+        // Log Matching: logs that agree on one entry agree on all before it, unless a term was
+        // reused.
         let same = first.and_then(|first| self.entries.get(usize::try_from(committed.index.checked_sub(first)?).ok()?));
         let told = [self.previous, self.committed, self.entries.last().map(|entry| entry.log_id), same.map(|entry| entry.log_id)];
         !told.iter().flatten().all(|id| of_one_log(id, committed))
@@ -42,9 +41,9 @@ impl Claim<'_> {
 }
 
 impl LogStore {
-    /// The last position that is committed here, if a log that holds this can't hold it too. The
-    /// claim must be that of a leader whom this member doesn't know to be replaced *after* this was
-    /// asked: an old leader may have entries of its own.
+    /// The local commit position, if the claim conflicts with it. The caller must check *after*
+    /// this call that the leader is not known to be deposed, since a stale leader may legitimately
+    /// have other entries.
     pub fn contradicted(&self, claim: Claim<'_>) -> Option<LogPosition> {
         self.committed().filter(|committed| claim.contradicts(committed)).map(|committed| position(&committed))
     }
@@ -69,10 +68,10 @@ mod tests {
     fn a_leader_has_what_is_committed_or_is_contradicted() {
         let committed = at(5, 100);
         let sends = |previous, entries: &[Entry]| Claim { previous: Some(previous), entries, ..Claim::default() }.contradicts(&committed);
-        // It goes on where this member is, looks for the end of its log further back, or is ahead.
+        // The leader continues at this member's position, probes further back, or is ahead.
         assert!(!sends(at(5, 100), &entries(6, 101, 103)) && !sends(at(5, 100), &[]));
         assert!(!sends(at(4, 50), &entries(5, 51, 120)) && !sends(at(6, 130), &entries(6, 131, 140)));
-        // It was elected by members that had forgotten everything after entry 60.
+        // It was elected by members that lost everything after entry 60.
         assert!(sends(at(6, 63), &[]) && sends(at(5, 60), &entries(6, 61, 80)));
         assert!(sends(at(5, 60), &entries(6, 61, 110)), "its log is longer, but has another entry 100");
         assert!(sends(at(6, 100), &[]));

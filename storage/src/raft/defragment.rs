@@ -1,9 +1,9 @@
-//! At a start, gives back the disk space that sled's file occupies but doesn't use.
+//! Offline defragmentation at startup: reclaims the unused space in sled's file.
 //!
-//! sled reuses space but never returns it, so its file stays as large as it ever was. Before the
-//! member serves anybody, the state and the log entries after it move into a new Db, in the way of
-//! a received snapshot (`Engine::switch`), which is safe if the power fails at any point. Log
-//! entries that the state covers are left behind; a follower that still needs them gets a snapshot.
+//! sled reuses space but never returns it, so its file stays at its peak size. Before the member
+//! serves, the state and the log entries after it are moved to a new Db like a received snapshot
+//! (`Engine::switch`), which is crash-safe at every point. Log entries that the state covers are
+//! dropped; a follower that still needs them gets a snapshot.
 
 use super::damaged;
 use crate::engine::{Engine, FrameId, MARGIN_BYTES, Options, Shown, Span, StateFrame};
@@ -32,7 +32,7 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
         let mut incoming = engine.begin_install()?;
         headway.begin("copying the data into a smaller file", 0, frames.len() as u64);
         for (done, (id, span)) in (1..).zip(frames) {
-            let body = engine.read_state(id)?.ok_or_else(|| damaged(directory, "state frame", "it is gone"))?;
+            let body = engine.read_state(id)?.ok_or_else(|| damaged(directory, "state frame", "it is missing"))?;
             let bytes = body.len() as u64;
             incoming.put_state(StateFrame { span, body })?;
             headway.reached(done, bytes);
@@ -40,15 +40,14 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
         incoming.finish()?;
         let (done, switched) = mpsc::sync_channel(1);
         engine.switch(incoming, last, Box::new(move |result| drop(done.send(result))));
-        switched.recv().unwrap_or(Err(StorageError::Ended("the writer has ended")))?;
+        switched.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))?;
         let after = engine.usage().file_bytes;
         tracing::info!(db_size_before_bytes = before.file_bytes, db_size_after_bytes = after, "finished defragmenting directory");
     }
     engine.close()
 }
 
-/// Whether a rewrite gives back at least `threshold_bytes`, and the disk has space for both files
-/// meanwhile.
+/// Whether a rewrite frees at least `threshold_bytes`, and both files fit on the disk.
 pub fn is_worth_it(engine: &Engine, threshold_bytes: u64) -> bool {
     let usage = engine.usage();
     let freeable = usage.file_bytes.saturating_sub(usage.frame_bytes);
@@ -62,7 +61,7 @@ pub fn is_worth_it(engine: &Engine, threshold_bytes: u64) -> bool {
             "Skipping defragmentation"
         );
     } else if !fits {
-        tracing::warn!(needed, "Skipping defragmentation: the disk has no room for a second file meanwhile");
+        tracing::warn!(needed, "Skipping defragmentation: not enough disk space for a second file");
     }
     freeable >= threshold_bytes && fits
 }

@@ -1,12 +1,11 @@
-//! Makes the store of a member from a state and a log that come from elsewhere. Consensus goes on
-//! from there as after any restart.
+//! Store import: builds a member's store from an external state and log. Raft then continues as
+//! after any restart.
 //!
 //! ```text
-//! begin -> record .. record -> finish(what the member is and has promised, entries of its log)
+//! begin -> record .. record -> finish(image, vote, commit position, log entries)
 //! ```
 //!
-//! Records may come in several parts with long pauses between them: what the state is at the end is
-//! said at the end.
+//! Records may arrive in several phases with long gaps, so the metadata is supplied at the end.
 
 use super::log_store::{LogStore, encode_payload, encode_vote};
 use super::types::{Command, Payload, Vote, log_id};
@@ -24,26 +23,26 @@ use std::sync::Arc;
 /// How many bytes of log entries are written at once.
 const ENTRIES_BYTES: usize = 8 << 20;
 
-/// An import under way.
+/// An import in progress.
 pub struct Import {
     engine: Engine,
     state: transfer::Import,
     options: Options,
 }
 
-/// What a member is when its import ends.
+/// The member's metadata at the end of an import.
 #[derive(Clone, Debug)]
 pub struct End {
     /// All but keys and values.
     pub image: Image,
     /// The last entry that the state contains.
     pub applied: LogPosition,
-    /// The entry before the first one of the log that follows. It may be older than `applied`:
-    /// entries in between serve members that are behind.
+    /// The entry before the first imported log entry. It may be older than `applied`: the entries
+    /// in between serve lagging followers.
     pub floor: LogPosition,
-    /// The term that the member knows of, and whom it voted for.
+    /// The current term, and the member voted for in it.
     pub vote: (u64, u64),
-    /// Up to where entries are known to be committed.
+    /// The commit position.
     pub committed: LogPosition,
 }
 
@@ -61,10 +60,10 @@ impl Import {
         Ok(Self { state: transfer::Import::begin(engine.clone())?, engine, options })
     }
 
-    /// Adds a record. Records come in the order of their revisions.
+    /// Adds a record. Records must be in revision order.
     ///
     /// # Errors
-    /// They don't, or the disk fails.
+    /// The record is out of order, or an I/O error.
     pub fn record(&mut self, record: &Record) -> Result<(), StorageError> {
         self.state.record(record)
     }
@@ -91,8 +90,8 @@ impl Import {
         // Written with the next entries; without any the state is all that is committed.
         engine.save_committed(end.committed);
         append(&engine, entries)?;
-        // Who was killed may have written entries of a term before the term itself. It has voted
-        // for nobody in that term, since a vote is written before it is given.
+        // A killed etcd may have persisted entries of a term before the term itself. It has not
+        // voted in that term, since a vote is persisted before it is granted.
         let newest = engine.log_bounds().0.map_or(0, |(_, last)| last.term);
         let (term, voted_for) = end.vote.max((newest, 0));
         let vote = Vote::new(term, voted_for);
@@ -104,7 +103,7 @@ impl Import {
     }
 }
 
-/// Appends all entries, some at a time, and returns when they are durable.
+/// Appends all entries in batches, and returns when they are durable.
 fn append<E: From<StorageError>>(
     engine: &Engine,
     entries: impl Iterator<Item = Result<(LogPosition, Option<Encoded>), E>>,

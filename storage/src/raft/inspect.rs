@@ -1,4 +1,4 @@
-//! Reads the store of a stopped member without changing a byte of it.
+//! Offline inspection: opens a stopped member's store read-only.
 
 use super::{Opened, Options, ResultSink, open};
 use crate::command::ApplyResult;
@@ -15,12 +15,12 @@ impl ResultSink for NoWaiters {
     fn advanced(&self, _: LogPosition) {}
 }
 
-/// Opens the store of member `id` read-only. After a crash the stored state is behind the log, so
-/// the committed entries are applied to it, in memory. Without an id only those count as committed
-/// of which that was recorded.
+/// Opens the store of member `id` read-only. After a crash the stored state lags the log, so the
+/// committed entries are applied in memory. Without an id, only the recorded commit position is
+/// used.
 ///
 /// # Errors
-/// The member runs, or the store is damaged or can't be read.
+/// The member is running, or the store is corrupt or unreadable.
 pub fn inspect(directory: &Path, id: Option<u64>, memory_bytes: u64) -> Result<Opened, StorageError> {
     let engine = engine::Options { read_only: true, ..engine::Options::default() };
     let opened = open(directory, Options { engine, memory_bytes, ..Options::default() }, Arc::new(NoWaiters))?;

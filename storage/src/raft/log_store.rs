@@ -1,9 +1,8 @@
-//! openraft's log storage, on top of the engine's log.
+//! Raft log storage: openraft's `RaftLogStorage` on the engine's log.
 //!
-//! The body of an entry is the bytes of its command, without a copy, whenever no other form could
-//! be taken for them. An empty body is an entry without payload. A body that begins with a zero
-//! byte, as no protobuf message does, is
-//! `0, flags, membership length (u32 LE), membership, command`.
+//! An entry's body is its command's bytes, zero-copy, whenever that is unambiguous. An empty body
+//! is an entry without payload. A body that begins with a zero byte, as no protobuf message does,
+//! is `0, flags, membership length (u32 LE), membership, command`.
 
 use super::sole::SoleMember;
 use super::types::{Command, Entry, LogId, Payload, TypeConfig, Vote, log_id, membership_from_state, membership_to_state, position};
@@ -24,14 +23,14 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-/// The most bytes of entries in one replication request, unless a single entry is larger.
+/// Maximum bytes of entries in one replication request, unless a single entry is larger.
 pub const REPLICATION_BYTES_MAX: usize = 1 << 20;
 
 const HAS_COMMAND: u8 = 1;
 const HAS_MEMBERSHIP: u8 = 2;
 
-/// The newest vote that this member has begun to save. It is set at the beginning of `save_vote`,
-/// so before the vote can be answered. The ConfirmLeader call compares with it.
+/// The newest vote that this member has started to save. `save_vote` sets it first, before the vote
+/// can be granted. The ConfirmLeader RPC checks against it.
 #[derive(Debug, Default)]
 pub struct VoteCell(Mutex<Option<Vote>>);
 
@@ -40,8 +39,8 @@ impl VoteCell {
     pub fn get(&self) -> Option<Vote> {
         *self.0.lock()
     }
-    /// Whether, as far as this member knows, `leader` leads `term`: the member's own vote is of a
-    /// lower term, or of this term and for this leader.
+    /// Whether `leader` may still be the leader of `term`, as far as this member knows: its own
+    /// vote has a lower term, or this term and this leader.
     pub fn confirms(&self, term: u64, leader: u64) -> bool {
         self.get().is_none_or(|vote| vote.leader_id.term < term || (vote.leader_id.term == term && vote.leader_id.voted_for == leader))
     }
@@ -75,17 +74,17 @@ impl LogStore {
         Self { engine, vote: Arc::new(cell), saved: Arc::new(Mutex::new(Saved { vote, committed })), sole, state }
     }
 
-    /// The vote that the ConfirmLeader call compares with.
+    /// The vote that the ConfirmLeader RPC checks against.
     pub fn vote_cell(&self) -> Arc<VoteCell> {
         self.vote.clone()
     }
 
-    /// The record of whether one member is the whole cluster.
+    /// The tracker of whether this is a single-member cluster.
     pub fn sole_member(&self) -> Arc<SoleMember> {
         self.sole.clone()
     }
 
-    /// Up to where the log is committed, as far as this member knows.
+    /// The commit position known to this member.
     pub(super) fn committed(&self) -> Option<LogId> {
         self.saved.lock().committed
     }
@@ -95,7 +94,7 @@ impl LogStore {
         self.engine.log_bounds()
     }
 
-    /// Takes up a vote that was made durable without consensus.
+    /// Records a vote that was persisted outside openraft.
     pub(super) fn voted(&self, vote: Vote) {
         self.vote.set(vote);
         self.saved.lock().vote = Some(vote);
@@ -213,13 +212,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
-        // openraft may ask from the purged part on, and then wants all that is left. The engine
-        // gives nothing from there.
+        // openraft may request a range that starts in the purged part, and expects the remainder.
+        // The engine would return nothing.
         loop {
             let (Some((oldest, newest)), _) = self.engine.log_bounds() else { return Ok(Vec::new()) };
             let (from, upto) = (first.max(oldest), end.min(newest.index + 1));
             let entries = self.read(from, upto, false)?;
-            // There is less than was said only if the log was purged or cut between the two looks.
+            // The result is short only if the log was purged or truncated between the two reads.
             if entries.last().map_or(from, |entry| entry.log_id.index + 1) >= upto {
                 return Ok(entries);
             }
@@ -288,7 +287,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let from = last.map_or(0, |last| last.index + 1);
         // Beyond the end there is nothing to remove, nor an entry that would become the last one.
         let Some((_, newest)) = self.engine.log_bounds().0.filter(|(_, newest)| newest.index >= from) else { return Ok(()) };
-        // After a start or a snapshot the state is ahead of the commit that was saved.
+        // After a restart or a snapshot the state is ahead of the saved commit position.
         let (committed, applied) = (self.saved.lock().committed, self.state.applied());
         let kept = committed.map(|id| id.index).max(applied.map(|at| at.index));
         if let Some(kept) = kept.filter(|kept| from <= *kept) {

@@ -1,5 +1,5 @@
-//! openraft's storage traits, implemented on the engine and the state. Only this module, the
-//! network crate and `src/server` use openraft.
+//! openraft's storage traits, implemented on the engine and the state machine. Only this module,
+//! the network crate and `src/server` use openraft.
 
 mod alone;
 mod contradiction;
@@ -38,10 +38,10 @@ pub trait ResultSink: Send + Sync + 'static {
     /// published. This is called for every entry on every member, while entries are being applied,
     /// so it must be quick and must ignore the entries of other members.
     fn applied(&self, origin: u64, sequence: u64, position: LogPosition, result: ApplyResult);
-    /// An accepted entry changed which tokens count, on every member alike. Called right before
-    /// `applied` for the same entry, so whoever has applied the entry of a token knows it. Entries
-    /// that are applied again after a restart are told again; those that an installed snapshot
-    /// contains never are, so `installed` leaves nothing certain of what was told before.
+    /// An accepted entry changed the set of valid tokens, identically on every member. Called right
+    /// before `applied` for the same entry, so a member that has applied a token's entry knows the
+    /// token. Entries reapplied after a restart are reported again; those inside an installed
+    /// snapshot never are, so after `installed` all earlier reports may be stale.
     fn token_changed(&self, _position: LogPosition, _change: TokenChange<'_>) {}
     /// Everything up to `applied` is published. Called once per batch, after the
     /// results of the batch.
@@ -78,8 +78,8 @@ pub struct Opened {
     pub log_store: LogStore,
     /// The state machine, for `openraft::Raft::new`.
     pub state_machine: StateMachine,
-    /// The commit position that the last run knew. Clients may be served only once the state is
-    /// applied up to here.
+    /// The previous run's commit position. Clients may be served only once the state is applied up
+    /// to it.
     pub committed: Option<LogPosition>,
     /// Whether there is a vote on disk. A new member has none.
     pub has_vote: bool,
@@ -118,7 +118,7 @@ fn verify(directory: &Path, options: &Options) -> Result<(Verified, Arc<State>, 
         }
     })?;
     let Verified { engine, recovered, .. } = &verified;
-    headway.begin("ordering the index of keys", 0, 0);
+    headway.begin("sorting the index of keys", 0, 0);
     let (applied, deltas, frames) = recovery.finish()?;
     let vote = match &recovered.vote {
         None => None,
@@ -144,16 +144,16 @@ fn check_order(directory: &Path, applied: Option<LogPosition>, recovered: &engin
     Ok(())
 }
 
-/// Earlier builds took over the log of an etcd that was killed between the first entries of a term
-/// and the term itself. That member has voted for nobody in this term.
+/// Earlier builds could import the log of an etcd that was killed after persisting a term's first
+/// entries but before the term itself. That member has not voted in this term.
 fn vote_of_import(vote: Option<types::Vote>, last: Option<LogPosition>) -> Option<types::Vote> {
     let newer = last.filter(|last| last.index >= IMPORTS_BEGIN && vote.is_some_and(|vote| vote.leader_id.term < last.term));
     newer.map(|last| types::Vote::new(last.term, 0)).or(vote)
 }
 
 /// Checks the terms of vote, log and state. A vote is durable before the first entry of its term is
-/// written, and what is applied is never replaced in the log. Before the first vote the term is 0,
-/// that of the entry with which a cluster is founded.
+/// written, and an applied entry is never replaced in the log. Before the first vote the term is 0,
+/// that of the bootstrap entry.
 fn check_terms(
     directory: &Path,
     applied: Option<LogPosition>,
@@ -185,5 +185,5 @@ fn damaged(directory: &Path, what: &str, detail: impl Into<String>) -> StorageEr
 async fn durable(start: impl FnOnce(Completion)) -> Result<(), StorageError> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     start(Box::new(move |result| drop(sender.send(result))));
-    receiver.await.unwrap_or(Err(StorageError::Ended("the writer has ended")))
+    receiver.await.unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
 }

@@ -1,7 +1,7 @@
-//! What openraft tells the proposer of an entry: only that the proposal is lost.
+//! openraft's responder, used only to report lost proposals.
 //!
-//! Success needs no message here, and so no channel and no wake-up: every member learns through
-//! [`super::ResultSink`] that an entry was applied, together with its result.
+//! Success needs no channel or wake-up here: every member gets each applied entry's result through
+//! [`super::ResultSink`].
 
 use super::types::TypeConfig;
 use openraft::OptionalSend;
@@ -11,14 +11,14 @@ use std::any::Any;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-/// Why a proposal will not be applied, or why its fate is unknown.
+/// Why a proposal will not be applied, or why its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// The entry was certainly not appended.
     NotLeader,
-    /// The entry was appended, and then its leader lost the leadership: its fate is unknown.
+    /// The entry was appended, then the leader was deposed: the outcome is unknown.
     Discarded,
-    /// Consensus has ended: the fate of the entry is unknown.
+    /// Raft has stopped: the outcome is unknown.
     Stopped,
 }
 
@@ -29,7 +29,7 @@ pub trait Losses: Send + Sync + 'static {
     fn lost(&self, token: u64, loss: Loss);
 }
 
-/// openraft's responder. If openraft ends and drops it unused, it reports that as a loss too.
+/// openraft's responder. If openraft stops and drops it unused, it reports a loss too.
 pub struct Responder<T> {
     losses: Option<Arc<dyn Losses>>,
     token: u64,
@@ -37,7 +37,7 @@ pub struct Responder<T> {
 }
 
 impl<T> Responder<T> {
-    /// A responder that tells `losses` if the proposal known as `token` is lost.
+    /// A responder that notifies `losses` if the proposal `token` is lost.
     pub fn new(losses: Arc<dyn Losses>, token: u64) -> Self {
         Self { losses: Some(losses), token, of: PhantomData }
     }

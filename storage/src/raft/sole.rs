@@ -1,18 +1,18 @@
-//! Who the members are while no change of them is under way, and whether one is the whole cluster.
-//! If it is, nobody was ever told more than what this member has applied, so a linearizable read
-//! needn't ask other members.
+//! Single-member fast path for linearizable reads: tracks the voters while no membership change is
+//! pending, and whether one member is the whole cluster. If so, no client has seen more than this
+//! member has applied, so a read needs no ReadIndex.
 //!
 //! ```text
-//! append of a membership, before it is sent to anybody  -> not known to be alone
-//! that entry and all before it applied and published    -> the only member, if the applied
-//!                                                          membership has no other
+//! a membership is appended, before it is replicated   -> not known to be single
+//! that entry and all before it applied and published  -> single, if the applied
+//!                                                        membership has no other member
 //! ```
 //!
-//! So while a member counts as alone, every membership in its log is applied, and none names
-//! another member, learners included. A member that is added later is sent nothing before its entry
-//! is appended here. A member that was removed has acknowledged only entries before the one that
-//! removed it, and those are applied. openraft's own view of the membership proves nothing, since
-//! openraft publishes it after the entries were sent.
+//! So while a member counts as single, every membership in its log is applied, and the current one
+//! names no other member, learners included. A member added later is sent nothing before its entry
+//! is appended here. A removed member has acknowledged only entries before its removal, and those
+//! are applied. openraft's own view of the membership is insufficient, since it is published after
+//! the entries are sent.
 
 use super::types::Membership;
 use crate::types::LogPosition;
@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The record; the module's comment says when it changes.
+/// The tracker; see the module comment for its transitions.
 #[derive(Debug, Default)]
 pub struct SoleMember {
     /// Id of the only member; 0 if there are others, or if that isn't known.
@@ -40,8 +40,7 @@ pub struct SoleMember {
 pub type Voters = Vec<BTreeSet<u64>>;
 
 impl SoleMember {
-    /// The record of a log that ends at `last`. The entries that aren't applied yet may
-    /// hold a membership.
+    /// The tracker for a log that ends at `last`. Its unapplied entries may hold a membership.
     pub(super) fn new(last: Option<LogPosition>) -> Self {
         Self { open: AtomicBool::new(true), until: Mutex::new(last.map_or(0, |last| last.index)), ..Self::default() }
     }

@@ -1,5 +1,5 @@
-//! openraft's state machine on top of [`State`]: it applies batches of entries, hands out snapshots
-//! at a pinned revision, and installs received ones.
+//! The Raft state machine: openraft's `RaftStateMachine` on [`State`]. It applies batches of
+//! entries, provides snapshots at a pinned revision, and installs received ones.
 
 use super::sole::SoleMember;
 use super::types::{
@@ -28,13 +28,13 @@ use std::sync::{Arc, Weak};
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Transferred>;
 
-/// How many entries are applied at most before readers see them and other tasks may run.
+/// Maximum entries applied before they are published and other tasks may run.
 const BATCH_ENTRIES: usize = 256;
-/// Reading a command of this size may take milliseconds: a transaction of 64 KiB can have five
+/// Decoding a command of this size may take milliseconds: a 64 KiB transaction can have five
 /// thousand operations.
 const LONG_BYTES: usize = 64 << 10;
 
-/// What the last snapshot was taken at. It is handed out again as long as a transfer of it lives.
+/// The last snapshot taken. It is reused while a transfer of it is alive.
 struct Taken {
     meta: SnapshotMeta,
     position: LogPosition,
@@ -57,14 +57,14 @@ impl StateMachine {
         Self { state, engine, sink, taken: Arc::default(), sole }
     }
 
-    /// Tells that a batch is published up to `applied`.
+    /// Reports that a batch is published up to `applied`.
     fn advanced(&self, applied: LogPosition) {
         self.sole.applied(applied, || self.membership().membership().clone());
         self.sink.advanced(applied);
     }
 
-    /// Applies the entry after `last`. Before the first one there is nothing to compare with, but
-    /// then the log begins with it: what isn't applied is never purged.
+    /// Applies the entry after `last`. The very first entry cannot be checked, but it is the start
+    /// of the log, since unapplied entries are never purged.
     pub(super) fn apply_one(
         &self,
         last: Option<LogPosition>,
@@ -96,8 +96,8 @@ impl StateMachine {
                     .map_err(|error| StorageError::UnknownCommand { index: at.index, detail: error.to_string() })?,
             ),
         };
-        // A proposal counts only in the term that it names. In another term it was meant for
-        // another leader and counts as never made; its proposer has had no answer.
+        // A proposal is valid only in the term that it names. In another term it was meant for
+        // another leader and is a no-op; its proposer has had no response.
         let proposal = proposal.filter(|proposal| proposal.term == 0 || proposal.term == at.term);
         let membership = payload.membership.as_ref().map(membership_to_state);
         let result = if proposal.as_ref().is_some_and(heavy) {
@@ -123,7 +123,7 @@ impl StateMachine {
         }
         match receiver.finish()? {
             Transferred::Received(received) => Ok(received),
-            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("a receiver gave something to send".into())),
+            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
         }
     }
 
@@ -141,8 +141,8 @@ impl StateMachine {
         StoredMembership::new(at, membership)
     }
 
-    /// The state as it is now. To be called through openraft, between two entries: then everything
-    /// in it is of one moment.
+    /// Pins the current state. Call it through openraft, between two entries, so that the result is
+    /// consistent.
     pub fn moment(&self) -> Moment {
         let (store, applied) = (self.state.store(), self.state.applied());
         let pin = store.pin();
@@ -173,7 +173,7 @@ impl StateMachine {
     }
 }
 
-/// Whether a command may take long to apply. Consensus must not wait behind it on the same thread.
+/// Whether a command may be slow to apply. It must not block Raft's tasks on the same thread.
 fn heavy(proposal: &Proposal) -> bool {
     fn wide(txn: &Txn) -> bool {
         txn.success.len() + txn.failure.len() > 32
@@ -193,16 +193,16 @@ fn heavy(proposal: &Proposal) -> bool {
     }
 }
 
-/// Does long work on the current thread, while the runtime moves the other tasks of this thread
-/// to another one.
+/// Runs blocking work on the current thread, while the runtime moves this thread's other tasks
+/// elsewhere.
 pub fn aside<T>(work: impl FnOnce() -> T) -> T {
     let many =
         tokio::runtime::Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread);
     if many { tokio::task::block_in_place(work) } else { work() }
 }
 
-/// Makes the state durable that was applied when the builder was made. Further entries are
-/// applied meanwhile.
+/// Makes the state durable up to the position applied when the builder was created. Apply continues
+/// meanwhile.
 pub struct Builder {
     log: Arc<StateLog>,
     engine: Engine,
@@ -212,8 +212,8 @@ pub struct Builder {
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Transferred;
 
-    /// After it returns, the log may be purged up to the snapshot's position; if nothing was
-    /// applied, none of it. An error would end openraft.
+    /// After it returns, the log may be purged up to the snapshot's position, or not at all if
+    /// nothing was applied. An error would stop openraft.
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (measures, whole) = (self.engine.measures(), Stopwatch::start());
         self.log.hand_over();
@@ -241,7 +241,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let (mut next, mut last) = (entries.next().await, self.state.applied());
         while let Some(first) = next.take() {
-            // If the disk is slow or hangs, only the applying of entries waits here.
+            // Backpressure: a slow or hung disk blocks only apply.
             self.engine.queue_space().await;
             let mut applied = self.apply_one(last, first?)?;
             // Further entries that are ready join the batch.
@@ -277,14 +277,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let _installing = measures.installing.begin();
         let received = match data {
             Transferred::Received(received) => received,
-            // This snapshot was handed over inside this process instead of being received. It is
-            // installed in the same way.
+            // An in-process snapshot, installed like a received one.
             Transferred::Outgoing(outgoing) => aside(|| self.transfer(outgoing))?,
             Transferred::Local => return Err(io::Error::other("our own state can't be installed")),
         };
         let last = meta.last_log_id.as_ref().map(position);
         if last.unwrap_or_default() != received.position {
-            return Err(io::Error::other(format!("the snapshot reaches {:?}, its announcement said {last:?}", received.position)));
+            return Err(io::Error::other(format!("the snapshot ends at {:?}, but its metadata has {last:?}", received.position)));
         }
         let Received { incoming, parts, position: at } = *received;
         // Frames of the old state must not be queued after the switch, for they would become part
@@ -301,8 +300,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    /// openraft also calls this at a start, when it has applied log again, and takes the position
-    /// for durable: it may purge the log up to there.
+    /// openraft also calls this at startup after reapplying the log. It treats the position as
+    /// durable, and may purge the log up to it.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         // The writer thread gets these frames before any purge.
         self.state.hand_over();

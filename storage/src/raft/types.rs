@@ -1,6 +1,6 @@
-//! The type configuration of openraft. Each term has a single leader, a node is its peer URLs, and
-//! one entry may carry both a command and a membership, so that a member record changes together
-//! with the voters.
+//! openraft's type configuration. Each term has a single leader, a node is its peer URLs, and an
+//! entry may carry both a command and a membership, so that a member record changes atomically with
+//! the voters.
 
 use super::responder::Responder;
 use crate::command::{Encoded, state};

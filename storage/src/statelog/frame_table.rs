@@ -1,4 +1,5 @@
-//! The table of frames: which frame holds which revisions, and how much of each frame is dead.
+//! The frame index: which frame holds which revisions, and how much of each is garbage. A record is
+//! *dead* once compaction has hidden it; a delta is *obsolete* once a newer image exists.
 
 mod self_check;
 
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 /// The map of dead puts may keep this capacity when it gets emptier.
 const DEAD_KEPT: usize = 64 << 10;
 
-/// What is known of a frame without reading it.
+/// A frame's metadata, available without reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameInfo {
     /// The engine's id of the frame.
@@ -33,12 +34,12 @@ pub struct FrameInfo {
 }
 
 impl FrameInfo {
-    /// Whether a newer image has made all of its deltas void.
+    /// Whether a newer image has made all its deltas obsolete.
     pub(super) fn void(&self, image: Option<u64>) -> bool {
         self.last_delta < image
     }
 
-    /// Bytes of dead records, which are an estimate, and of void deltas.
+    /// Estimated bytes of dead records, plus the bytes of obsolete deltas.
     pub(super) fn dead_bytes(&self, image: Option<u64>) -> usize {
         let of_records = self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0) * self.dead;
         of_records + if self.void(image) { self.delta_bytes } else { 0 }
@@ -53,11 +54,11 @@ pub struct FrameTable {
     revisions: BTreeMap<i64, u64>,
     /// Bytes of all frames.
     bytes: u64,
-    /// Log index of the newest image that was handed over to the engine. Older deltas are void.
+    /// Log index of the newest image flushed to the engine. Older deltas are obsolete.
     pub(super) image: Option<u64>,
-    /// Bytes of the deltas that were handed over since that image, the image included.
+    /// Bytes of the deltas flushed since that image, including it.
     valid: usize,
-    /// Bytes of the deltas that have become void since the last sweep began.
+    /// Bytes of the deltas that became obsolete since the last GC cycle began.
     void: usize,
     /// Number of dead puts that are still on disk, by the hash of their key. While there are any, a
     /// tombstone of that key must stay.
@@ -79,8 +80,7 @@ impl FrameTable {
         }
     }
 
-    /// Counts the deltas of a frame that was just handed over; `image` is the log index of the
-    /// newest image in it.
+    /// Counts the deltas of a newly flushed frame; `image` is the log index of its newest image.
     pub(super) fn count_deltas(&mut self, bytes: usize, image: Option<u64>) {
         if image > self.image {
             self.image = image;
@@ -96,12 +96,12 @@ impl FrameTable {
         (self.void, self.valid) = (of(true), of(false));
     }
 
-    /// Bytes of the deltas that have become void since the last sweep began.
+    /// Bytes of the deltas that became obsolete since the last GC cycle began.
     pub(super) fn void_bytes(&self) -> usize {
         self.void
     }
 
-    /// Starts the count of void bytes anew, when a sweep begins.
+    /// Resets the count of obsolete bytes at the start of a GC cycle.
     pub(super) fn forget_void(&mut self) {
         self.void = 0;
     }
@@ -138,7 +138,7 @@ impl FrameTable {
         self.frames.range(index..).next().map(|(_, info)| *info)
     }
 
-    /// Whether this is the last frame, which says up to where the log is applied.
+    /// Whether this is the last frame, which records the applied position.
     pub fn is_last(&self, info: &FrameInfo) -> bool {
         self.frames.last_key_value().is_some_and(|(index, _)| *index == info.span.first.index)
     }
@@ -185,8 +185,8 @@ impl FrameTable {
         record.tombstone && self.dead_puts.contains_key(&key_hash(&record.kv.key))
     }
 
-    /// Bytes of all frames, without what is dead in the last one: no sweep rewrites that. The cost
-    /// doesn't grow with the frames.
+    /// Bytes of all frames, excluding the garbage in the last one, which GC never rewrites. The
+    /// cost does not grow with the number of frames.
     pub fn held_bytes(&self) -> u64 {
         let last = self.frames.last_key_value().map_or(0, |(_, last)| last.dead_bytes(self.image));
         self.bytes.saturating_sub(last as u64)

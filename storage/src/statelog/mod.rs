@@ -1,10 +1,10 @@
-//! The log of the state: units (a unit is everything that one log entry changed) packed
-//! into frames, a table that finds the frame of a revision, and the paced compaction of
-//! half-dead frames.
+//! Log-structured storage of the state machine. A *unit* holds all changes of one log entry:
+//! key-value *records*, and *deltas* for everything else. Units are packed into frames, a table
+//! maps revisions to frames, and incremental garbage collection (GC) rewrites mostly dead frames.
 //!
-//! Units gather in an open buffer, which readers see too. When a unit fills the buffer, the buffer
-//! becomes a frame and goes to the engine. Nothing in the buffer is durable: after a crash the
-//! entries since the last frame are applied again from the Raft log.
+//! Units accumulate in a write buffer, the *open frame*, which readers also see. A full buffer is
+//! flushed to the engine as a frame. The buffer is not durable: after a crash the entries since the
+//! last frame are reapplied from the Raft log.
 
 mod frame_table;
 pub(crate) mod open;
@@ -31,14 +31,14 @@ use open::Open;
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 
-/// When the buffer has this many bytes at the end of a unit, the frame is closed. The rest leaves
-/// room for that last unit and the frame's header.
+/// The frame is closed once a unit ends at or beyond this size. The remainder allows for that last
+/// unit and the frame's header.
 const FULL_BYTES: usize = FRAME_BYTES_MAX - 4096;
 
 /// How many dead records are counted per lock hold.
 const COUNTED_AT_ONCE: usize = 256;
 
-/// The store of frames: the engine, or a fake in tests. [`Engine`] says what each call promises.
+/// The frame store: the engine, or a fake in tests. [`Engine`] documents each call's guarantees.
 pub trait Frames: Send + Sync {
     /// Queues a frame.
     fn put_state(&self, frame: StateFrame) -> FrameId;
@@ -47,7 +47,7 @@ pub trait Frames: Send + Sync {
     fn replace_state(&self, new: Option<StateFrame>, old: Vec<FrameId>) -> Option<FrameId>;
     /// The body of a frame; `None` if it was replaced meanwhile.
     fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError>;
-    /// Waits until there is room for more frames. No lock that consensus needs may be held.
+    /// Blocks until the queue can take more frames. Hold no lock that Raft needs.
     fn wait_for_queue(&self) {}
 }
 
@@ -66,14 +66,14 @@ impl Frames for Engine {
     }
 }
 
-/// The log of the state. Entries are applied by one writer; there are many readers. Locks are taken
-/// in the order `sweep`, `open`, `table`. Nobody may wait for the disk with `open` or `table`
-/// locked, because a leader whose disk hangs must go on sending heartbeats.
+/// The state log, with one writer (apply) and many readers. The lock order is `gc`, `open`,
+/// `table`. Never wait for the disk while holding `open` or `table`: a leader with a hung disk must
+/// keep sending heartbeats.
 pub struct StateLog {
     frames: Arc<dyn Frames>,
     open: Mutex<Open>,
-    /// Position of the last ended unit. It has a lock of its own, because it is read often, by
-    /// every check of whether this member leads.
+    /// Position of the last finished unit. It has its own lock because every leadership check reads
+    /// it.
     applied: Mutex<Option<LogPosition>>,
     table: RwLock<FrameTable>,
     sweep: Mutex<sweep::Sweep>,
@@ -137,7 +137,7 @@ impl StateLog {
         self.open.lock().delta(delta);
     }
 
-    /// Ends the unit, if one is open, and hands the buffer to the engine if it is full.
+    /// Ends the unit, if one is open, and flushes the buffer if it is full.
     pub fn end(&self) {
         let mut open = self.open.lock();
         if !open.in_unit() {
@@ -150,7 +150,7 @@ impl StateLog {
         }
     }
 
-    /// Hands the open buffer to the engine. After a subsequent `Engine::sync` everything applied so
+    /// Flushes the buffer to the engine. After a subsequent `Engine::sync` everything applied so
     /// far is durable.
     pub fn hand_over(&self) {
         self.hand_over_open(&mut self.open.lock());
@@ -171,9 +171,9 @@ impl StateLog {
         open.clear();
     }
 
-    /// Hands the open buffer to the engine and returns true, unless a unit is being written: then
-    /// it returns false. After true, records that are dead by now may be erased, because whatever
-    /// killed them goes to disk first.
+    /// Flushes the buffer and returns true, or returns false while a unit is being written. After
+    /// true, the records that are dead by then may be erased, because the changes that superseded
+    /// them reach the disk first.
     pub(crate) fn settle(&self) -> bool {
         let mut open = self.open.lock();
         let settled = !open.in_unit();
@@ -183,9 +183,9 @@ impl StateLog {
         settled
     }
 
-    /// Ends all writing, because the engine is about to switch to another state, and frames of this
-    /// one would be read as part of that. It waits for a running step of the sweep. From now on the
-    /// frames of this state may be gone.
+    /// Stops all writes before the engine switches to another state, in which this one's frames
+    /// would be misread. It waits for a running GC step. Afterwards this state's frames may be
+    /// gone.
     pub(crate) fn retire(&self) {
         let mut sweep = self.sweep.lock();
         sweep.retired = true;
@@ -228,15 +228,15 @@ impl StateLog {
         }
     }
 
-    /// Both sizes at one moment. Asked for one after the other, with a write in between, more might
-    /// be in use than there is.
+    /// Both sizes, read atomically. Separate reads with a write in between could show more in use
+    /// than the total.
     pub fn sizes(&self) -> Sizes {
         let open = self.open.lock().live_bytes() as u64;
         let table = self.table.read();
         Sizes { held: open + table.held_bytes(), live: open + table.live_bytes() }
     }
 
-    /// Bytes of all records that are on disk or on their way there, which etcd calls the db size.
+    /// Bytes of all records on disk or queued for it, which etcd calls the db size.
     pub fn held_bytes(&self) -> u64 {
         let open = self.open.lock().live_bytes() as u64;
         open + self.table.read().held_bytes()

@@ -1,4 +1,4 @@
-//! The open frame: units that aren't handed over yet, with an index of their records.
+//! The write buffer (*open frame*): units not yet flushed, with an index of their records.
 
 use super::recovery::is_image;
 use super::unit::{Lying, Skim, encode_delta, encode_head, encode_record};
@@ -11,7 +11,7 @@ use bytes::Bytes;
 const BODY_KEPT: usize = 4 * super::FULL_BYTES;
 const PLACES_KEPT: usize = 8 << 10;
 
-/// Where a record lies in a buffer.
+/// The location of a record in a buffer.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     revision: Revision,
@@ -19,7 +19,7 @@ struct Place {
     len: usize,
 }
 
-/// What the table of frames needs to know about a frame that is handed over.
+/// The frame table's metadata for a flushed frame.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Summary {
     pub records: usize,
@@ -29,7 +29,7 @@ pub struct Summary {
     pub image: Option<u64>,
 }
 
-/// A unit that is being written: its changes, without the head that says how many there are.
+/// A unit being written: its changes, without the header that counts them.
 #[derive(Default)]
 struct Unit {
     position: LogPosition,
@@ -50,7 +50,7 @@ pub struct Open {
     unit: Unit,
     in_unit: bool,
     applied: Option<LogPosition>,
-    /// Another state has replaced this one, so nothing may be handed over any more.
+    /// A snapshot has replaced this state, so nothing may be flushed.
     pub(super) retired: bool,
 }
 

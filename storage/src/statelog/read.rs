@@ -1,7 +1,8 @@
-//! Reads records by revision or in order, from the open frame and from those on disk.
+//! The read path: point lookups by revision and ordered scans, over the open frame and the frames
+//! on disk.
 //!
-//! A read keeps little more in memory than the records it returns. A frame has 64 KiB, and a reader
-//! that wants one small record of each of a thousand frames must not hold them all. So records are
+//! A read retains little more memory than the records it returns. A frame has 64 KiB, and a reader
+//! of one small record from each of a thousand frames must not keep them all alive. So records are
 //! copied out of their frame, unless they make up most of it.
 
 use super::StateLog;
@@ -16,15 +17,15 @@ use bytes::Bytes;
 /// applied meanwhile.
 const SOUGHT_AT_ONCE: usize = 256;
 
-/// The records that were found in one body, each with the index of its revision in the question.
+/// The records found in one body, each with the index of its revision in the request.
 type Found<'b> = [(usize, Lying<'b>)];
 
-/// What came of a question.
+/// The outcome of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Visited {
-    /// False if the reader broke off.
+    /// False if the caller cancelled it.
     pub is_whole: bool,
-    /// A record that isn't there any more, if there is one.
+    /// A requested revision that was not found, if any.
     pub lost: Option<Revision>,
 }
 
@@ -37,14 +38,14 @@ impl StateLog {
         Ok(records)
     }
 
-    /// Passes the records of exactly these revisions to `see`, in any order, each with its index in
-    /// `revisions`, and keeps nothing of them. Records that were compacted are left out.
+    /// Passes the records of exactly these revisions to `visit` in any order, each with its index
+    /// in `revisions`, without retaining them. Compacted records are skipped.
     pub fn visit(&self, revisions: &[Revision], see: &mut dyn FnMut(usize, &Lying<'_>)) -> Result<(), StorageError> {
         self.visit_while(numbered(revisions), see, &mut || true).map(drop)
     }
 
-    /// Passes the records of these revisions to `see`, each with the number beside its revision. It
-    /// asks before each frame whether to go on, while nothing is locked.
+    /// Passes the records of these revisions to `visit`, each with its paired number.
+    /// `should_continue` is called before each frame, with no lock held.
     pub fn visit_while(
         &self,
         wanted: Vec<(Revision, usize)>,
@@ -54,8 +55,8 @@ impl StateLog {
         self.find(wanted, &mut |_, found| found.iter().for_each(|(place, record)| see(*place, record)), goes_on)
     }
 
-    /// Passes all wanted records of a frame to `see` at once, together with the frame's body if
-    /// that can be shared.
+    /// Passes all wanted records of a frame to `visit` at once, with the frame's body if it can be
+    /// shared.
     fn find(
         &self,
         mut wanted: Vec<(Revision, usize)>,
@@ -106,13 +107,12 @@ impl StateLog {
                     }
                 }
             }
-            // The lock is released here, because `see` may wait for other locks.
+            // The lock is released first, because `visit` may take other locks.
             see(None, &records.iter().map(|(place, record)| (*place, Lying::of(record))).collect::<Vec<_>>());
         }
     }
 
-    /// The frame that `choose` names, with its body. If the frame is replaced in between,
-    /// it looks again.
+    /// The frame that `choose` selects, with its body. Retries if the frame is replaced in between.
     fn body_of(&self, choose: impl Fn(&FrameTable) -> Option<FrameInfo>) -> Result<Option<(FrameInfo, Bytes)>, StorageError> {
         let mut missed = None;
         loop {
@@ -121,29 +121,28 @@ impl StateLog {
                 return Ok(Some((info, body)));
             }
             if missed == Some(info.id) {
-                // The sweep has replaced the frame and is about to update the table; taking
-                // its lock waits for that. If the table still names the frame afterwards,
-                // the frame is lost.
+                // GC has replaced the frame and is about to update the table; taking its lock waits
+                // for that. If the table still lists the frame afterwards, the frame is lost.
                 if self.sweep.lock().retired {
                     return Err(StorageError::Replaced);
                 }
                 if choose(&self.table.read()).is_some_and(|again| again.id == info.id) {
-                    return Err(damaged(info.id, "it is gone"));
+                    return Err(damaged(info.id, "it is missing"));
                 }
             }
             missed = Some(info.id);
         }
     }
 
-    /// All records with `from <= revision.main <= to` in order, the open frame included. It stops
+    /// All records with `from <= revision.main <= to` in order, including the open frame. It stops
     /// after about `bytes_max`, but never within a main revision, and returns the main revision to
-    /// go on from (`to + 1` at the end). Each record may keep its whole frame in memory, so this is
-    /// for callers that soon drop all of them.
+    /// resume from (`to + 1` at the end). Each record may keep its whole frame alive, so callers
+    /// should drop them soon.
     pub fn history(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
         self.gather(from, to, bytes_max, |body, record| record.record(|part| body.slice_ref(part)))
     }
 
-    /// Returns the same records, each in memory of its own, for callers that keep a few of them.
+    /// Like [`Self::history`], but copies each record, for callers that keep a few.
     pub fn history_apart(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
         self.gather(from, to, bytes_max, |_, record| apart(record))
     }
@@ -167,10 +166,10 @@ impl StateLog {
         Ok((records, next))
     }
 
-    /// Passes the records with `from <= revision.main <= to` to `see` in order, with the body that
-    /// they lie in, until it returns false. Returns the main revision of the record that it didn't
-    /// take, or `to + 1`. Records of the open frame have no body, and no entry can be applied while
-    /// they are seen.
+    /// Passes the records with `from <= revision.main <= to` to `visit` in order, with their
+    /// frame's body, until it returns false. Returns the main revision of the declined record, or
+    /// `to + 1`. Records of the open frame have no body, and apply is blocked while they are
+    /// visited.
     pub fn walk(&self, from: i64, to: i64, mut see: impl FnMut(Option<&Bytes>, &Lying<'_>) -> bool) -> Result<i64, StorageError> {
         // No record is below revision 1, so `next` is at least 1: where nothing was ever written,
         // the last revision on disk counts as 0 and must lie below `next`.
@@ -206,11 +205,10 @@ fn numbered(revisions: &[Revision]) -> Vec<(Revision, usize)> {
 }
 
 fn contradiction(info: &FrameInfo) -> StorageError {
-    damaged(info.id, "its units contradict themselves")
+    damaged(info.id, "its units are malformed")
 }
 
-/// Finds the `wanted` revisions, which are sorted, in a body; `None` if the body
-/// contradicts itself.
+/// Finds the sorted `wanted` revisions in a body; `None` if the body is malformed.
 fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, Lying<'b>)>> {
     let (mut wanted, mut found) = (wanted.iter().peekable(), Vec::new());
     for record in Skim::new(body) {
@@ -227,8 +225,8 @@ fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, 
     Some(found)
 }
 
-/// Puts the records found in a body into their places in `records`. They share the body if that is
-/// possible and they are at least half of it, and else one common copy.
+/// Stores the found records at their indexes in `records`. They share the body if possible and if
+/// they make up at least half of it; otherwise they share one copy.
 fn take_out(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Record>]) {
     let bytes: usize = found.iter().map(|(_, record)| record.bytes()).sum();
     if let Some(body) = body.filter(|body| bytes >= body.len() / 2) {
@@ -244,7 +242,7 @@ fn take_out(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Recor
     found.iter().for_each(|(place, record)| records[*place] = Some(record.record(|part| copy.split_to(part.len()))));
 }
 
-/// Copies a record into memory of its own.
+/// Copies a record into its own allocation.
 fn apart(record: &Lying<'_>) -> Record {
     let mut copy = Bytes::from([record.key, record.value].concat());
     record.record(|part| copy.split_to(part.len()))

@@ -1,4 +1,4 @@
-//! Rebuilds the table of frames and collects the deltas when a store is opened.
+//! State recovery: rebuilds the frame table and collects the deltas when a store is opened.
 
 use super::frame_table::{FrameInfo, FrameTable};
 use super::unit::{Change, Units};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use std::path::PathBuf;
 
-/// Collects the frames that `Engine::open` shows, in any order. It passes each key-value record to
+/// Collects the frames from `Engine::open`, in any order. It passes each key-value record to
 /// `on_record` at once. Deltas are kept, and `finish` returns them sorted by log index, from the
 /// newest image on.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub struct Recovery {
 /// The result: the applied position, the deltas in order, and the table of frames.
 pub type Recovered = (Option<LogPosition>, Vec<(LogPosition, Delta)>, FrameTable);
 
-/// The error for a frame whose content is impossible.
+/// The error for a corrupt frame.
 pub(super) fn damaged(id: FrameId, detail: &str) -> StorageError {
     StorageError::Damaged { path: PathBuf::from("db"), what: format!("state frame {}", id.0), detail: detail.to_string() }
 }
@@ -61,7 +61,7 @@ impl Recovery {
             }
         }
         if units.broken() {
-            return Err(damaged(id, "its units contradict themselves"));
+            return Err(damaged(id, "its units are malformed"));
         }
         // Records of a snapshot or an import have positions of their own, all below its image's.
         self.applied = self.applied.max(Some(span.last));
@@ -69,8 +69,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Keeps a delta, unless a newer image makes it void. Void deltas are dropped at once, because
-    /// there may be many images, and large ones.
+    /// Keeps a delta unless a newer image supersedes it. Obsolete deltas are dropped at once, since
+    /// there may be many large images.
     fn delta(&mut self, position: LogPosition, offset: usize, bytes: &Bytes) {
         let at = (position.index, offset);
         if Some(at) < self.image {
@@ -101,13 +101,13 @@ impl Recovery {
     }
 }
 
-/// Whether a delta is an image, which makes all deltas before it void.
+/// Whether a delta is an image, which supersedes all earlier deltas.
 pub(super) fn is_image(delta: &Delta) -> bool {
     matches!(delta.delta, Some(delta::Delta::Image(_)))
 }
 
-/// Whether an encoded delta is an image. The message holds a single field, so its first byte tells
-/// the number and type of that field.
+/// Whether an encoded delta is an image. The message has a single field, so its first byte is that
+/// field's tag.
 fn holds_image(bytes: &[u8]) -> bool {
     const IMAGE: u8 = (1 << 3) | 2;
     bytes.first() == Some(&IMAGE)

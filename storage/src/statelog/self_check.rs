@@ -1,5 +1,5 @@
-//! What the state log answers when the store checks itself. No compaction may run meanwhile, since
-//! only compaction changes existing frames.
+//! The state log's part of the background consistency check. Compaction, which alone changes
+//! existing frames, must not run concurrently.
 
 use super::frame_table::Totals;
 use super::unit::{Change, Units};
@@ -20,13 +20,13 @@ impl StateLog {
     /// after the last one.
     pub(crate) fn frame_from(&self, index: u64) -> Result<Option<(FrameInfo, Vec<Record>)>, StorageError> {
         let Some(info) = self.table.read().from_index(index) else { return Ok(None) };
-        let body = self.frames.read_state(info.id)?.ok_or_else(|| recovery::damaged(info.id, "it is gone"))?;
+        let body = self.frames.read_state(info.id)?.ok_or_else(|| recovery::damaged(info.id, "it is missing"))?;
         let bytes = body.len();
         let mut units = Units::new(body);
         let record = |change| if let Change::Record(record) = change { Some(record) } else { None };
         let records: Vec<Record> = units.by_ref().filter_map(|located| record(located.change)).collect();
         if units.broken() || bytes != info.bytes || records.len() != info.records {
-            return Err(recovery::damaged(info.id, "it doesn't hold what it did"));
+            return Err(recovery::damaged(info.id, "its content does not match the frame table"));
         }
         let within = |record: &Record| (info.span.first_revision..=info.span.last_revision).contains(&record.revision.main);
         if records.iter().all(within) && records.is_sorted_by(|a, b| a.revision < b.revision) {
@@ -35,7 +35,7 @@ impl StateLog {
         Err(recovery::damaged(info.id, "its records are out of order"))
     }
 
-    /// Number of records that aren't dead, for a log that nobody writes to yet.
+    /// Number of live records, for a log that has no writer yet.
     pub(crate) fn alive(&self) -> usize {
         let frames = self.table.read();
         std::iter::successors(frames.from_index(0), |info| frames.from_index(info.span.first.index + 1))
@@ -43,8 +43,8 @@ impl StateLog {
             .sum()
     }
 
-    /// Number of records that aren't dead, and what `others` counts at the same moment; `None` if
-    /// an entry is just being applied. The error names what is wrong in the table of frames.
+    /// Number of live records, and the count from `others` at the same instant; `None` while an
+    /// entry is being applied. The error describes an inconsistency in the frame table.
     pub(crate) fn count_alive(&self, others: impl FnOnce() -> usize) -> Result<Option<(usize, usize)>, String> {
         let mut totals = Totals::default();
         while !self.table.read().check_next(&mut totals, COUNTED_AT_ONCE)? {}
@@ -52,8 +52,7 @@ impl StateLog {
         if open.in_unit() {
             return Ok(None);
         }
-        // This adds the frames that were handed over since the loop. With `open` locked there
-        // can be no more.
+        // Adds the frames flushed since the loop. With `open` locked there can be no more.
         self.table.read().check_next(&mut totals, usize::MAX)?;
         Ok(Some((totals.records - totals.dead + open.alive(), others())))
     }

@@ -1,13 +1,13 @@
-//! The sweep is the paced compaction of frames: frames that are completely dead are freed, and
-//! neighbours that are half dead or small are rewritten as one. A sweep follows each compaction. It
-//! also follows an image that makes many deltas void, because leases may live and change where
-//! nobody writes keys or compacts.
+//! Incremental garbage collection (GC) of frames: fully dead frames are freed, and adjacent
+//! half-dead or small frames are merged. A GC cycle follows each compaction. It also follows an
+//! image that makes many deltas obsolete, since leases can churn without any key writes or
+//! compactions.
 //!
-//! Two rules make a crash harmless. First, the change that killed a record is handed to the engine
-//! before the record is erased (`StateLog::settle`). Second, a dead tombstone is erased only after
-//! all dead puts of its key: a put that outlived its tombstone would reappear at the next start.
-//! Deltas are void once a newer image was handed over, so by the first rule that image is on disk
-//! before they are erased.
+//! Two rules make it crash-safe. First, the change that superseded a record is flushed to the
+//! engine before the record is erased (`StateLog::try_flush`). Second, a dead tombstone is erased
+//! only after all dead puts of its key: a put that outlived its tombstone would be resurrected at
+//! the next start. Deltas become obsolete only once a newer image is flushed, so by the first rule
+//! that image is on disk before they are erased.
 
 use super::frame_table::{FrameInfo, FrameTable, key_hash};
 use super::recovery::damaged;
@@ -21,27 +21,27 @@ use parking_lot::RwLock;
 
 /// Frames below this size are merged with their neighbours.
 const SMALL_BYTES: usize = 16 << 10;
-/// How many frames one step looks at.
+/// Maximum frames examined per step.
 const LOOKS_PER_STEP: usize = 256;
 /// How many frames one step merges at most.
 const MERGES_PER_STEP: usize = 16;
 /// A step reads no further frame when it would exceed this many bytes.
 const READ_PER_STEP: usize = 1 << 20;
-/// A frame is rewritten when more than one of so many records in it are dead.
+/// A frame is rewritten when more than 1/N of it is garbage.
 const SHARE: usize = 2;
-/// In a thorough sweep a frame is rewritten when more than one of so many records in it are dead.
+/// The same for a thorough cycle.
 const THOROUGH_SHARE: usize = 16;
-/// This many bytes of void deltas justify a sweep although nothing was compacted.
+/// This many bytes of obsolete deltas trigger a cycle without a compaction.
 const VOID_BYTES: usize = 1 << 20;
 
-/// The progress of the sweep.
+/// The progress of GC.
 #[derive(Debug, Default)]
 pub struct Sweep {
-    /// Log index at which the next step goes on; 0 between two sweeps.
+    /// Log index at which the next step resumes; 0 between cycles.
     next: u64,
-    /// The next sweep shall be thorough.
+    /// A thorough cycle is requested.
     wanted: bool,
-    /// This sweep rewrites frames of which little is dead, too.
+    /// This cycle also rewrites frames with little garbage.
     thorough: bool,
     /// Another state has replaced this one, so its frames must not be touched any more.
     pub(super) retired: bool,
@@ -63,7 +63,7 @@ struct Merged {
 }
 
 impl FrameInfo {
-    /// Whether more than one in `share` is dead, of the records or of the bytes.
+    /// Whether more than 1/`divisor` of the records or of the bytes is dead.
     fn is_dead(&self, image: Option<u64>, share: usize) -> bool {
         self.dead * share > self.records || self.dead_bytes(image) * share > self.bytes
     }
@@ -73,14 +73,14 @@ impl FrameInfo {
     }
 
     fn worth(&self, image: Option<u64>, thorough: bool) -> bool {
-        // What had to stay the last time is dead, but would stay again.
+        // Tombstones kept by the last rewrite are dead, but would be kept again.
         let all_held = self.dead == self.held;
         let share = if thorough && !all_held { THOROUGH_SHARE } else { SHARE };
         self.is_dead(image, share) || self.needless(image)
     }
 
-    /// Whether nothing in the frame counts. This is known without reading it, since a frame without
-    /// records has no dead puts to be subtracted from the table.
+    /// Whether the frame can be freed without reading it: it is all garbage and has no records, so
+    /// no dead puts need subtracting from the table.
     fn hollow(&self, image: Option<u64>) -> bool {
         self.records == 0 && self.needless(image)
     }
@@ -94,9 +94,9 @@ impl FrameInfo {
 }
 
 impl StateLog {
-    /// Does one paced step, which rewrites or frees a few frames in revision order. `alive(record)`
-    /// asks the index whether a record must stay. Returns false when nothing is left to do; the
-    /// next call then starts a new sweep. `settle` must be called once before each sweep.
+    /// Runs one GC step, which rewrites or frees a few frames in revision order. `alive(record)`
+    /// checks in the index whether a record must stay. Returns false at the end of the cycle; the
+    /// next call starts a new one. `try_flush` must be called once before each cycle.
     pub fn compact_step(&self, alive: &dyn Fn(&Record) -> bool) -> Result<bool, StorageError> {
         self.frames.wait_for_queue();
         let mut sweep = self.sweep.lock();
@@ -115,20 +115,20 @@ impl StateLog {
         Ok(next.is_some())
     }
 
-    /// Makes the next sweep a thorough one, which comes even if nothing was compacted.
+    /// Requests a thorough cycle, which runs even if nothing was compacted.
     pub fn sweep_thoroughly(&self) {
         self.sweep.lock().wanted = true;
     }
 
-    /// Whether somebody wants a thorough sweep that hasn't begun.
+    /// Whether a thorough cycle is requested and has not started.
     pub fn wants_thorough_sweep(&self) -> bool {
         self.sweep.lock().wanted
     }
 
-    /// Whether there is reason for a sweep although nothing was compacted: enough deltas are void,
-    /// or somebody wants one.
+    /// Whether a cycle is due without a compaction: enough deltas are obsolete, or one was
+    /// requested.
     pub fn wants_sweep(&self) -> bool {
-        // One lock after the other, since others take them in the opposite order.
+        // Take the locks one at a time, since other code nests them in the opposite order.
         let wanted = self.wants_thorough_sweep();
         wanted || self.table.read().void_bytes() >= VOID_BYTES
     }
@@ -142,7 +142,7 @@ impl StateLog {
                 merged.free(info);
                 continue;
             }
-            let body = self.frames.read_state(info.id).and_then(|body| body.ok_or_else(|| damaged(info.id, "it is gone")));
+            let body = self.frames.read_state(info.id).and_then(|body| body.ok_or_else(|| damaged(info.id, "it is missing")));
             if let Err(error) = body.and_then(|body| merged.add(info, body, &self.table, alive)) {
                 // Nothing was erased from disk, so the dead puts are counted again. Otherwise the
                 // next try might erase a tombstone before them.
@@ -173,8 +173,8 @@ impl StateLog {
     }
 }
 
-/// Chooses the next frames to merge from log index `from` on, and says where to go on (`None` at
-/// the end). The last frame is never chosen, because it says up to where the log is applied.
+/// Chooses the next frames to merge from log index `from` on, and returns where to resume (`None`
+/// at the end). The last frame is never chosen, because it records the applied position.
 fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Option<u64>) {
     let mut chosen: Vec<FrameInfo> = Vec::new();
     let (mut bytes, mut read) = (0, 0);
@@ -225,8 +225,8 @@ impl Merged {
         self.old.push(info);
     }
 
-    /// Adds what stays of a frame. It asks `alive` before it locks the table, so that it never
-    /// waits for the index with the table locked.
+    /// Adds the surviving part of a frame. It calls `alive` before locking the table, so it never
+    /// waits for the index under that lock.
     fn add(
         &mut self,
         info: FrameInfo,
@@ -238,7 +238,7 @@ impl Merged {
         let judge = |located: Located| (matches!(&located.change, Change::Record(record) if alive(record)), located);
         let changes: Vec<(bool, Located)> = units.by_ref().map(judge).collect();
         if units.broken() {
-            return Err(damaged(info.id, "its units contradict themselves"));
+            return Err(damaged(info.id, "its units are malformed"));
         }
         let mut table = table.write();
         let mut kept = Kept::default();

@@ -1,4 +1,4 @@
-//! A store of frames in memory, for tests.
+//! An in-memory fake of the frame store, for tests.
 
 use super::Frames;
 use crate::engine::{FrameId, StateFrame};
@@ -18,7 +18,7 @@ pub(crate) struct FakeFrames {
 }
 
 impl FakeFrames {
-    /// All frames, as `Engine::open` would show them.
+    /// All frames, as `Engine::open` would report them.
     pub(crate) fn all(&self) -> Vec<(FrameId, StateFrame)> {
         self.inner.lock().1.iter().rev().map(|(id, frame)| (FrameId(*id), frame.clone())).collect()
     }
@@ -30,7 +30,7 @@ impl FakeFrames {
         inner.1.remove(&id);
     }
 
-    /// Lets one read fail after this many.
+    /// Makes one read fail after this many.
     pub(crate) fn fail_after(&self, reads: usize) {
         *self.fails_after.lock() = Some(self.reads.load(Ordering::Relaxed) + reads);
     }

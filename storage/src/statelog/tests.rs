@@ -1,4 +1,4 @@
-//! Tests of the state log on a store of frames in memory.
+//! Tests of the state log on an in-memory frame store.
 
 use super::testing::FakeFrames;
 use super::*;
@@ -61,7 +61,7 @@ fn what_is_written_is_read_open_handed_over_and_recovered() {
         let read = log.read(&revisions).expect("readable");
         assert!(read.iter().zip(all.iter().rev()).all(|(got, expected)| got.as_ref() == Some(expected)));
     }
-    assert!(log.frame_count() >= 2, "full frames are handed over");
+    assert!(log.frame_count() >= 2, "full frames are flushed");
     assert_eq!(log.read(&[Revision::new(3, 0), Revision::new(2, 2), Revision::new(999, 0)]).expect("readable"), [None, None, None]);
     let (records, next) = log.history(3, 100, usize::MAX).expect("readable");
     assert_eq!((records.len(), next), (97 / 2 * 2 + 2, 101));
@@ -105,7 +105,7 @@ fn deltas_count_from_the_newest_image_on() {
     check(&frames);
     while log.compact_step(&|_| true).expect("sound") {}
     check(&frames);
-    assert_eq!(frames.all().len(), 2, "void deltas are gone, small frames are one, the last stays");
+    assert_eq!(frames.all().len(), 2, "obsolete deltas are gone, small frames are merged, the last stays");
 }
 
 #[test]
@@ -149,11 +149,11 @@ fn a_tombstone_outlives_the_puts_before_it() {
     while log.compact_step(&live).expect("sound") {}
     let (records, _) = recover(&frames);
     let (has_put, has_tombstone) = (records.contains(&put), records.contains(&tombstone));
-    assert!(has_tombstone || !has_put, "the put would rise again");
+    assert!(has_tombstone || !has_put, "the put would be resurrected");
 }
 
-/// Half the records of thousands of frames are dead, and more are written and die while the sweep
-/// goes on. After each step the table of frames is consistent, and all live records are found.
+/// Half the records of thousands of frames are dead, and more are written and superseded between GC
+/// cycles. After each step the frame table is consistent and all live records are found.
 #[test]
 fn thousands_of_frames_hold_through_every_step() {
     let (frames, log) = log();

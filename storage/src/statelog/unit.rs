@@ -1,8 +1,8 @@
-//! The encoding of units. A unit holds everything that one log entry changed, and the body of a
-//! frame is a sequence of units.
+//! Encoding of units. A *unit* holds all changes of one log entry, and a state frame's body is a
+//! sequence of units.
 //!
-//! unit = varint term, varint index, varint number of changes, changes. A change is a tag
-//! byte, followed by
+//! unit = varint term, varint index, varint number of changes, changes. A change is a tag byte,
+//! followed by
 //! - 1 (record): flags (1 = tombstone), varints main, sub, create, version, lease, varint length +
 //!   key, varint length + value;
 //! - 2 (delta): varint length + `rusd.state.Delta`.
@@ -29,7 +29,7 @@ pub enum Change {
     Delta(Bytes),
 }
 
-/// A change of a frame, with the entry it belongs to and its place in the body.
+/// A change in a frame, with its log entry and its location in the body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Located {
     /// Position of the entry.
@@ -42,7 +42,7 @@ pub struct Located {
     pub change: Change,
 }
 
-/// Appends the head of a unit.
+/// Appends the header of a unit.
 pub fn encode_head(out: &mut Vec<u8>, position: LogPosition, changes: u64) {
     encode_varint(position.term, out);
     encode_varint(position.index, out);
@@ -87,7 +87,7 @@ fn sized(input: &mut Bytes) -> Option<Bytes> {
     (len <= input.len()).then(|| input.split_to(len))
 }
 
-/// Decodes one change; `None` if the bytes contradict themselves.
+/// Decodes one change; `None` if it is malformed.
 pub fn decode_change(input: &mut Bytes) -> Option<Change> {
     if !input.has_remaining() {
         return None;
@@ -106,8 +106,8 @@ pub fn decode_change(input: &mut Bytes) -> Option<Change> {
     }
 }
 
-/// A record that still lies in a frame's body and only borrows from it. This makes it cheap to look
-/// at many records when few of them are wanted.
+/// A zero-copy view of a record in a frame's body. It makes scanning many records cheap when few
+/// are wanted.
 #[derive(Clone, Copy, Debug)]
 pub struct Lying<'b> {
     /// The revision of the change.
@@ -127,7 +127,7 @@ pub struct Lying<'b> {
 }
 
 impl<'b> Lying<'b> {
-    /// Borrows from a record that has memory of its own.
+    /// Borrows from an owned record.
     pub fn of(record: &'b Record) -> Self {
         let (Record { revision, tombstone, kv }, lease) = (record, record.kv.lease);
         let (create_revision, version) = (kv.create_revision, kv.version);
@@ -139,7 +139,7 @@ impl<'b> Lying<'b> {
         self.key.len() + self.value.len()
     }
 
-    /// Makes a record of it; `take` turns the borrowed key and value into bytes of their own.
+    /// Converts to an owned record; `take` turns the borrowed key and value into `Bytes`.
     pub fn record(&self, mut take: impl FnMut(&[u8]) -> Bytes) -> Record {
         let (key, value) = (take(self.key), take(self.value));
         let (create_revision, version, lease) = (self.create_revision, self.version, self.lease);
@@ -186,7 +186,7 @@ impl<'b> Skim<'b> {
         Some(*byte)
     }
 
-    /// The next change, where `Some(None)` is a delta; `None` if the bytes contradict themselves.
+    /// The next change, where `Some(None)` is a delta; `None` if it is malformed.
     fn change(&mut self) -> Option<Option<Lying<'b>>> {
         match self.byte()? {
             RECORD => {
@@ -246,12 +246,12 @@ impl Units {
         Self { len: body.len(), body, position: LogPosition::default(), left: 0, broken: false }
     }
 
-    /// Whether the iteration ended because the bytes contradict themselves.
+    /// Whether the iteration stopped at malformed bytes.
     pub fn broken(&self) -> bool {
         self.broken
     }
 
-    /// The next change; `Ok(None)` at the end, `Err` if the bytes contradict themselves.
+    /// The next change; `Ok(None)` at the end, `Err` if it is malformed.
     fn step(&mut self) -> Result<Option<Located>, ()> {
         while self.left == 0 {
             if self.body.is_empty() {

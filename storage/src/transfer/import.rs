@@ -1,5 +1,5 @@
-//! A state that comes from elsewhere, record by record, and becomes that of a new store. It is
-//! taken in like a leader's snapshot.
+//! Bulk loading of an external state into a new store, record by record, through the snapshot
+//! receiver.
 
 use super::{FRAME_BYTES, Received, Receiver, Transferred, garbled};
 use crate::command::state::Image;
@@ -14,7 +14,7 @@ pub struct Import {
     open: Open,
     /// The revision of the newest record.
     last: Option<Revision>,
-    /// How many revisions there were.
+    /// Number of revisions so far.
     units: u64,
 }
 
@@ -43,7 +43,7 @@ impl Import {
         }
         if self.last.is_none_or(|last| last.main < revision.main) {
             self.end_revision(FRAME_BYTES)?;
-            // Each revision counts as an entry; where its own was isn't known.
+            // Each revision gets a synthetic log index; its real one is unknown.
             self.open.begin(LogPosition { term: 0, index: self.units });
             self.units += 1;
         }
@@ -52,11 +52,11 @@ impl Import {
         Ok(())
     }
 
-    /// Ends the state, and makes it durable. It is that at `position`, whose index must be larger
-    /// than the number of revisions. `image` is all but keys and values.
+    /// Finishes the state at `position` and makes it durable. The position's index must be larger
+    /// than the number of revisions. `image` is everything but keys and values.
     ///
     /// # Errors
-    /// The disk fails.
+    /// An I/O error.
     pub(crate) fn finish(mut self, position: LogPosition, image: Image) -> Result<Box<Received>, StorageError> {
         if self.units > position.index {
             return Err(garbled("number of revisions"));
@@ -65,11 +65,11 @@ impl Import {
         (self.receiver.head, self.receiver.done) = (Some((position, image)), true);
         match self.receiver.finish()? {
             Transferred::Received(received) => Ok(received),
-            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("a receiver gave something to send".into())),
+            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
         }
     }
 
-    /// Puts the frame away once it has so many bytes.
+    /// Ends the current unit, and writes the frame if it has at least `at_least` bytes.
     fn end_revision(&mut self, at_least: usize) -> Result<(), StorageError> {
         if self.last.is_some() {
             self.open.end();

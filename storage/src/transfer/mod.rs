@@ -1,23 +1,22 @@
-//! A snapshot in transfer: the state at one applied position, as a sequence of chunks.
+//! Snapshot transfer: streams the state at one applied position as a sequence of chunks.
 //!
-//! | chunk | what |
+//! | chunk | content |
 //! |---|---|
 //! | `1` | head: applied position, checksum and image of everything but keys and values |
-//! | `5` | before the head, the first part of its image, if that is larger than a message |
+//! | `5` | before the head: a leading part of an image that is larger than a message |
 //! | `2` | a state frame with its span: key-value records in revision order |
-//! | `4` | before a frame, the first part of its body, if that is larger than a message |
+//! | `4` | before a frame: a leading part of a body that is larger than a message |
 //! | `3` | end: the number of frames and records |
 //!
-//! The image has revision, leases, members and so on. Only millions of leases make it larger than a
-//! message. An empty chunk `4` says that the sender is still searching.
+//! The *image* holds the revision, leases, members and so on. Only millions of leases make it
+//! larger than a message. An empty chunk `4` is a keepalive while the sender scans.
 //!
-//! The sender pins history, reads it lazily, and leaves out what its compact revision hides. The
-//! receiver fills a Db of its own and rebuilds the state while receiving, so that the install is
-//! only a switch. A transfer that broke is continued by the next one, if the received part can be
-//! the first part of that one (`progress.rs`). The units of the records are numbered as log
-//! entries 0, 1, and so on. Their real entries had other numbers, but every revision took an
-//! entry and entry 0 changes no key, so all these numbers lie below the applied position, where
-//! the image stands.
+//! The sender pins history, reads it lazily, and omits what its compact revision hides. The
+//! receiver fills a staging Db and rebuilds the state as it goes, so that installing is only a
+//! switch. An interrupted transfer is resumed if the received part is a valid prefix of the next
+//! snapshot (`progress.rs`). The records' units get synthetic log indexes 0, 1, and so on. Every
+//! revision took an entry and entry 0 changes no key, so these are all below the applied position,
+//! where the image is stored.
 
 mod import;
 mod moment;
@@ -42,7 +41,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-// What a chunk begins with; the table above says what follows.
+// The first byte of each chunk; see the table above.
 const HEAD: u8 = 1;
 const FRAME: u8 = 2;
 const END: u8 = 3;
@@ -65,8 +64,8 @@ const BODY_BYTES_MAX: usize = 1 << 30;
 pub enum Transferred {
     /// A state to be sent.
     Outgoing(Outgoing),
-    /// Our own durable state, which openraft's snapshot builder returns. Only its position counts;
-    /// it is never sent.
+    /// The local durable state, as returned by the snapshot builder. Only its position matters; it
+    /// is never sent.
     Local,
     /// A state that was received and is ready to be installed.
     Received(Box<Received>),
@@ -87,7 +86,7 @@ pub struct Outgoing {
     records: u64,
     /// Number of units sent, one per revision.
     units: u64,
-    /// Approximate size on a disk in bytes.
+    /// Approximate size on disk in bytes.
     weight: u64,
     ready: VecDeque<StateFrame>,
     /// How many bytes of the image, and later of the first frame in `ready`, were sent.
@@ -121,7 +120,7 @@ impl Outgoing {
         }
     }
 
-    /// Approximate size on a disk in bytes.
+    /// Approximate size on disk in bytes.
     pub fn weight(&self) -> u64 {
         self.weight
     }
@@ -136,8 +135,8 @@ impl Outgoing {
         Hold { _pin: Arc::clone(&self.pin) }
     }
 
-    /// Continues after the part that a receiver has already. Returns false and changes nothing if
-    /// that isn't allowed. To be called before the first chunk.
+    /// Resumes after the part that a receiver already has. Returns false and changes nothing if
+    /// that is not allowed. Call it before the first chunk.
     pub fn resume(&mut self, held: &Progress) -> bool {
         let follows = held.precedes(self.position, self.pin.compact_revision()) && held.revision <= self.pin.revision();
         let may = matches!(self.next, Next::Head) && follows && held.is_plausible();
@@ -180,8 +179,8 @@ impl Outgoing {
                 }
                 Next::Records(from) if from <= self.pin.revision() => {
                     self.fill(from)?;
-                    // Everything that was read was dead. An empty chunk tells the receiver that the
-                    // sender is still searching, so that neither side takes this for a standstill.
+                    // Everything read was dead. Send an empty chunk as a keepalive, so that neither
+                    // side mistakes this for a stall.
                     if self.ready.is_empty() {
                         return Ok(Some(Bytes::from_static(&[FRAME_PART])));
                     }
@@ -200,7 +199,7 @@ impl Outgoing {
         }
     }
 
-    /// The last or only part of the image, behind the checksum of the whole image.
+    /// The last or only part of the image, preceded by the checksum of the whole image.
     fn head(&self) -> Bytes {
         let mut chunk = vec![HEAD];
         chunk.put_u64_le(self.position.term);
@@ -242,7 +241,7 @@ impl Outgoing {
     }
 }
 
-/// The last or only part of a frame's body (`rest`), behind the checksum of the whole body.
+/// The last or only part of a frame's body (`rest`), preceded by the checksum of the whole body.
 fn frame_chunk(frame: &StateFrame, rest: &[u8]) -> Bytes {
     let span = &frame.span;
     let mut chunk = Vec::with_capacity(rest.len() + 64);
@@ -275,7 +274,7 @@ pub struct Receiver {
     state: Recovering,
     head: Option<(LogPosition, Image)>,
     parts: Vec<u8>,
-    /// How far the transfer is. The next frame must not start before entry `progress.units`.
+    /// The transfer's progress. The next frame must not start before entry `progress.units`.
     progress: Progress,
     /// Bytes of the frames received.
     bytes: u64,
@@ -286,7 +285,7 @@ fn garbled(what: &str) -> StorageError {
     StorageError::Damaged {
         path: PathBuf::from("(snapshot being received)"),
         what: what.into(),
-        detail: "it does not fit the format or its checksum".into(),
+        detail: "invalid format or checksum".into(),
     }
 }
 
@@ -312,8 +311,8 @@ impl Receiver {
         })
     }
 
-    /// What is kept when a transfer breaks: the complete frames, from which another transfer may go
-    /// on. `None` if there are none.
+    /// Keeps the complete frames of an interrupted transfer, so that another can resume it. `None`
+    /// if there are none.
     pub fn interrupted(mut self) -> Option<Self> {
         (self.head, self.parts, self.done) = (None, Vec::new(), false);
         (self.progress.revision > 0).then_some(self)
@@ -329,10 +328,10 @@ impl Receiver {
         self.bytes
     }
 
-    /// Takes the next chunk.
+    /// Processes the next chunk.
     ///
     /// # Errors
-    /// The chunk is garbled or out of order, or the disk fails.
+    /// The chunk is malformed or out of order, or an I/O error.
     pub fn chunk(&mut self, mut chunk: Bytes) -> Result<(), StorageError> {
         let kind = if chunk.is_empty() { 0 } else { chunk.get_u8() };
         match kind {
@@ -376,10 +375,10 @@ impl Receiver {
         if self.progress.revision == 0 {
             self.progress.compact_revision = image.compact_revision;
         } else if !self.progress.precedes(position, image.compact_revision) {
-            return Err(garbled("head of a snapshot that goes on"));
+            return Err(garbled("head of a resumed snapshot"));
         }
         self.progress.position = position;
-        // A transfer that continues another one measures only its own time.
+        // A resumed transfer measures only its own time.
         self.watch = Stopwatch::start();
         self.head = Some((position, image));
         Ok(())

@@ -1,4 +1,4 @@
-//! The state at one applied position, for whoever copies it while the member goes on: a backup.
+//! A consistent point-in-time view of the state, for online backups.
 
 use crate::command::state::Image;
 use crate::error::StorageError;
@@ -6,7 +6,7 @@ use crate::mvcc::{Pin, Store};
 use crate::types::{LogPosition, Record};
 use std::sync::Arc;
 
-/// A moment of the state. While it lives, compactions keep the history that it shows.
+/// The state at one applied position. While it lives, compaction keeps the history that it needs.
 pub struct Moment {
     /// The last entry that was applied; `None` in an empty state.
     pub applied: Option<LogPosition>,
@@ -31,13 +31,12 @@ impl Moment {
         self.pin.compact_revision()
     }
 
-    /// The records from the main revision `from` on that a finished compaction at
-    /// [`compact_revision`](Self::compact_revision) leaves, about `bytes_max` of them, and
-    /// the revision to go on from, which lies beyond [`revision`](Self::revision) at the
-    /// end. It blocks.
+    /// About `bytes_max` of the records from main revision `from` on that survive a compaction at
+    /// [`compact_revision`](Self::compact_revision), and the revision to resume from, which exceeds
+    /// [`revision`](Self::revision) at the end. It blocks.
     ///
     /// # Errors
-    /// The disk fails.
+    /// An I/O error.
     pub fn records(&self, from: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
         self.store.pinned_history(&self.pin, from, bytes_max)
     }

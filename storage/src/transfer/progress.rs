@@ -1,20 +1,21 @@
-//! How much of a snapshot a receiver has, and which other snapshots may continue it.
+//! Resumable snapshot transfers: how much a receiver has, and which snapshots may continue from
+//! there.
 //!
-//! The content of a snapshot is decided by the log alone, not by what a sender has erased already:
-//! it is all records up to the snapshot's revision, in order, that its compact revision leaves. So
-//! with the same compact revision, the first part of a snapshot, up to some revision k, is the same
-//! from any member that has applied as much. A snapshot with a newer compact revision may still
-//! continue the part if that revision is at or below k: every change that killed a record of the
-//! part is then in the part itself or still to be sent, and the receiver's own compaction finds
-//! what is dead, as after any start. If the compact revision is above k, the snapshot may not
-//! continue the part: a key of the part may have been deleted and its tombstone erased without a
-//! trace, so the key would reappear.
+//! A snapshot's content depends only on the log, not on the sender's GC: it is all records up to
+//! its revision, in order, that survive its compact revision. So for equal compact revisions, the
+//! prefix up to a revision k is the same from every member that has applied that far.
+//!
+//! A snapshot with a newer compact revision may still resume the prefix if that revision is at most
+//! k: every change that superseded a record of the prefix is then in the prefix or still to be
+//! sent, and the receiver's own compaction finds the dead records, as after any restart. If it is
+//! above k, resuming is unsafe: a key of the prefix may have been deleted and its tombstone erased,
+//! so the key would be resurrected.
 
 use crate::mvcc::Pin;
 use crate::types::LogPosition;
 use std::sync::Arc;
 
-/// How far a receiver is. It counts only revisions that were received completely.
+/// A receiver's progress. It counts only fully received revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// Applied position of the newest snapshot that contributed a part.
@@ -32,14 +33,14 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether a snapshot with this position and compact revision may continue the part. The
-    /// module's comment says why.
+    /// Whether a snapshot with this position and compact revision may resume the transfer; see the
+    /// module comment.
     pub fn precedes(&self, position: LogPosition, compact_revision: i64) -> bool {
         let covered = self.compact_revision < compact_revision && compact_revision <= self.revision;
         self.revision > 0 && self.position <= position && (self.compact_revision == compact_revision || covered)
     }
 
-    /// Whether these numbers can be true. They come from another member, and the sender goes on
+    /// Sanity-checks these numbers. They come from another member, and the sender continues
     /// counting from them.
     pub(super) fn is_plausible(&self) -> bool {
         let ascending = self.frames <= self.units && self.units <= self.records;

@@ -1,4 +1,4 @@
-//! The table checks itself, some frames at a time.
+//! Incremental invariant check of the frame table.
 
 use super::{FrameInfo, FrameTable};
 
@@ -13,7 +13,7 @@ pub struct Totals {
     revisions: usize,
     /// The last revision of the frames checked so far.
     last_revision: i64,
-    /// The log index at which the check goes on.
+    /// The log index at which the check resumes.
     next: u64,
 }
 
@@ -24,9 +24,8 @@ impl FrameTable {
     }
 
     /// Checks up to `count` more frames and adds them to `totals`; returns true at the end of the
-    /// table. It checks that frames follow each other in log entries and revisions, that each is
-    /// found by its revision, and that no frame has more dead records than records. The error names
-    /// what doesn't hold.
+    /// table. Frames must ascend in log index and revision, be indexed by revision, and have no
+    /// more dead records than records. The error names the violated invariant.
     pub fn check_next(&self, totals: &mut Totals, count: usize) -> Result<bool, String> {
         let mut before = self.frames.range(..totals.next).next_back().map(|(_, info)| info);
         for (passed, (index, info)) in self.frames.range(totals.next..).enumerate() {
