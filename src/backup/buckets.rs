@@ -1,5 +1,4 @@
-//! What a member knows beside its keys, as etcd's database holds it: leases, alarms, users, members
-//! and what the database says of itself.
+//! Encodes the non-key state as etcd's bbolt buckets: leases, alarms, auth, members and metadata.
 
 use crate::names::{ETCD_VERSION, major_minor};
 use crate::pb::{authpb, etcdserverpb};
@@ -10,25 +9,25 @@ use rusd_storage::command::{MemberRecord, Permission};
 use rusd_storage::transfer::Moment;
 use serde_json::json;
 
-/// Takes elements of one bucket: the key, and the value.
+/// Callback that receives each key and value of one bucket.
 pub type Put<'a, E> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), E>;
 
 /// A lease as etcd stores it (`leasepb.Lease`).
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct StoredLease {
-    /// The id, which is any number but 0.
+    /// The lease id, never 0.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// How many seconds the lease was granted for.
+    /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// How many seconds a checkpoint has left of it; 0 if there was none.
+    /// The remaining TTL in seconds at the last checkpoint; 0 without one.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }
 
-/// Puts the elements of a bucket in the order of their keys. `image` must be [`ordered`]. Keys and
-/// values of the store aren't here.
+/// Emits a bucket's elements in key order. The image must be sorted with [`order`]. Does not cover
+/// the `key` bucket.
 pub fn fill<E>(bucket: &[u8], moment: &Moment, put: Put<'_, E>) -> Result<(), E> {
     let image = &moment.image;
     match bucket {
@@ -53,10 +52,10 @@ pub fn fill<E>(bucket: &[u8], moment: &Moment, put: Put<'_, E>) -> Result<(), E>
     }
 }
 
-/// Brings everything into the order in which the buckets hold it.
+/// Sorts the image into bucket order.
 pub fn order(image: &mut Image) {
     image.alarms.sort_by_cached_key(alarm_key);
-    // The ids are ordered by their bytes, so negative ones come last.
+    // Ids sort by their bytes, so negative ones come last.
     image.leases.sort_unstable_by_key(|lease| lease.id.cast_unsigned());
     image.members.sort_by_cached_key(|member| member_key(member.id));
     image.removed_members.sort_by_cached_key(|id| member_key(*id));
@@ -66,8 +65,7 @@ pub fn order(image: &mut Image) {
     }
 }
 
-/// Tells which release can read the database. A cluster that has decided on no version yet will
-/// take this one's.
+/// Returns the storage version. If the cluster version is not set yet, this binary's is used.
 pub fn storage_version(image: &Image) -> String {
     match (&image.cluster_version[..], major_minor(ETCD_VERSION)) {
         ("", Some((major, minor))) => format!("{major}.{minor}.0"),
@@ -89,7 +87,7 @@ fn meta<E>(moment: &Moment, put: Put<'_, E>) -> Result<(), E> {
     put(schema::TERM, &applied.term.max(1).to_be_bytes())
 }
 
-/// Writes `raftpb.ConfState`. A member that waits to become a voter is a learner to Raft.
+/// Encodes `raftpb.ConfState`. A pending voter is a learner to Raft.
 fn conf_state(image: &Image) -> String {
     let membership = image.membership.as_ref().and_then(|stored| stored.membership.as_ref());
     let voters: Vec<u64> =
@@ -119,13 +117,12 @@ fn stored_role(role: &Role) -> authpb::Role {
     authpb::Role { name: role.name.clone().into(), key_permission: role.permissions.iter().map(stored_permission).collect() }
 }
 
-/// Turns a permission into etcd's. The numbers of the kinds are the same.
+/// Converts a permission to etcd's. The type numbers are the same.
 pub(super) fn stored_permission(given: &Permission) -> authpb::Permission {
     authpb::Permission { perm_type: given.kind, key: given.key.clone(), range_end: given.range_end.clone() }
 }
 
-/// Turns a user into etcd's. The options are there even if they say nothing, because etcd looks
-/// into them without asking.
+/// Converts a user to etcd's. The options are always set, because etcd dereferences them unchecked.
 fn stored_user(user: &User) -> authpb::User {
     authpb::User {
         name: user.name.clone().into(),
@@ -135,14 +132,14 @@ fn stored_user(user: &User) -> authpb::User {
     }
 }
 
-/// Turns a lease into etcd's, without the remaining time. An etcd takes that up, but forgets it at
-/// a renewal only with the gate `LeaseCheckpoint`. Without the gate, a lease that is renewed all
-/// the time would end early after the next change of leader.
+/// Converts a lease to etcd's, without the remaining TTL. etcd would load that, but clears it on
+/// renewal only with the `LeaseCheckpoint` feature gate. Without the gate, a lease that is kept
+/// alive would expire early after the next leader change.
 fn stored_lease(lease: &Lease) -> StoredLease {
     StoredLease { id: lease.id, ttl: lease.ttl_secs, remaining_ttl: 0 }
 }
 
-/// Writes a downgrade as JSON, with the fields in etcd's order.
+/// Encodes a downgrade as JSON, with the fields in etcd's order.
 fn downgrade_json(target: &str) -> String {
     format!(r#"{{"target-version":{},"enabled":{}}}"#, json!(target), !target.is_empty())
 }

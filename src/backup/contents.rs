@@ -1,4 +1,5 @@
-//! Reads what a database of etcd's says beside its keys: the buckets that `buckets.rs` writes.
+//! Decodes and validates etcd's bbolt buckets: the key records, and the non-key state that
+//! `buckets.rs` encodes.
 
 use super::buckets::StoredLease;
 use crate::names::{ETCD_VERSION, major_minor};
@@ -12,13 +13,13 @@ use rusd_storage::command::{MemberRecord, Permission};
 use rusd_storage::{KeyValue, REVISION_MAX, Record, SUB_MAX};
 use serde::Deserialize;
 
-/// Why a database can't become the state of a member.
+/// Why a database can't be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentsError {
     /// The file can't be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// It holds something that etcd can't have written.
+    /// The database holds data that etcd can't have written.
     #[error("the bucket {bucket} of the database is damaged: {what}")]
     Damaged {
         /// The name of the bucket.
@@ -26,25 +27,23 @@ pub enum ContentsError {
         /// What is wrong with it.
         what: &'static str,
     },
-    /// A bucket is missing that every database has.
-    #[error("this isn't a database of etcd: it has no bucket {0}")]
+    /// A mandatory bucket is missing.
+    #[error("not an etcd database: bucket {0} is missing")]
     Missing(String),
-    /// A later release may mean something else by what it says.
-    #[error("the database belongs to etcd {0}, and this rusd stands in for {ETCD_VERSION}; a later rusd can read it")]
+    /// The database is from a newer etcd, whose format may differ.
+    #[error("unsupported database version: written by etcd {0}, but this rusd implements etcd {ETCD_VERSION}; use a newer rusd")]
     Newer(String),
-    /// It has too few revisions left: some entries of its log could get none, or nothing could be
-    /// written any more.
-    #[error("hardly any revision is left to this database, and each write needs one. Copy its keys to a new cluster")]
+    /// Too few revisions are left for the unapplied log entries or for further writes.
+    #[error("revision space nearly exhausted in this database, and each write needs a revision. Copy its keys to a new cluster")]
     NoRevisionLeft,
 }
 
-/// What a database holds beside its keys.
+/// The non-key state of a database.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
-    /// Leases, alarms, users and so on. The members are those of the cluster that the
-    /// database comes from.
+    /// Leases, alarms, users and so on. The members are those of the source cluster.
     pub image: Image,
-    /// Index of the last entry that was applied, as etcd counts.
+    /// Index of the last applied entry, in etcd's numbering.
     pub consistent_index: u64,
     /// The term of that entry; 0 before 3.5.
     pub term: u64,
@@ -52,26 +51,26 @@ pub struct Contents {
     pub storage_version: String,
 }
 
-/// A member in the JSON of etcd.
+/// A member in etcd's JSON format.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct MemberJson {
-    /// Its id.
+    /// The member id.
     pub id: u64,
-    /// Where other members reach it.
+    /// The advertised peer URLs.
     #[serde(rename = "peerURLs")]
     pub peer_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether it is a learner.
     #[serde(rename = "isLearner")]
     pub is_learner: bool,
     /// The member's name; empty until it has started.
     pub name: String,
-    /// Where clients reach it; empty until it has started.
+    /// The advertised client URLs; empty until it has started.
     #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
 }
 
-/// A downgrade in the JSON of etcd.
+/// A downgrade in etcd's JSON format.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct DowngradeJson {
@@ -92,8 +91,7 @@ fn damaged(bucket: &[u8], what: &'static str) -> ContentsError {
     ContentsError::Damaged { bucket: String::from_utf8_lossy(bucket).into_owned(), what }
 }
 
-/// Reads everything but the keys. Versions come first: a database of a later release isn't looked
-/// at any further.
+/// Reads everything but the keys. Versions are checked first, so a newer format is never parsed.
 pub fn read(database: &Database) -> Result<Contents, ContentsError> {
     let meta = |key| -> Result<Option<Bytes>, ContentsError> { value(database, schema::META, key) };
     if database.bucket(schema::META)?.is_none() {
@@ -102,7 +100,7 @@ pub fn read(database: &Database) -> Result<Contents, ContentsError> {
     let storage_version = version(meta(schema::STORAGE_VERSION)?, schema::META)?;
     let cluster_version = version(value(database, schema::CLUSTER, schema::CLUSTER_VERSION)?, schema::CLUSTER)?;
     let number = |key| -> Result<u64, ContentsError> {
-        let number = meta(key)?.map(|bytes| count(&bytes).ok_or(damaged(schema::META, "a number is none that etcd can have reached")));
+        let number = meta(key)?.map(|bytes| count(&bytes).ok_or(damaged(schema::META, "counter out of range")));
         Ok(number.transpose()?.unwrap_or(0))
     };
     let image = Image {
@@ -119,19 +117,18 @@ pub fn read(database: &Database) -> Result<Contents, ContentsError> {
     Ok(Contents { image, consistent_index: number(schema::CONSISTENT_INDEX)?, term: number(schema::TERM)?, storage_version })
 }
 
-/// Returns the compact revision; -1 if nothing was ever compacted. A compaction that was only begun
-/// hides as much as one that has ended.
+/// Returns the compact revision; -1 if never compacted. A scheduled compaction counts like a
+/// finished one.
 fn compact_revision(database: &Database) -> Result<i64, ContentsError> {
     let revision = |key| -> Result<i64, ContentsError> {
         let found = value(database, schema::META, key)?;
-        let found = found.map(|bytes| Revision::decode(&bytes).ok_or(damaged(schema::META, "a compact revision is none")));
+        let found = found.map(|bytes| Revision::decode(&bytes).ok_or(damaged(schema::META, "invalid compact revision")));
         Ok(found.transpose()?.map_or(-1, |revision| revision.main))
     };
     Ok(revision(schema::SCHEDULED_COMPACT_REVISION)?.max(revision(schema::FINISHED_COMPACT_REVISION)?))
 }
 
-/// Tells whether a store with these data could still count so many revisions. Little is read for
-/// it: only the way to where the newest records would be.
+/// Returns whether `revisions` more revisions fit below `REVISION_MAX`. Costs a single seek.
 pub fn leaves(database: &Database, revisions: i64) -> Result<bool, ContentsError> {
     let last = REVISION_MAX.saturating_sub(revisions);
     if last < 0 || compact_revision(database)? > last {
@@ -140,12 +137,12 @@ pub fn leaves(database: &Database, revisions: i64) -> Result<bool, ContentsError
     Ok(records_from(database, last + 1)?.next().transpose()?.is_none())
 }
 
-/// Returns the records of the store in the order of their revisions.
+/// Returns all records in revision order.
 pub fn records(database: &Database) -> Result<impl Iterator<Item = Result<Record, ContentsError>> + use<>, ContentsError> {
     records_from(database, 0)
 }
 
-/// Returns the records of a revision and of later ones. Nothing is read of what lies before them.
+/// Returns the records from `revision` on, without reading earlier ones.
 pub fn records_from(
     database: &Database,
     revision: i64,
@@ -159,32 +156,31 @@ pub fn records_from(
 }
 
 fn decode(key: &[u8], value: Bytes) -> Result<Record, ContentsError> {
-    let revision = Revision::decode(key).ok_or(damaged(schema::KEY, "a key is no revision"))?;
+    let revision = Revision::decode(key).ok_or(damaged(schema::KEY, "key is not a valid revision"))?;
     let kv = mvccpb::KeyValue::decode(value).map_err(|_| damaged(schema::KEY, "a value can't be decoded"))?;
     record(revision, kv)
 }
 
-/// Returns a function that reads single records of the store again, of puts that were found before.
+/// Returns a function that re-reads a previously seen put by its revision.
 pub fn puts(database: &Database) -> Result<impl Fn(rusd_storage::Revision) -> Result<Record, ContentsError> + use<>, ContentsError> {
     let bucket = database.bucket(schema::KEY)?.ok_or(ContentsError::Missing("key".into()))?;
     Ok(move |at: rusd_storage::Revision| {
         let key = Revision { main: at.main, sub: at.sub, is_tombstone: false }.encode();
-        let value = bucket.get(&key)?.ok_or(damaged(schema::KEY, "a record is there only once in two reads"))?;
+        let value = bucket.get(&key)?.ok_or(damaged(schema::KEY, "a record disappeared between two reads"))?;
         decode(&key, value)
     })
 }
 
-/// Turns an element into a record. `etcdutl snapshot restore --bump-revision` leaves a put of
-/// nothing, which only holds the revision. In snapshots of early builds it names that revision,
-/// too.
+/// Converts an element to a record. `etcdutl snapshot restore --bump-revision` leaves an empty put
+/// as a placeholder for the revision. In snapshots of early builds its `mod_revision` is set, too.
 fn record(at: Revision, kv: mvccpb::KeyValue) -> Result<Record, ContentsError> {
     let is_nothing = |kv: &mvccpb::KeyValue| mvccpb::KeyValue { mod_revision: 0, ..kv.clone() } == mvccpb::KeyValue::default();
     let nameless = kv.key.is_empty() && !at.is_tombstone && is_nothing(&kv);
     if !nameless && kv.key.is_empty() || !nameless && !at.is_tombstone && kv.mod_revision != at.main {
-        return Err(damaged(schema::KEY, "a value belongs to another revision than its key"));
+        return Err(damaged(schema::KEY, "a value's revision does not match its key"));
     }
     if at.main < 1 || at.sub > SUB_MAX || kv.version > i64::MAX / 2 {
-        return Err(damaged(schema::KEY, "a revision or version is none that etcd can have reached"));
+        return Err(damaged(schema::KEY, "revision or version out of range"));
     }
     let mod_revision = if at.is_tombstone { at.main } else { kv.mod_revision };
     let kv =
@@ -192,8 +188,8 @@ fn record(at: Revision, kv: mvccpb::KeyValue) -> Result<Record, ContentsError> {
     Ok(Record { revision: rusd_storage::Revision::new(at.main, at.sub), tombstone: at.is_tombstone, kv })
 }
 
-/// Reads what etcd counts outside of the keys: entries, terms, changes of users. Counting goes on
-/// here, so a number near the last one is damage.
+/// Decodes a counter: index, term or auth revision. Counting continues from it, so a value near the
+/// maximum is treated as corruption.
 fn count(bytes: &[u8]) -> Option<u64> {
     schema::number(bytes).filter(|number| *number <= u64::MAX / 2)
 }
@@ -205,8 +201,7 @@ fn value(database: &Database, bucket: &[u8], key: &[u8]) -> Result<Option<Bytes>
     })
 }
 
-/// Turns each element of a bucket into something; a bucket that older releases
-/// didn't have is empty.
+/// Decodes each element of a bucket. A missing bucket (older releases) counts as empty.
 fn each<T>(
     database: &Database,
     bucket: &'static [u8],
@@ -222,20 +217,20 @@ fn each<T>(
 
 fn version(text: Option<Bytes>, bucket: &[u8]) -> Result<String, ContentsError> {
     let Some(text) = text else { return Ok(String::new()) };
-    let text = std::str::from_utf8(&text).map_err(|_| damaged(bucket, "a version is no text"))?;
-    let found = major_minor(text).ok_or(damaged(bucket, "a version is none"))?;
+    let text = std::str::from_utf8(&text).map_err(|_| damaged(bucket, "version is not valid UTF-8"))?;
+    let found = major_minor(text).ok_or(damaged(bucket, "invalid version"))?;
     if Some(found) > major_minor(ETCD_VERSION) {
         return Err(ContentsError::Newer(text.into()));
     }
     Ok(text.into())
 }
 
-/// Reads the version to which the cluster is to be downgraded.
+/// Reads the downgrade target version.
 fn downgrade(database: &Database) -> Result<Option<String>, ContentsError> {
     let Some(json) = value(database, schema::CLUSTER, schema::DOWNGRADE)? else { return Ok(None) };
     let found: DowngradeJson = serde_json::from_slice(&json).map_err(|_| damaged(schema::CLUSTER, "a downgrade can't be decoded"))?;
     if found.enabled && major_minor(&found.target).is_none() {
-        return Err(damaged(schema::CLUSTER, "the target of a downgrade is no version"));
+        return Err(damaged(schema::CLUSTER, "invalid downgrade target version"));
     }
     Ok(Some(if found.enabled { found.target } else { String::new() }))
 }
@@ -243,7 +238,7 @@ fn downgrade(database: &Database) -> Result<Option<String>, ContentsError> {
 fn members(database: &Database) -> Result<Vec<MemberRecord>, ContentsError> {
     each(database, schema::MEMBERS, |key, value| {
         let member: MemberJson = serde_json::from_slice(&value).map_err(|_| "a member can't be decoded")?;
-        if member_id(&key)? == member.id { Ok(member.into()) } else { Err("a member has another id than its key") }
+        if member_id(&key)? == member.id { Ok(member.into()) } else { Err("a member's id does not match its key") }
     })
 }
 
@@ -252,7 +247,7 @@ fn removed_members(database: &Database) -> Result<Vec<u64>, ContentsError> {
 }
 
 fn member_id(key: &[u8]) -> Result<u64, &'static str> {
-    std::str::from_utf8(key).ok().and_then(|text| u64::from_str_radix(text, 16).ok()).ok_or("a member's id is no number")
+    std::str::from_utf8(key).ok().and_then(|text| u64::from_str_radix(text, 16).ok()).ok_or("invalid member id")
 }
 
 fn leases(database: &Database) -> Result<Vec<Lease>, ContentsError> {
@@ -260,7 +255,7 @@ fn leases(database: &Database) -> Result<Vec<Lease>, ContentsError> {
         let lease = StoredLease::decode(value).map_err(|_| "a lease can't be decoded")?;
         match key[..] == lease.id.to_be_bytes() {
             true => Ok(Lease { id: lease.id, ttl_secs: lease.ttl, remaining_ttl_secs: lease.remaining_ttl, granted: 0 }),
-            false => Err("a lease has another id than its key"),
+            false => Err("a lease's id does not match its key"),
         }
     })
 }
@@ -272,11 +267,11 @@ fn alarms(database: &Database) -> Result<Vec<AlarmMember>, ContentsError> {
     })
 }
 
-/// Reads users and roles; `None` if auth was never touched. Then a store has none of it, and the
-/// same image as one that never knew of it.
+/// Reads users and roles; `None` if auth was never modified, so that the image equals that of a
+/// store without auth state.
 fn auth(database: &Database) -> Result<Option<Auth>, ContentsError> {
     let revision = value(database, schema::AUTH, schema::AUTH_REVISION)?;
-    let revision = revision.map(|bytes| count(&bytes).ok_or(damaged(schema::AUTH, "the auth revision is none that etcd can have reached")));
+    let revision = revision.map(|bytes| count(&bytes).ok_or(damaged(schema::AUTH, "auth revision out of range")));
     let revision = revision.transpose()?.unwrap_or(0);
     let enabled = value(database, schema::AUTH, schema::AUTH_ENABLED)?.is_some_and(|byte| byte[..] == [1]);
     let roles = each(database, schema::AUTH_ROLES, |_, value| {
@@ -293,11 +288,11 @@ fn auth(database: &Database) -> Result<Option<Auth>, ContentsError> {
 }
 
 fn name(bytes: &[u8]) -> Result<String, &'static str> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| "a name is no text")
+    String::from_utf8(bytes.to_vec()).map_err(|_| "name is not valid UTF-8")
 }
 
-/// Reads a permission. The numbers of the kinds are etcd's. One that is unknown is kept as it is,
-/// and grants nothing here either.
+/// Converts a permission. The type numbers are etcd's. An unknown type is preserved and grants
+/// nothing, as in etcd.
 fn permission(given: authpb::Permission) -> Permission {
     Permission { kind: given.perm_type, key: given.key, range_end: given.range_end }
 }
@@ -312,7 +307,7 @@ mod tests {
         Revision { main, sub, is_tombstone }
     }
 
-    /// A database with one record, and perhaps a compaction that was begun.
+    /// A database with one record and an optional scheduled compaction.
     fn database(newest: i64, compacted: Option<i64>) -> (tempfile::NamedTempFile, Database) {
         let compacted = compacted.map(|revision| at(revision, 0, false).encode());
         let meta = compacted.iter().map(|revision| (schema::SCHEDULED_COMPACT_REVISION.to_vec(), revision.clone()));
@@ -347,7 +342,7 @@ mod tests {
         assert!(!leaves(&beyond, 0).expect("readable"));
     }
 
-    /// A later etcd may know more kinds, and this one grants nothing by them.
+    /// A newer etcd may have more types; here they grant nothing.
     #[test]
     fn a_permission_of_an_unknown_kind_stays_one() {
         for kind in [0, 1, 2, 3, -1] {

@@ -1,7 +1,7 @@
-//! The state of this member as a database of etcd's, written in one pass while the member goes on.
+//! Snapshot export: streams this member's state as an etcd bbolt database while it keeps serving.
 //!
-//! History is read twice: the first time only lengths are of interest, for the first pages say how
-//! large the file will be. Memory holds a chunk of history, and of the file a page of each level.
+//! History is read twice: the first pass only measures, because the first pages hold the file size.
+//! Memory use is one chunk of history plus one page per tree level.
 
 use super::buckets;
 use rusd_etcdfiles::bolt::write::{Layout, Plan, WriteError, Writer};
@@ -14,29 +14,29 @@ use std::io::Write;
 /// How much history is read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Why a database can't be written.
+/// Why an export failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// This member's own store can't be read.
+    /// The local store can't be read.
     #[error(transparent)]
     Store(#[from] StorageError),
-    /// Whatever the database is written to doesn't take it.
+    /// Writing to the destination failed.
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
-/// A database whose size is known.
+/// A measured export, ready to be written.
 pub struct Export {
     moment: Moment,
     layout: Layout,
 }
 
 impl Export {
-    /// Measures the database of this moment. It blocks for as long as it takes to read all history,
-    /// or until `is_wanted` says no.
+    /// Computes the database layout for this pinned state. Blocks until all history is read or
+    /// `is_wanted` returns false.
     ///
     /// # Errors
-    /// History can't be read, or nobody wants it any more.
+    /// History can't be read, or the export was cancelled.
     pub fn measure(mut moment: Moment, is_wanted: &dyn Fn() -> bool) -> Result<Self, ExportError> {
         buckets::order(&mut moment.image);
         let mut plan = Plan::new();
@@ -54,12 +54,12 @@ impl Export {
         self.layout.bytes()
     }
 
-    /// Returns what the database says of the release that can read it.
+    /// Returns the database's storage version.
     pub fn storage_version(&self) -> String {
         buckets::storage_version(&self.moment.image)
     }
 
-    /// Goes through the whole database.
+    /// Visits every element of the database.
     ///
     /// # Errors
     /// History can't be read, or `visit` fails.
@@ -67,10 +67,10 @@ impl Export {
         each_element(&self.moment, visit)
     }
 
-    /// Writes the database. It blocks for as long as that takes.
+    /// Writes the database. Blocks until done.
     ///
     /// # Errors
-    /// History can't be read, or `out` refuses it.
+    /// History can't be read, or writing to `out` fails.
     pub fn write<W: Write>(&self, out: W) -> Result<W, ExportError> {
         let mut writer = Writer::new(self.layout, out)?;
         let mut value = Vec::new();
@@ -87,18 +87,17 @@ impl Export {
     }
 }
 
-/// A part of the database, in its order.
+/// An element of the database, in file order.
 pub enum Element<'a> {
     /// The elements that follow are in this bucket.
     Bucket(&'a [u8]),
     /// A key and a value.
     Small(&'a [u8], &'a [u8]),
-    /// A change of a key, behind the bytes of its revision.
+    /// An encoded revision and its record.
     Record(&'a [u8], &'a Record),
 }
 
-/// Goes through the whole database. Both passes see the same, since the moment holds
-/// compactions back.
+/// Visits every element. Both passes see the same data, since the pin holds back compaction.
 fn each_element(moment: &Moment, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
     for bucket in schema::BUCKETS {
         visit(Element::Bucket(bucket))?;

@@ -1,14 +1,13 @@
-//! What tells one backup from another, so that members that are restored from different ones don't
-//! mix their states.
+//! Backup fingerprint: keeps members that were restored from different backups out of one cluster.
 //!
-//! Two files are one backup if the same store was saved at the same revision, whichever member
-//! saved it and however much a compaction had erased there by then. So of the keys only the newest
-//! revision counts, and what it put: the log made both. Data that `etcdutl` has restored give the
-//! same fingerprint as the file itself, so one member may be restored by it and the next one by
-//! `rusd`.
+//! Two files are the same backup if they hold the same store at the same revision, whichever member
+//! saved them and however far its compaction had progressed. So of the keys only the newest
+//! revision and its puts are hashed: the log determines both. A data dir restored by `etcdutl` has
+//! the same fingerprint as the file, so members may be restored with either tool.
 //!
-//! Leases, users, alarms and compactions change without a new revision. Each write is judged by
-//! them, so members that have others would apply one log in different ways. They count, too.
+//! Leases, users, alarms and compactions change without a new revision. Writes are validated
+//! against them, so members that differ there would apply the same log differently. They are
+//! hashed, too.
 
 use super::contents::{self, ContentsError};
 use super::import;
@@ -19,18 +18,19 @@ use rusd_storage::cluster::Origin;
 use rusd_storage::command::state::{Image, Lease};
 use sha1::{Digest, Sha1};
 
-/// Returns the origin of members that go on from `revision`, the newest one of this database, with
-/// what the image says beside its members.
+/// Returns the origin of members that continue from `revision`, the newest in this database, with
+/// the state of `image` (ignoring its members).
 ///
 /// # Errors
-/// The database is damaged.
+/// The database is corrupt.
 pub fn origin(database: &Database, revision: i64, image: &Image) -> Result<Origin, ContentsError> {
     of(revision, contents::records_from(database, revision)?, image)
 }
 
-/// Returns the origin of members that are restored with a jump to `revision`, where nothing is put.
+/// Returns the origin of members restored with a bump to `revision`, which holds only a
+/// placeholder.
 pub fn origin_after_jump(revision: i64, image: &Image) -> Origin {
-    of(revision, [Ok(import::nameless(revision))].into_iter(), image).expect("this record is whole")
+    of(revision, [Ok(import::nameless(revision))].into_iter(), image).expect("the placeholder record is valid")
 }
 
 fn of(revision: i64, newest: impl Iterator<Item = Result<Record, ContentsError>>, image: &Image) -> Result<Origin, ContentsError> {
@@ -38,7 +38,7 @@ fn of(revision: i64, newest: impl Iterator<Item = Result<Record, ContentsError>>
     hash.update(revision.to_be_bytes());
     for record in newest {
         let record = record?;
-        // A compaction erases tombstones, on one member sooner than on the other.
+        // Compaction removes tombstones at different times on different members.
         if !record.tombstone {
             hash.update((record.kv.key.len() as u64).to_be_bytes());
             hash.update(&record.kv.key);
@@ -50,9 +50,9 @@ fn of(revision: i64, newest: impl Iterator<Item = Result<Record, ContentsError>>
     Ok(Origin::of_snapshot(u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 has 20 bytes"))))
 }
 
-/// What decides whether an entry is refused, as bytes: none if there is nothing of it.
+/// Encodes the state that decides whether an entry is rejected; empty if there is none.
 fn judges(image: &Image) -> Vec<u8> {
-    // How much time is left to a lease matters only to the clock of a leader.
+    // The remaining TTL matters only to the leader's timers.
     let leases = image.leases.iter().map(|lease| Lease { remaining_ttl_secs: 0, ..*lease }).collect();
     let (alarms, auth, compact_revision) = (image.alarms.clone(), image.auth.clone(), image.compact_revision.max(0));
     Image { leases, alarms, auth, compact_revision, ..Image::default() }.encode_to_vec()
@@ -78,8 +78,8 @@ mod tests {
         for (place, one) in all.iter().enumerate() {
             assert!(all[..place].iter().all(|other| other != one), "{place}");
         }
-        assert_eq!(with(Image { leases: vec![lease(7, 30)], ..Image::default() }), all[1], "its time runs elsewhere");
+        assert_eq!(with(Image { leases: vec![lease(7, 30)], ..Image::default() }), all[1], "the remaining TTL is ignored");
         let members = Image { removed_members: vec![9], cluster_version: "3.7.0".into(), ..Image::default() };
-        assert_eq!(with(members), all[0], "each cluster has its own");
+        assert_eq!(with(members), all[0], "membership and version are ignored");
     }
 }

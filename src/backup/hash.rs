@@ -1,5 +1,4 @@
-//! `etcdutl hashkv`: etcd's hash over the history of keys, of a database in a file or of the data
-//! dir of a rusd.
+//! `etcdutl hashkv`: etcd's hash of the key history, for a database file or a rusd data dir.
 
 use super::contents::{self, ContentsError};
 use super::inspect::open_rusd;
@@ -13,16 +12,16 @@ use rusd_storage::{Rejection, StorageError};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-/// Why there is no hash.
+/// Why hashing failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HashError {
-    /// The history ends before that revision, or no longer goes back to it.
+    /// The revision is in the future or compacted.
     #[error("{0}")]
     Rejected(&'static str),
     /// The file can't be read.
     #[error(transparent)]
     Contents(#[from] ContentsError),
-    /// The store of a rusd can't be read.
+    /// The rusd store can't be read.
     #[error(transparent)]
     Store(#[from] StorageError),
 }
@@ -36,8 +35,7 @@ impl From<DatabaseError> for HashError {
 const COMPACTED: &str = "mvcc: required revision has been compacted";
 const FUTURE: &str = "mvcc: required revision is a future revision";
 
-/// Returns the hash, up to which revision it goes, and the last compaction. Revision 0 is the
-/// newest.
+/// Returns the hash, the revision it covers, and the compact revision. Revision 0 means the newest.
 ///
 /// # Errors
 /// The file can't be read, or doesn't have that revision.
@@ -62,8 +60,7 @@ fn of_rusd(member: &Path, revision: i64, patience: Patience) -> Result<(u32, i64
     }
 }
 
-/// Hashes a database. It goes through all history twice: the first time to find what is the newest
-/// of each key.
+/// Hashes a database in two passes; the first finds the newest record of each key.
 fn of_database(database: &Database, revision: i64) -> Result<(u32, i64, i64), HashError> {
     let compacted = contents::read(database)?.image.compact_revision;
     let begin = crc32c::crc32c(schema::KEY);
@@ -92,8 +89,8 @@ fn of_database(database: &Database, revision: i64) -> Result<(u32, i64, i64), Ha
     let mut hash = begin;
     for element in database.bucket(schema::KEY)?.into_iter().flat_map(|bucket| bucket.records()) {
         let (key, value) = element?;
-        let at = Revision::decode(&key).ok_or(ContentsError::Damaged { bucket: "key".into(), what: "a key is no revision" })?;
-        // Where no key exists etcd hides nothing.
+        let at = Revision::decode(&key).ok_or(ContentsError::Damaged { bucket: "key".into(), what: "key is not a valid revision" })?;
+        // If no key is live, etcd skips nothing.
         let is_hidden = at.main <= compacted && !kept.is_empty() && !kept.contains(&(at.main, at.sub));
         if at.main <= until && !is_hidden && !(at.main == compacted && at.is_tombstone) {
             hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, &key), &value);

@@ -1,9 +1,10 @@
-//! The highest revision and Raft term that clients may have seen of a data dir. A restore must
-//! continue above both: a watch that resumes at a reused revision misses events without an error,
-//! and clients such as Patroni take a lower term under the same cluster id for a stale member.
+//! High-water mark: the highest revision and Raft term that clients may have seen from a data dir.
+//! A restore must continue above both: a watch that resumes at a reused revision misses events
+//! without an error, and clients such as Patroni take a lower term under the same cluster id for a
+//! stale member.
 //!
-//! The store knows them best, but is often damaged when it is to be replaced. So each restore also
-//! leaves the file `RESTORED`, which gives a lower bound.
+//! The store is the best source, but is often corrupt when it is being replaced. So each restore
+//! also writes the file `RESTORED`, which gives a lower bound.
 
 use super::inspect::{self, Place};
 use rusd_storage::StorageError;
@@ -26,7 +27,7 @@ pub struct HighWater {
 /// The content of `RESTORED`.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct RestoreRecord {
-    /// The mark of the data that the restore replaced.
+    /// The high-water mark of the data that the restore replaced.
     pub replaced: HighWater,
     /// Where the restored store began.
     pub start: HighWater,
@@ -43,7 +44,7 @@ impl RestoreRecord {
 }
 
 impl HighWater {
-    /// Reads the mark of the stopped member in `data_dir`, as far as its files tell.
+    /// Reads the high-water mark of the stopped member in `data_dir`, best effort.
     pub fn of(data_dir: &Path) -> Self {
         let Ok(Place::Rusd(member)) = inspect::locate(data_dir) else { return Self::default() };
         let record = RestoreRecord::load(&member).unwrap_or_default();
@@ -56,7 +57,7 @@ impl HighWater {
         // A member publishes its client URLs before it serves. Until the first one has, a restore
         // can be repeated freely.
         let has_served = unapplied > 0 || opened.state.members().iter().any(|member| !member.client_urls.is_empty());
-        // An entry makes one revision at most.
+        // An entry creates at most one revision.
         let revision = opened.state.revision().borrow().saturating_add_unsigned(unapplied);
         let term = opened.log_store.vote_cell().get().map_or(0, |vote| vote.leader_id.term);
         opened.engine.close()?;

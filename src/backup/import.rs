@@ -1,10 +1,9 @@
-//! Fills the store of a member from databases of etcd's.
+//! Import: fills a member's store from etcd databases.
 //!
-//! Entries of etcd's log get indexes far above their own. In rusd's store every revision counts as
-//! an entry below the position of the state, and after `etcdutl snapshot restore` that position is
-//! 1 to 5 while there may be millions of revisions. The distance is the same for all members and
-//! for ever, so members that import their parts of one log agree. Clients see it in
-//! `endpoint status` only.
+//! etcd's log indexes are shifted by a large offset. rusd's store counts every revision as an entry
+//! below the applied position, and after `etcdutl snapshot restore` that position is 1 to 5 while
+//! there may be millions of revisions. The offset is fixed and the same on all members, so members
+//! that import their parts of one log agree. Clients see it only in `endpoint status`.
 
 use super::contents::{self, ContentsError};
 use rusd_etcdfiles::bolt::read::Database;
@@ -15,26 +14,26 @@ use rusd_storage::raft::{self, Import};
 use rusd_storage::{KeyValue, LogPosition, Record, Revision, StorageError};
 use std::time::{Duration, Instant};
 
-/// How much memory the store of an import may use for values. It is little, because the index is
-/// being built beside it.
+/// The store's memory budget for values during an import. Small, because the index is being built
+/// too.
 pub const MEMORY_BYTES: u64 = 64 << 20;
-/// How often a long import says how far it is.
+/// How often a long import logs its progress.
 const TELL: Duration = Duration::from_secs(5);
 
-/// An entry of etcd's log with its position there. The first entry of a leader has no command.
+/// An etcd log entry with its etcd position. A leader's first entry has no command.
 pub type Entry = (LogPosition, Option<Encoded>);
 
-/// Returns where an entry of etcd's stands in the log of a rusd, which counts from 0.
+/// Maps an etcd log position to rusd's log, which counts from 0.
 pub fn position(etcds: LogPosition) -> LogPosition {
     LogPosition { term: etcds.term, index: etcds.index + IMPORTS_BEGIN - 1 }
 }
 
-/// Returns how a store is opened that is closed again right after its import.
+/// Returns the options for a store that is closed right after its import.
 pub fn options() -> raft::Options {
     raft::Options { memory_bytes: MEMORY_BYTES, ..raft::Options::default() }
 }
 
-/// Takes the results of entries, for which nobody waits in an import.
+/// Discards apply results: an import has no waiters.
 pub struct Nobody;
 
 impl raft::ResultSink for Nobody {
@@ -42,8 +41,7 @@ impl raft::ResultSink for Nobody {
     fn advanced(&self, _: LogPosition) {}
 }
 
-/// Adds openraft's membership, as it follows from the records of the members, and that the
-/// state was imported.
+/// Adds openraft's membership, derived from the member records, and marks the state as imported.
 pub fn with_membership(image: Image, at: LogPosition) -> Image {
     let voters = image.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
     let node = |member: &MemberRecord| Node { id: member.id, peer_urls: member.peer_urls.clone() };
@@ -53,9 +51,8 @@ pub fn with_membership(image: Image, at: LogPosition) -> Image {
     Image { membership, origin: Origin::IMPORTED.number(), ..image }
 }
 
-/// Adds all records that are newer than those it has. Nothing of an older revision may
-/// have vanished from the database without a trace: its compact revision is at or below
-/// that of the import.
+/// Adds all records newer than those already imported. The database's compact revision must be at
+/// or below the import's revision, or changes could be missed.
 pub fn add_records(import: &mut Import, database: &Database) -> Result<(), AddError> {
     if !contents::leaves(database, 0)? {
         return Err(ContentsError::NoRevisionLeft.into());
@@ -72,7 +69,7 @@ pub fn add_records(import: &mut Import, database: &Database) -> Result<(), AddEr
     Ok(())
 }
 
-/// Why records can't be taken in.
+/// Why records can't be imported.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum AddError {
@@ -82,8 +79,8 @@ pub enum AddError {
     Store(#[from] StorageError),
 }
 
-/// Makes the record for a revision that has no key: a put of nothing, as in etcd. It counts in
-/// hashes, so it must stay here, too.
+/// Builds the record for a revision without a key: an empty put, as in etcd. It is included in
+/// hashes, so it must be kept.
 pub fn nameless(revision: i64) -> Record {
     Record { revision: Revision::new(revision, 0), tombstone: false, kv: KeyValue::default() }
 }

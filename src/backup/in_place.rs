@@ -1,19 +1,17 @@
-//! `rusd restore`: the backup takes the place of what a member has, which is set aside and never
-//! deleted.
+//! In-place restore (`rusd restore`): the backup replaces a member's data, which is moved aside and
+//! never deleted.
 //!
 //! | before | after |
 //! |---|---|
-//! | `DATA/member`, if it is there | `DATA/member.before-restore`, unchanged |
+//! | `DATA/member`, if it exists | `DATA/member.before-restore`, unchanged |
 //! | `DATA/member.new`, built here, identity last | `DATA/member` |
 //!
-//! These are the names with which the data of an etcd are taken over, so whatever interrupts the
-//! two renames, the next start of the member ends them. Before the first of them nothing has
-//! changed. The rest of the data dir stays as it is: it may be a disk of its own, which can't be
-//! renamed.
+//! A takeover of etcd's data uses the same names, so the next start completes the two renames if
+//! they are interrupted. Nothing changes before the first one. The data dir itself is not renamed:
+//! it may be a mount point.
 //!
-//! The members must be those that the backup names. Each host has flags of its own, which are
-//! ignored at restarts and so may be old: with different lists, two majorities could found two
-//! clusters.
+//! The members must match the backup's. Each host has its own flags, which restarts ignore and so
+//! may be stale: with different lists, two quorums could bootstrap two clusters (split brain).
 
 use super::contents;
 use super::restore::{Restore, RestoreError, Restored};
@@ -28,34 +26,35 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-/// Under this name the former data are kept, and from the second time on with a number.
+/// Name under which the old data is kept; later restores append a number.
 const ASIDE: &str = "member.before-restore";
 
 impl Restore {
-    /// Restores into the data dir, and returns also where its former data are now. `place` is that
-    /// data dir, as a start of the member sees it. `others` says that the members are meant to be
-    /// others than those of the backup.
+    /// Restores into the data dir, and also returns where the old data was moved. `takeover`
+    /// describes that data dir as startup sees it. `other_members` allows a membership that differs
+    /// from the backup's.
     ///
     /// # Errors
-    /// The member runs, the flags are another's or name other members, or the backup can't be used.
-    /// Nothing has changed.
+    /// The member is running, the flags are another member's or list other members, or the backup
+    /// is unusable. Nothing has changed.
     pub fn in_place(&self, place: &TakeOver, others: bool) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         Claim { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
         let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
         if place.holds_etcd() {
             return Err(RestoreError::Etcd(member));
         }
-        let owner = owner(&member).map_err(failed("look at", &member))?;
+        let owner = owner(&member).map_err(failed("stat", &member))?;
         let existed = self.data_dir.exists();
-        // While this directory is there, `begin` keeps others out.
+        // While this directory exists, `begin` locks out other processes.
         DirBuilder::new().recursive(true).mode(0o700).create(&new).map_err(failed("create", &new))?;
         let restored = match place.begin() {
-            // Another one is at it, and has a directory of that name, too.
+            // Another process holds the lock and uses the same directory.
             Err(error) => Err(error.into()),
             Ok(()) => {
                 let had_data = member.exists();
                 let restored = self.build(&member, &new, (if existed { &new } else { &self.data_dir }, owner), others);
-                // If the former data are not in their place, a start would find only the backup.
+                // If the old data was already moved, the backup is all that a start would find:
+                // keep it.
                 if restored.is_err() && (member.exists() || !had_data) {
                     discard(&new)?;
                 }
@@ -63,14 +62,14 @@ impl Restore {
             }
         };
         if restored.is_err() {
-            // Only what is empty goes.
+            // Removes empty directories only.
             let _ = fs::remove_dir(&new);
             let _ = if existed { Ok(()) } else { fs::remove_dir(&self.data_dir) };
         }
         restored
     }
 
-    /// `made` is what is there only since now, and who is to own it.
+    /// `created` is the newly created path and its intended owner.
     fn build(
         &self,
         member: &Path,
@@ -78,7 +77,7 @@ impl Restore {
         made: (&Path, (u32, u32)),
         others: bool,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
-        // Held to the end: nobody starts on data that are about to go.
+        // Held to the end, so that no member starts on the data being replaced.
         let lock_what_is_there = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
         let locked = lock_what_is_there()?;
         self.refuse_another(member)?;
@@ -86,12 +85,11 @@ impl Restore {
         if !others && let Some(difference) = difference(&contents::read(&database)?.image.members, &self.cluster) {
             return Err(BootstrapError::InitialCluster(Refusal::from(difference)).into());
         }
-        // What an interrupted restore has left counts for nothing.
+        // Discard the leftovers of an interrupted restore.
         discard(new)?;
         let restored = self.fill(new, &database, &stored)?;
         give(made.0, made.1)?;
-        // A member without data that was started just before has made its directory meanwhile, and
-        // runs in it.
+        // A member without data may have started meanwhile and created its directory.
         let _newcomer = if locked.is_none() { lock_what_is_there()? } else { None };
         let aside = member.exists().then(|| free_name(&self.data_dir));
         if let Some(aside) = &aside {
@@ -103,16 +101,16 @@ impl Restore {
             }
             return Err(failed("rename", new)(error));
         }
-        // The backup is in its place, so this is no failure any more.
+        // The backup is in place, so this is only a warning.
         if let Err(error) = sync_directory(&self.data_dir) {
             let path = self.data_dir.display();
-            tracing::warn!(%error, %path, "the backup is in its place, but if the machine fails now, the former data may be back; run sync");
+            tracing::warn!(%error, %path, "directory fsync failed: the backup is in place, but a machine crash may bring the old data back; run sync");
         }
         Ok((restored, aside))
     }
 
-    /// Refuses the data dir of another member. Who forgets the flags would get a cluster of one
-    /// member with another name. If it can't be read whose it is, the flags are all there is.
+    /// Rejects another member's data dir: with forgotten flags the result would be a single-member
+    /// cluster under another name. If the identity is unreadable, the flags are trusted.
     fn refuse_another(&self, member: &Path) -> Result<(), RestoreError> {
         let Ok(Some(stored)) = identity::load(member) else { return Ok(()) };
         let own = stored.founders.into_iter().find(|founder| founder.id == stored.member_id);
@@ -123,8 +121,8 @@ impl Restore {
     }
 }
 
-/// Says how the members of a new cluster differ from those of the backup. A member is the same if
-/// its name is, or else its peer URLs: one that has never started has no name yet.
+/// Describes how the new cluster's members differ from the backup's. Members match by name, or else
+/// by peer URLs: one that has never started has no name yet.
 fn difference(backup: &[MemberRecord], cluster: &[(String, Vec<String>)]) -> Option<String> {
     fn has_name(member: &MemberRecord, name: &str, _: &[String]) -> bool {
         member.name == name
@@ -145,13 +143,12 @@ fn difference(backup: &[MemberRecord], cluster: &[(String, Vec<String>)]) -> Opt
     let new: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
     let what = match (lacking.is_empty(), new.is_empty()) {
         (true, true) => return None,
-        (false, true) => format!("it lacks {}", lacking.join(", ")),
-        (true, false) => format!("the backup doesn't know {}", new.join(", ")),
-        (false, false) => format!("it lacks {}, and the backup doesn't know {}", lacking.join(", "), new.join(", ")),
+        (false, true) => format!("it omits {}", lacking.join(", ")),
+        (true, false) => format!("the backup has no member {}", new.join(", ")),
+        (false, false) => format!("it omits {}, and the backup has no member {}", lacking.join(", "), new.join(", ")),
     };
     Some(format!(
-        "--initial-cluster names other members than the backup: {what}. Name the same members on all hosts, or they may found two clusters; \
-         if they are meant to be others than before, say --other-members before the file"
+        "--initial-cluster does not match the backup's members: {what}. List the same members on all hosts, or they may bootstrap two clusters; if the change is intended, pass --other-members before the file"
     ))
 }
 
@@ -160,19 +157,19 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Restor
     move |error| RestoreError::Io { action, path, error }
 }
 
-/// The user and group to whom a path belongs, or what is above it as far as it isn't there yet. The
-/// member doesn't run as root, as who restores it may.
+/// Returns the owner and group of a path, or of its nearest existing ancestor. The restore may run
+/// as root, but the member does not.
 fn owner(path: &Path) -> io::Result<(u32, u32)> {
     let path = std::path::absolute(path)?;
     let there = path.ancestors().find_map(|above| fs::metadata(above).ok());
     there.map(|there| (there.uid(), there.gid())).ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Gives a path, and all that is below it, to a user.
+/// Changes the owner of a path recursively.
 fn give(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
-    let there = fs::symlink_metadata(path).map_err(failed("look at", path))?;
+    let there = fs::symlink_metadata(path).map_err(failed("stat", path))?;
     if (there.uid(), there.gid()) != owner {
-        lchown(path, Some(owner.0), Some(owner.1)).map_err(failed("give away", path))?;
+        lchown(path, Some(owner.0), Some(owner.1)).map_err(failed("chown", path))?;
     }
     if there.is_dir() {
         for entry in fs::read_dir(path).map_err(failed("list", path))? {
@@ -184,7 +181,7 @@ fn give(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
 
 fn free_name(data_dir: &Path) -> PathBuf {
     let names = std::iter::once(ASIDE.to_owned()).chain((2..).map(|number| format!("{ASIDE}.{number}")));
-    names.map(|name| data_dir.join(name)).find(|path| !path.exists()).expect("there are more numbers than directories")
+    names.map(|name| data_dir.join(name)).find(|path| !path.exists()).expect("some suffix is unused")
 }
 
 fn discard(path: &Path) -> Result<(), RestoreError> {
@@ -220,12 +217,12 @@ mod tests {
         assert_eq!(said(&[("c", "http://c:1"), ("b", "https://b:1"), ("a", "http://a:1")]), "");
         assert_eq!(said(&[("c", "http://c:1"), ("x", "http://b:1"), ("a", "http://a:1")]), "");
         for (cluster, part) in [
-            (&[("a", "http://a:1"), ("c", "http://c:1")][..], ": it lacks b. "),
-            (&[("a", "http://a:1"), ("b", "http://b:1")], ": it lacks http://c:1. "),
-            (&[("a", "http://a:1"), ("b", "http://b:1"), ("c", "http://c:1"), ("d", "http://d:1")], ": the backup doesn't know d. "),
-            (&[("a", "http://a:1"), ("b", "http://b:1"), ("d", "http://d:1")], ": it lacks http://c:1, and the backup doesn't know d. "),
-            // One can't stand for two.
-            (&[("a", "http://b:1"), ("c", "http://c:1")], ": it lacks b. "),
+            (&[("a", "http://a:1"), ("c", "http://c:1")][..], ": it omits b. "),
+            (&[("a", "http://a:1"), ("b", "http://b:1")], ": it omits http://c:1. "),
+            (&[("a", "http://a:1"), ("b", "http://b:1"), ("c", "http://c:1"), ("d", "http://d:1")], ": the backup has no member d. "),
+            (&[("a", "http://a:1"), ("b", "http://b:1"), ("d", "http://d:1")], ": it omits http://c:1, and the backup has no member d. "),
+            // One entry can't match two members.
+            (&[("a", "http://b:1"), ("c", "http://c:1")], ": it omits b. "),
         ] {
             assert!(said(cluster).contains(part), "{cluster:?}: {}", said(cluster));
         }
@@ -235,9 +232,9 @@ mod tests {
     fn what_is_made_belongs_to_the_owner_of_what_is_above() {
         let directory = tempfile::tempdir().expect("a directory");
         let there = fs::metadata(directory.path()).expect("it is there");
-        let found = owner(&directory.path().join("data/member")).expect("somebody owns it");
+        let found = owner(&directory.path().join("data/member")).expect("it has an owner");
         assert_eq!(found, (there.uid(), there.gid()));
         fs::create_dir_all(directory.path().join("data/member")).expect("it is new");
-        give(&directory.path().join("data"), found).expect("it is theirs already");
+        give(&directory.path().join("data"), found).expect("the owner is unchanged");
     }
 }

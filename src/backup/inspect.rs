@@ -1,4 +1,4 @@
-//! Looks into a snapshot file or a data dir, of rusd or etcd, and changes nothing.
+//! Read-only inspection of a snapshot file or a data dir, of rusd or etcd.
 
 use super::contents::ContentsError;
 use super::export::ExportError;
@@ -12,7 +12,7 @@ use rusd_storage::raft::{self, Opened};
 use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
 
-/// Why nothing can be told.
+/// Why an inspection failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum InspectError {
@@ -26,7 +26,7 @@ pub enum InspectError {
     Export(#[from] ExportError),
     #[error(transparent)]
     Unfit(#[from] Unfit),
-    #[error("{} is neither a snapshot nor the data dir of a member", .0.display())]
+    #[error("{} is neither a snapshot file nor a member's data dir", .0.display())]
     Neither(PathBuf),
 }
 
@@ -36,19 +36,19 @@ impl From<ReadError> for InspectError {
     }
 }
 
-/// What was found.
+/// The result of an inspection.
 pub struct Inspected {
-    /// The figures.
+    /// The database statistics.
     pub status: Status,
-    /// Entries of the log that aren't known to be committed. The next start may add them.
+    /// Log entries not known to be committed. The next start may apply them.
     pub to_apply: u64,
 }
 
-/// Reads everything at this path. `whole` means that those checksums are checked, too, which nobody
-/// needs for the figures: that of a snapshot file, and those of an etcd's log.
+/// Reads everything at this path. `verify_checksums` also verifies the checksums that the
+/// statistics don't need: a snapshot file's digest and those of etcd's WAL.
 ///
 /// # Errors
-/// It can't be read, or it is damaged.
+/// The data is unreadable or corrupt.
 pub fn inspect(path: &Path, depth: Option<usize>, whole: bool) -> Result<Inspected, InspectError> {
     let database = match locate(path)? {
         Place::File => {
@@ -70,26 +70,25 @@ pub fn inspect(path: &Path, depth: Option<usize>, whole: bool) -> Result<Inspect
     Ok(Inspected { status: Status::of(&database, depth)?, to_apply: 0 })
 }
 
-/// What lies at a path.
+/// The kind of data at a path.
 pub(super) enum Place {
-    /// A snapshot file, or something that isn't one.
+    /// A file, not necessarily a valid snapshot.
     File,
-    /// The data of an etcd.
+    /// An etcd member directory.
     Etcd(PathBuf),
-    /// The data of a rusd.
+    /// A rusd member directory.
     Rusd(PathBuf),
 }
 
-/// Finds out what lies at a path, without opening it.
+/// Classifies a path without opening it.
 ///
 /// # Errors
-/// It is a directory of something else.
+/// It is a directory but not a data dir.
 pub(super) fn locate(path: &Path) -> Result<Place, InspectError> {
     if !path.is_dir() {
         return Ok(Place::File);
     }
-    // A member that has taken the place of a running etcd keeps its data in the second one until
-    // its next start.
+    // After a live takeover the data may stay in `member.new` until the next start.
     let members = [path.join("member"), path.join("member.new"), path.to_owned()];
     if let Some(member) = members.iter().find(|member| member.join("snap/db").exists()) {
         return Ok(Place::Etcd(member.clone()));
@@ -98,7 +97,7 @@ pub(super) fn locate(path: &Path) -> Result<Place, InspectError> {
     member.map(Place::Rusd).ok_or_else(|| InspectError::Neither(path.into()))
 }
 
-/// Opens the store of a member that is stopped, read-only.
+/// Opens a stopped member's store read-only.
 pub(super) fn open_rusd(member: &Path) -> Result<Opened, StorageError> {
     let id = identity::load(member).ok().flatten().map(|stored| stored.member_id);
     raft::inspect(member, id, super::import::MEMORY_BYTES)
@@ -112,7 +111,7 @@ fn inspect_rusd(member: &Path, depth: Option<usize>) -> Result<Inspected, Inspec
     Ok(Inspected { status, to_apply })
 }
 
-/// Returns how many entries the log has after the state, which a crash may leave.
+/// Returns the number of unapplied log entries, which a crash may leave.
 pub(super) fn to_apply(opened: &Opened) -> u64 {
     let end = |position: Option<LogPosition>| position.map_or(0, |position| position.index + 1);
     let last = opened.engine.log_bounds().0.map(|(_, last)| last);

@@ -1,6 +1,6 @@
-//! The keys of a backup, in the order of their names, as they were at one revision. A backup lists
-//! changes in the order in which they were made, so it is read twice: first to learn where the last
-//! change of each key lies, and then key by key. Memory holds the names.
+//! Range read over a backup: its keys in key order, as of one revision. A backup is in revision
+//! order, so it is read twice: first to locate each key's last change, then key by key. Only the
+//! keys, not the values, are held in memory.
 
 use super::contents::{self, ContentsError};
 use super::inspect::{InspectError, Place, locate, open_rusd, to_apply};
@@ -14,16 +14,16 @@ use rusd_storage::{KeyValue, Rejection, Revision, StorageError};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
-/// How many keys of a rusd's store are read at once, with their values.
+/// Number of key-value pairs read from a rusd store at a time.
 const PAGE: i64 = 32;
 
-/// Why there are no keys.
+/// Why the keys can't be read.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum KeysError {
     #[error(transparent)]
     Inspect(#[from] InspectError),
-    #[error("revision {asked} was compacted before this backup was made; the oldest in it is {oldest}")]
+    #[error("revision {asked} is compacted in this backup; its oldest revision is {oldest}")]
     Compacted { asked: i64, oldest: i64 },
     #[error("this backup ends at revision {newest}, before revision {asked}")]
     Future { asked: i64, newest: i64 },
@@ -47,22 +47,22 @@ impl From<StorageError> for KeysError {
     }
 }
 
-/// Keys that were found.
+/// The keys of a range.
 pub struct FoundKeys {
-    /// At which revision they were so.
+    /// The revision they were read at.
     pub revision: i64,
-    /// Entries of the log that the next start of the member may add.
+    /// Log entries that the member's next start may apply.
     pub to_apply: u64,
     /// The keys, in order.
     pub keys: Box<dyn Iterator<Item = Result<KeyValue, KeysError>>>,
 }
 
-/// Finds keys in a snapshot file, or in the data dir of a member that is stopped, of rusd or etcd.
-/// `end` is that of a request to etcd, and revision 0 the newest one. A snapshot file is read whole
-/// before, so that nobody gets half of a damaged one.
+/// Finds keys in a snapshot file or a stopped member's data dir, of rusd or etcd. `end` is etcd's
+/// `range_end`; revision 0 means the newest. A snapshot's digest is verified first, so a corrupt
+/// file never yields partial output.
 ///
 /// # Errors
-/// It can't be read, it is damaged, or it doesn't have this revision.
+/// The data is unreadable or corrupt, or doesn't have this revision.
 pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundKeys, KeysError> {
     match locate(path)? {
         Place::File => {
@@ -88,7 +88,7 @@ fn in_database(database: Database, key: &[u8], end: &[u8], asked: i64) -> Result
         if asked > 0 && record.revision.main > asked {
             break;
         }
-        // A restored cluster may hold a revision with a put of nothing.
+        // A restored cluster may have a placeholder record with an empty key.
         if record.kv.key.is_empty() || !in_range(&record.kv.key, key, end) {
             continue;
         }
@@ -111,15 +111,15 @@ fn in_store(opened: Opened, key: &[u8], end: &[u8], asked: i64) -> Result<FoundK
     let revision = if asked > 0 { asked } else { newest };
     let range = Range { key: key.to_vec().into(), range_end: end.to_vec().into(), revision, limit: PAGE, ..Range::default() };
     let mut pages = Pages { opened, next: Some(range), page: VecDeque::new() };
-    // The first page tells whether there is such a revision.
+    // Reading the first page validates the revision.
     pages.turn()?;
     Ok(FoundKeys { revision, to_apply, keys: Box::new(pages) })
 }
 
-/// The keys of a rusd's store.
+/// Paginated iterator over the keys of a rusd store.
 struct Pages {
     opened: Opened,
-    /// What is read next; `None` at the end.
+    /// The request for the next page; `None` at the end.
     next: Option<Range>,
     page: VecDeque<KeyValue>,
 }

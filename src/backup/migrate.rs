@@ -1,8 +1,7 @@
-//! `etcdutl migrate`: the data dir of an etcd that is stopped becomes legible for another minor
-//! version.
+//! `etcdutl migrate`: changes the storage version of a stopped etcd's data dir.
 //!
-//! From 3.5 to 3.7 only one thing differs: from 3.6 on the database says which version can read it.
-//! Nothing that these versions log is unknown to one of them, so the log isn't changed.
+//! From 3.5 to 3.7 there is one difference: since 3.6 the database records its storage version.
+//! These versions understand all of each other's log entries, so the WAL is unchanged.
 
 use super::contents::ContentsError;
 use super::rewrite::{Patience, RewriteError, lock, rewrite};
@@ -15,21 +14,20 @@ use std::path::Path;
 /// A major and a minor version.
 type Version = (i64, i64);
 
-/// The first version whose database says which one it is.
+/// The first version that records its storage version.
 const FIRST_NAMED: Version = (3, 6);
-/// The only earlier version that is recognized. It was the first to write a term, by which it is
-/// known.
+/// The only earlier version that is supported. It is recognized by the term, which it was the first
+/// to store.
 const UNNAMED: Version = (3, 5);
-/// The newest version that is known.
+/// The newest known version.
 const LAST: Version = (3, 7);
 
-/// Why nothing was changed.
+/// Why a migration failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum MigrateError {
     #[error(
-        "this is the data dir of a rusd, which no etcd can read. To go on with an etcd, save a snapshot with `rusd ctl snapshot save FILE`, \
-         for one older than 3.7 after `rusd ctl downgrade enable 3.6`, and restore that with the etcd's own etcdutl"
+        "this is a rusd data dir, which etcd cannot read. To move to etcd, save a snapshot with `rusd ctl snapshot save FILE` (for an etcd older than 3.7, after `rusd ctl downgrade enable 3.6`) and restore that with etcd's own etcdutl"
     )]
     OfRusd,
     #[error("missing term information")]
@@ -50,10 +48,10 @@ impl From<ReadError> for MigrateError {
     }
 }
 
-/// Changes the version. `forced` does so even if there is no way from one to the other.
+/// Changes the storage version. `forced` does so even without a migration path.
 ///
 /// # Errors
-/// There is no such way, somebody uses the data, or the disk fails.
+/// There is no migration path, the data is in use, or the disk fails.
 pub fn run(data_dir: &Path, target: Version, forced: bool, patience: Patience) -> Result<(), MigrateError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
@@ -90,12 +88,12 @@ fn current(database: &Database) -> Result<Version, MigrateError> {
     if term == 0 { Err(MigrateError::Unknown) } else { Ok(UNNAMED) }
 }
 
-/// Checks that all versions on the way are known. The error says which one isn't.
+/// Checks that all intermediate versions are known. The error names the first that isn't.
 fn check(current: Version, target: Version) -> Result<(), String> {
     if current.0 != target.0 {
         return Err("changing major storage version is not supported".into());
     }
-    // Each step is known by the higher one of its two versions.
+    // Each step is identified by the higher of its two versions.
     let unknown = match current < target {
         true => (current.1 + 1..=target.1).find(|minor| (target.0, *minor) > LAST),
         false => Some(current.1).filter(|_| current > LAST),

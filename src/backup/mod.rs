@@ -1,12 +1,12 @@
-//! etcd's files: the state of a member goes out as a snapshot file, and comes in from one, or from
-//! the data dir of an etcd.
+//! Backup, restore and migration in etcd's file formats: exports a member's state as a snapshot
+//! file, and imports it from a snapshot file or an etcd data dir.
 //!
 //! ```text
-//! out:  storage::transfer::Moment -> export (twice through all history)
+//! out:  storage::transfer::Moment -> export (two passes over history)
 //!       -> etcdfiles::bolt::write -> a client
 //! in:   a snapshot file -> etcdfiles::bolt::read -> contents -> import
-//!       -> storage::raft::Import -> the data dir of a member
-//!       a data dir of etcd's -> the same with etcdfiles::wal (takeover) -> the same member
+//!       -> storage::raft::Import -> a member's data dir
+//!       an etcd data dir -> the same with etcdfiles::wal (takeover) -> the same member
 //! ```
 
 mod buckets;

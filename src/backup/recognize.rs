@@ -1,6 +1,5 @@
-//! Says what a file is that was named as a backup and is none: compressed, cut short, the page of a
-//! server that wanted a login. Whoever gets to hear of a missing hash instead skips its check, and
-//! restores what isn't there.
+//! File type detection for bad backups: compressed, truncated, or a server's login page. An
+//! operator who saw only "missing hash" would skip the hash check and try to restore garbage.
 
 use crate::config::text::system_text;
 use rusd_etcdfiles::bolt::DIGEST_BYTES;
@@ -9,24 +8,23 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// Why a file can't be a backup, in a sentence that says what to do.
+/// Why a file is not a backup. The message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum Unfit {
     #[error("open {}: {}", path.display(), system_text(.error))]
     Open { path: PathBuf, error: io::Error },
-    #[error("{} is packed: `{}` unpacks it", path.display(), command.replace("FILE", &path.display().to_string()))]
+    #[error("{} is compressed, archived or encrypted: `{}` unpacks it", path.display(), command.replace("FILE", &path.display().to_string()))]
     Packed { path: PathBuf, command: &'static str },
     #[error("{} {what}", path.display())]
     Other { path: PathBuf, what: &'static str },
     #[error(
-        "{} is cut short: {found} of {expected} bytes are there. Copy it once more from where it was saved; if it is no longer there, take an \
-         earlier backup", path.display()
+        "{} is truncated: {found} of {expected} bytes. Copy it once more from where it was saved; if it is gone from there, take an earlier backup", path.display()
     )]
     Short { path: PathBuf, expected: u64, found: u64 },
 }
 
-/// How files of other kinds begin, and the command that unpacks them.
+/// Magic numbers of other formats, with the command that unpacks each.
 const PACKED: [(&[u8], &str); 10] = [
     (&[0x1f, 0x8b], "gzip -dc <FILE >backup.db"),
     (&[0x28, 0xb5, 0x2f, 0xfd], "zstd -dc <FILE >backup.db"),
@@ -40,15 +38,15 @@ const PACKED: [(&[u8], &str); 10] = [
     (b"-----BEGIN PGP MESSAGE", "gpg --decrypt -o backup.db FILE"),
 ];
 
-/// Where a tar has its mark: behind the name of its first file, and what is known of that.
+/// Offset of tar's magic, after the first file's name and attributes.
 const TAR_MARK: std::ops::Range<usize> = 257..262;
-/// All that says what a file is stands within so many bytes.
+/// Number of leading bytes needed to detect the file type.
 const HEAD_BYTES: u64 = 512;
 
-/// Refuses a file that is something else, or lacks its end.
+/// Rejects a file that is of another type or truncated.
 ///
 /// # Errors
-/// It is an [`Unfit`]. What only a closer look can find is left to whoever reads the database.
+/// An [`InvalidBackup`]. Deeper corruption is left to the database reader.
 pub fn recognize(path: &Path) -> Result<(), Unfit> {
     let failed = |error| Unfit::Open { path: path.into(), error };
     let file = File::open(path).map_err(failed)?;
@@ -68,22 +66,21 @@ pub fn recognize(path: &Path) -> Result<(), Unfit> {
     let text = head.trim_ascii_start().to_ascii_lowercase();
     match text.first() {
         None => return other("is empty: nothing was saved there. Take an earlier backup"),
-        Some(b'<') => return other("is a web page, not a backup: the server that it was fetched from wanted a login, or had no such file"),
+        Some(b'<') => return other("is a web page, not a backup: the download server asked for a login, or had no such file"),
         Some(b'{') => return other("is JSON, not a backup: `etcdctl snapshot save` writes one"),
         _ => {}
     }
     refuse_cut(path, about.len())
 }
 
-/// Refuses a database that lacks its end. The first pages say how many there are. Behind them is a
-/// digest, or nothing.
+/// Rejects a truncated database. The meta pages give the page count; only a digest may follow.
 fn refuse_cut(path: &Path, found: u64) -> Result<(), Unfit> {
     let short = |expected| Err(Unfit::Short { path: path.into(), expected, found });
     match Database::open(path, Lock::Shared) {
         Err(ReadError::Short { expected, .. }) => short(expected + DIGEST_BYTES as u64),
         Ok(database) => match found.saturating_sub(database.bytes()) {
             0 => Ok(()),
-            // A database that was copied while an etcd had it may have whole pages more.
+            // A database copied from a running etcd may have extra whole pages.
             rest if rest % 512 < DIGEST_BYTES as u64 && rest % 512 > 0 => short(found - rest % 512 + DIGEST_BYTES as u64),
             _ => Ok(()),
         },
@@ -118,6 +115,6 @@ mod tests {
         assert!(recognize(directory.path()).expect_err("a directory").to_string().ends_with("a backup is a file"));
         assert!(recognize(&path.join("x")).expect_err("nothing").to_string().starts_with("open "));
         std::fs::write(&path, [0; 4096]).expect("it writes");
-        assert!(recognize(&path).is_ok(), "whoever reads it says that it is no database");
+        assert!(recognize(&path).is_ok(), "left to the database reader");
     }
 }

@@ -1,14 +1,14 @@
-//! `rusd snapshot restore`: a snapshot file becomes the data dir of a member of a new cluster, with
-//! the flags, outcomes and words of `etcdutl`.
+//! `rusd snapshot restore`: builds the data dir of a new cluster's member from a snapshot file,
+//! with the flags, behavior and messages of `etcdutl`.
 //!
-//! Each member is restored from the same file with the same `--initial-cluster`. All begin with the
+//! Each member is restored from the same file with the same `--initial-cluster`. All start with the
 //! same state at the same position, and elect a leader as after any restart.
 //!
-//! `rusd restore` does the same in the data dir of a member that has data (`in_place.rs`).
+//! `rusd restore` does the same in a data dir that already has data (`in_place.rs`).
 //!
-//! The hosts don't talk to each other, so the revision follows from the file and the flags alone.
-//! A host that knows that it was used before can only refuse. Terms may differ between members, so
-//! each host raises its own.
+//! The hosts don't communicate, so the revision depends only on the file and the flags. A host that
+//! knows the revision was already used can only fail. Terms may differ between members, so each
+//! host raises its own.
 
 use super::contents::{self, ContentsError};
 use super::fingerprint;
@@ -27,41 +27,41 @@ use rusd_storage::{LogPosition, REVISION_MAX, StorageError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A refusal advises a multiple of this, which is also the default of `rusd restore`.
+/// The suggested bump is a multiple of this, which is also the default of `rusd restore`.
 const BUMP_STEP: i64 = 1_000_000_000;
-/// How far the term jumps at least: more elections than follow a backup that is worth restoring.
+/// Minimum term increase: more elections than can follow any backup worth restoring.
 const TERM_JUMP_MIN: u64 = 1_000_000;
-/// The term jumps by one more for so many revisions. So a restore that skips the revisions of an
-/// earlier one skips its terms, too, even on a host without data.
+/// The term rises by one more per this many bumped revisions. So a restore that skips the revisions
+/// of an earlier one also skips its terms, even on a host without data.
 const REVISIONS_PER_TERM: u64 = 1000;
-/// The most that a jump of the revision adds to the term. A new member refuses a term above 2^32,
-/// and the jumps of successive restores add up.
+/// Maximum that a revision bump adds to the term. A new member rejects a term above 2^32, and the
+/// increases of successive restores add up.
 const TERM_JUMP_MAX: u64 = 1 << 24;
 
-/// What the flags say.
+/// Restore options, from the flags.
 #[derive(Clone, Debug)]
 pub struct Restore {
     /// The snapshot file.
     pub snapshot: PathBuf,
     /// Name of this member.
     pub name: String,
-    /// Where its data go.
+    /// The target data dir.
     pub data_dir: PathBuf,
-    /// Where other members reach it.
+    /// The advertised peer URLs.
     pub peer_urls: Vec<String>,
     /// All members of the new cluster.
     pub cluster: Vec<(String, Vec<String>)>,
-    /// What tells this cluster from others with the same URLs.
+    /// The cluster token, which distinguishes clusters with the same URLs.
     pub token: String,
-    /// Whether the digest may be missing, as it is if a database was copied instead of saved.
+    /// Whether the digest may be missing, as in a database that was copied instead of saved.
     pub skip_hash_check: bool,
-    /// How far revisions jump, so that no client sees one twice.
+    /// The revision bump, so that no client sees a revision twice.
     pub bump: Option<i64>,
-    /// What clients may have seen of the data that the backup replaces.
+    /// The high-water mark of the data that the backup replaces.
     pub replaced: HighWater,
 }
 
-/// Why nothing was restored.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum RestoreError {
@@ -72,15 +72,14 @@ pub enum RestoreError {
     #[error(transparent)]
     Unfit(#[from] Unfit),
     #[error(
-        "snapshot missing hash but --skip-hash-check=false: {} is a copy of a database, and no `snapshot save`. If it was copied while its etcd \
-         was stopped, it can be restored with that flag", .0.display()
+        "snapshot missing hash but --skip-hash-check=false: {} is a copy of a database, not the output of `snapshot save`. If it was copied while etcd was stopped, it can be restored with that flag", .0.display()
     )]
     NoDigest(PathBuf),
     /// The digests are printed as Go prints lists.
     #[error("expected sha256 {}, got {}", go_list(.expected), go_list(.found))]
     Digest { expected: [u8; 32], found: [u8; 32] },
     #[error(
-        "--bump-revision {0} is too large: revisions end at {REVISION_MAX} and never go back, and half of them must be left to the new cluster"
+        "--bump-revision {0} is too large: revisions end at {REVISION_MAX} and never decrease, and half of them must remain for the new cluster"
     )]
     Bump(i64),
     #[error(
@@ -97,20 +96,20 @@ pub enum RestoreError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     TakeOver(#[from] TakeOverError),
-    #[error("{} holds the data of an etcd, which this command leaves alone; rename that directory yourself", .0.display())]
+    #[error("{} holds etcd data, which this command does not touch; rename that directory yourself", .0.display())]
     Etcd(PathBuf),
-    #[error("{} belongs to the member {theirs:?}, and these flags are those of {ours:?}", path.display())]
+    #[error("{} belongs to the member {theirs:?}, but the flags are for {ours:?}", path.display())]
     AnotherMembers { path: PathBuf, theirs: String, ours: String },
     #[error("{action} {}: {error}", path.display())]
     Io { action: &'static str, path: PathBuf, error: std::io::Error },
 }
 
-/// Where a restored member goes on.
+/// The starting point of a restored member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// Its revision.
     pub revision: i64,
-    /// What tells its history from others. All members of the cluster must have the same.
+    /// The backup's fingerprint. It must be the same on all members.
     pub origin: u64,
 }
 
@@ -137,7 +136,7 @@ fn go_list(bytes: &[u8]) -> String {
 }
 
 impl Restore {
-    /// Restores, or leaves no trace. Returns the revision at which the cluster goes on.
+    /// Restores, cleaning up on failure. Returns the revision at which the cluster continues.
     pub fn run(&self) -> Result<i64, RestoreError> {
         Claim { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
         let there = std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
@@ -155,7 +154,7 @@ impl Restore {
         Ok(restored?.revision)
     }
 
-    /// Finds out who the member will be, and whether the backup can be used. Nothing is written.
+    /// Derives the member's identity and validates the backup. Writes nothing.
     pub(super) fn read(&self) -> Result<(Stored, Database), RestoreError> {
         let stored =
             Stored::of_new_cluster(&self.name, &self.cluster, &self.token).ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
@@ -172,28 +171,28 @@ impl Restore {
         let path = &self.snapshot;
         recognize(path)?;
         if !self.skip_hash_check && !check_digest(path)? {
-            // If the file is no database at all, this says so.
+            // Fails if the file is not a database at all.
             Database::open(path, Lock::Shared)?;
             return Err(RestoreError::NoDigest(path.clone()));
         }
         Ok(Database::open(path, Lock::Shared)?)
     }
 
-    /// Makes the directory `member` that of the member.
+    /// Builds the member directory `member`.
     pub(super) fn fill(&self, member: &Path, database: &Database, stored: &Stored) -> Result<Restored, RestoreError> {
         let contents = contents::read(database)?;
-        // The new cluster begins as if its log had an entry for each member.
+        // The new cluster starts as if its log had one entry per member.
         let applied = LogPosition { term: 1, index: stored.founders.len() as u64 };
         let at = import::position(applied);
         let mut image = with_members(contents.image, &stored.founders, at);
-        // Each member has voted for itself, so nobody can be told of a vote that it doesn't know.
+        // Each member has voted for itself, so none receives a vote that it doesn't know of.
         let vote = (self.term(contents.term), stored.member_id);
         let mut import = Import::begin(member, import::options())?;
         import::add_records(&mut import, database)?;
         image.origin = fingerprint::origin(database, import.revision().max(image.compact_revision), &image)?.number();
         if let Some(by) = self.bump {
-            // The jump begins at the newest record, as with etcdutl, whatever was compacted after
-            // it.
+            // The bump counts from the newest record, as in etcdutl, regardless of later
+            // compactions.
             let bumped = import.revision() + by;
             if bumped <= self.replaced.revision {
                 let (seen, advised) = (self.replaced.revision, advised_bump(import.revision(), self.replaced.revision));
@@ -211,26 +210,26 @@ impl Restore {
         opened.engine.close()?;
         let record = RestoreRecord { replaced: self.replaced, start: HighWater { revision: restored.revision, term: vote.0 } };
         record.save(member).map_err(|error| RestoreError::Io { action: "write to", path: member.into(), error })?;
-        // The identity comes last, because without it no rusd starts on what may be half a state.
+        // The identity is written last: without it rusd does not start on a partial state.
         identity::save(member, stored)?;
         Ok(restored)
     }
 
-    /// The term in which the member starts, after a backup of the term `saved`. The cluster id
-    /// usually stays the same, so it must be above all terms that clients have seen.
+    /// Returns the starting term for a backup of term `saved`. The cluster id usually stays the
+    /// same, so it must exceed all terms that clients have seen.
     fn term(&self, saved: u64) -> u64 {
         let jump = TERM_JUMP_MIN + (self.bump.map_or(0, i64::unsigned_abs) / REVISIONS_PER_TERM).min(TERM_JUMP_MAX);
         (saved + jump).max(self.replaced.term)
     }
 }
 
-/// A jump from the backup's revision `saved` to well beyond `seen`, since other members may have
-/// got further. It is round, so that all hosts usually advise the same.
+/// Returns a bump from the backup's revision `saved` to well beyond `seen`, since other members may
+/// be further ahead. It is rounded, so that all hosts usually suggest the same value.
 fn advised_bump(saved: i64, seen: i64) -> i64 {
     ((seen - saved).saturating_add(BUMP_STEP / 2) / BUMP_STEP + 1).saturating_mul(BUMP_STEP)
 }
 
-/// Puts the members of the new cluster in the place of those of the old one.
+/// Replaces the old cluster's members with the new cluster's.
 fn with_members(image: Image, founders: &[Founder], at: LogPosition) -> Image {
     let record = |founder: &Founder| MemberRecord {
         id: founder.id,
@@ -241,12 +240,12 @@ fn with_members(image: Image, founders: &[Founder], at: LogPosition) -> Image {
     import::with_membership(Image { members: founders.iter().map(record).collect(), removed_members: Vec::new(), ..image }, at)
 }
 
-/// Removes what was begun; the directory itself only if it wasn't there before.
+/// Removes a partial restore, and the data dir itself only if the restore created it.
 fn clear(data_dir: &Path, existed: bool) {
     let path = if existed { data_dir.join("member") } else { data_dir.to_owned() };
     if let Err(error) = std::fs::remove_dir_all(&path)
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "what was begun is still there");
+        tracing::warn!(path = %path.display(), %error, "failed to remove the partial restore");
     }
 }

@@ -1,8 +1,7 @@
-//! Writes the database of an etcd that is stopped anew: without what it doesn't need (`etcdutl
-//! defrag`), and with another version (`migrate.rs`).
+//! Offline rewrite of a stopped etcd's database: to defragment it (`etcdutl defrag`) or to change
+//! its storage version (`migrate.rs`).
 //!
-//! The new file takes the place of the old one by a rename, so whatever happens, one of them is
-//! there, whole.
+//! The new file replaces the old one by an atomic rename, so a crash leaves one of them intact.
 
 use super::import::{self, Nobody};
 use crate::identity;
@@ -19,17 +18,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long to wait for whoever uses a file. `None` means for ever.
+/// How long to wait for a file lock. `None` means forever.
 pub type Patience = Option<Duration>;
 
-/// How often to look whether a file is free.
+/// How often to retry the lock.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How much is written to the disk at once.
+/// Size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;
-/// The two first pages, which say where everything else is, have no more bytes than this.
+/// Upper bound on the size of the two meta pages.
 const HEAD_BYTES: usize = 8 << 10;
 
-/// Why a database stays as it is.
+/// Why a rewrite failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum RewriteError {
@@ -45,10 +44,10 @@ pub enum RewriteError {
     Store(#[from] StorageError),
 }
 
-/// Makes the store of a data dir smaller, of rusd or etcd, as `etcdutl defrag` does.
+/// Defragments the store in a rusd or etcd data dir, as `etcdutl defrag` does.
 ///
 /// # Errors
-/// There is no store, somebody uses it, or the disk fails.
+/// The store is missing or in use, or the disk fails.
 pub fn defragment(data_dir: &Path, patience: Patience) -> Result<(), RewriteError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
@@ -64,13 +63,13 @@ pub fn defragment(data_dir: &Path, patience: Patience) -> Result<(), RewriteErro
     Ok(())
 }
 
-/// Opens the store of a rusd as soon as nobody else uses it.
+/// Opens a rusd store as soon as its lock is free.
 pub fn when_unlocked<T>(member: &Path, patience: Patience, open: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
     let begin = Instant::now();
     loop {
         match open() {
             Err(StorageError::Locked(_)) if patience.is_none_or(|patience| begin.elapsed() < patience) => {
-                tracing::debug!(path = %member.display(), "waiting until nobody uses the data dir");
+                tracing::debug!(path = %member.display(), "waiting for the data dir lock");
                 std::thread::sleep(PAUSE);
             }
             opened => return opened,
@@ -78,7 +77,7 @@ pub fn when_unlocked<T>(member: &Path, patience: Patience, open: impl Fn() -> Re
     }
 }
 
-/// Takes the database of an etcd that is stopped.
+/// Opens a stopped etcd's database with an exclusive lock.
 pub fn lock(path: &Path, patience: Patience) -> Result<Database, RewriteError> {
     path.metadata().map_err(|error| RewriteError::Missing { path: path.to_owned(), error })?;
     Ok(locked(path, Lock::Exclusive, patience)?)
@@ -97,8 +96,8 @@ pub fn locked(path: &Path, lock: Lock, patience: Patience) -> Result<Database, R
     }
 }
 
-/// Writes a database anew, and with `version` another storage version, which may be none. Returns
-/// the size of the new file.
+/// Rewrites a database. If `version` is given, it sets or removes the storage version. Returns the
+/// new file's size.
 pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) -> Result<u64, RewriteError> {
     let mut plan = Plan::new();
     each(database, version, &mut |name, element| match element {
@@ -106,7 +105,7 @@ pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) 
         Some((key, value)) => plan.element(key, value.len() as u64),
     })?;
     let layout = plan.finish()?;
-    // An etcd's own defragmentation calls its file so, and an etcd removes what it has left.
+    // etcd's own defragmentation uses this name, so etcd removes any leftover.
     let part = path.with_file_name(format!("db.tmp.{}", std::process::id()));
     let written = write(path, &part, &mut |file| {
         let mut writer = Writer::new(layout, BufWriter::with_capacity(BUFFER_BYTES, file))?;
@@ -139,25 +138,25 @@ fn write(path: &Path, part: &Path, fill: &mut dyn FnMut(&File) -> Result<(), Rew
     sync_directory(directory).map_err(failed(directory))
 }
 
-/// Spoils the old file. An etcd that was started meanwhile waits for its lock, and would go on with
-/// a file that has no name any more, whose writes are lost. Without its first pages it refuses to
-/// start. Nothing is done if the file has another name, as a backup has.
+/// Zeroes the old file's meta pages. An etcd started meanwhile is waiting for its lock, and would
+/// otherwise run on an unlinked file and lose its writes. Without meta pages it fails to start.
+/// Skipped if the file has another hard link, such as a backup.
 fn spoil(old: &File) {
     if old.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
         && let Err(error) = old.write_all_at(&[0; HEAD_BYTES], 0)
     {
-        tracing::warn!(%error, "an etcd that was started meanwhile must be started again");
+        tracing::warn!(%error, "failed to invalidate the old database file; an etcd that was started meanwhile must be restarted");
     }
 }
 
-/// It is called for each bucket, and then for its elements.
+/// Called for each bucket, and then for its elements.
 type Visit<'a> = dyn FnMut(&[u8], Option<(&[u8], &[u8])>) -> Result<(), WriteError> + 'a;
 
 fn each(database: &Database, version: Option<Option<&str>>, visit: &mut Visit<'_>) -> Result<(), RewriteError> {
     for name in database.buckets() {
         let name = name?;
         visit(&name, None)?;
-        // The added version stands at its place in the order of keys.
+        // Insert the version at its position in key order.
         let mut added = version.flatten().filter(|_| name == schema::META);
         let mut add_before = |key: Option<&Bytes>, visit: &mut Visit<'_>| match added {
             Some(text) if key.is_none_or(|key| &key[..] > schema::STORAGE_VERSION) => {

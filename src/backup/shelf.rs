@@ -1,8 +1,8 @@
-//! A directory in which a member keeps the newest snapshots of its state: each is written, read
-//! back, and only then gets its name.
+//! Backup directory with retention: keeps a member's newest snapshots. Each is written, verified,
+//! and only then renamed to its final name.
 //!
-//! Several members, and several clusters, may share a directory: names tell whose a snapshot is,
-//! and nothing else is ever removed.
+//! Several members and clusters may share a directory: file names identify the owner, and no other
+//! files are ever removed.
 
 use super::contents::{self, ContentsError};
 use super::export::{Export, ExportError};
@@ -20,28 +20,28 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-/// How much is given to the disk at once.
+/// Size of one disk write.
 const BLOCK_BYTES: usize = 1 << 20;
-/// How many blocks are made ahead of the disk, so that reading and writing go on at the same time.
+/// Number of blocks queued ahead of the disk, so that reading and writing overlap.
 const AHEAD: usize = 4;
-/// A disk that takes nothing for so long gets no backup, since that holds compactions back.
+/// The backup fails if the disk stalls this long, since its pin holds back compaction.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How names of files tell the time, so that they sort by it.
+/// Timestamp format in file names; sorts chronologically.
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
-/// Why there is no new backup.
+/// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ShelfError {
     #[error("{action} {}: {}", path.display(), system_text(.error))]
     Io { action: &'static str, path: PathBuf, error: io::Error },
-    #[error("{} has {free} bytes free, and a backup needs {needed}{}", path.display(), if *.shared { ", because the data dir is on the same disk and must not run out of room" } else { "" })]
+    #[error("{} has {free} bytes free, and a backup needs {needed}{}", path.display(), if *.shared { ", because the data dir is on the same disk and must not run out of space" } else { "" })]
     DiskFull { path: PathBuf, free: u64, needed: u64, shared: bool },
     #[error(transparent)]
     Export(#[from] ExportError),
-    #[error("what was read back isn't what was written: {0}")]
+    #[error("backup verification failed: {0}")]
     Spoiled(String),
-    #[error("the thread that writes has ended")]
+    #[error("the backup writer thread has exited")]
     Gone,
 }
 
@@ -57,7 +57,7 @@ impl From<ContentsError> for ShelfError {
     }
 }
 
-/// Where snapshots are kept, and whose they are.
+/// A backup directory and the owner of its snapshots.
 #[derive(Clone, Debug)]
 pub struct Shelf {
     /// The directory (`--rusd-backup-dir`).
@@ -68,7 +68,7 @@ pub struct Shelf {
     pub cluster_id: u64,
     /// The member that writes them.
     pub member_id: u64,
-    /// Whether the snapshots of other members count, too: then one of them writes at a time.
+    /// Whether other members' snapshots count, too; then only one member writes at a time.
     pub common: bool,
     /// How many snapshots are kept.
     pub keep: usize,
@@ -79,7 +79,7 @@ pub struct Shelf {
 pub struct Kept {
     /// The file.
     pub path: PathBuf,
-    /// When it was begun.
+    /// When the backup started.
     pub time: DateTime<Utc>,
     /// Its revision.
     pub revision: i64,
@@ -92,8 +92,7 @@ impl Shelf {
         format!("rusd-{:x}-{:x}-", self.cluster_id, self.member_id)
     }
 
-    /// Returns when the snapshot of this name was begun, and its revision, if it is one that
-    /// counts.
+    /// Parses the start time and revision from a file name; `None` if it is not one of ours.
     fn read_name(&self, name: &str) -> Option<(DateTime<Utc>, i64)> {
         let rest = name.strip_prefix(&format!("rusd-{:x}-", self.cluster_id))?.strip_suffix(".db")?;
         let (member, rest) = rest.split_once('-')?;
@@ -103,8 +102,8 @@ impl Shelf {
         (self.common || member == self.member_id).then_some((time.and_utc(), revision.parse().ok()?))
     }
 
-    /// Returns the snapshots that are there, the oldest first. Those from the future, which a wrong
-    /// clock has left, count as the oldest.
+    /// Returns the existing snapshots, oldest first. Those with a future timestamp (from a wrong
+    /// clock) count as the oldest.
     ///
     /// # Errors
     /// The directory can't be read.
@@ -114,7 +113,7 @@ impl Shelf {
         for entry in fs::read_dir(&self.directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let Some((time, revision)) = self.read_name(&entry.file_name().to_string_lossy()) else { continue };
-            // A file that is gone again counts as empty.
+            // A file deleted meanwhile counts as empty.
             let bytes = entry.metadata().map_or(0, |metadata| metadata.len());
             all.push(Kept { path: entry.path(), time, revision, bytes });
         }
@@ -123,19 +122,19 @@ impl Shelf {
         Ok(all)
     }
 
-    /// Writes a snapshot, reads it back, gives it its name, and removes those that are too many.
-    /// The moment ends as soon as the disk has taken all of it, or none of it for a minute. Blocks
-    /// for as long as the disk does.
+    /// Writes a snapshot, verifies it, renames it, and prunes old ones. The pin is released once
+    /// all data is written, or after the disk has stalled for a minute. Blocks as long as the disk
+    /// does.
     ///
     /// # Errors
-    /// There is no new snapshot; the older ones are still there.
+    /// No snapshot was added; the older ones are untouched.
     pub fn add(&self, moment: Moment, time: DateTime<Utc>, runtime: &Handle) -> Result<Kept, ShelfError> {
         let make = |error| ShelfError::Io { action: "make", path: self.directory.clone(), error };
         fs::create_dir_all(&self.directory).map_err(make)?;
         let revision = moment.revision();
         let name = format!("{}{}-r{revision}.db", self.prefix(), time.format(TIME));
         let (path, partial) = (self.directory.join(&name), self.directory.join(format!("{}partial", self.prefix())));
-        // An earlier try may have left something, which only takes space now.
+        // Remove any leftover of an earlier attempt.
         let _ = fs::remove_file(&partial);
         let written = self.write(&partial, moment, runtime).and_then(|bytes| {
             fs::rename(&partial, &path).and_then(|()| sync_directory(&self.directory)).map_err(failed("rename", &partial))?;
@@ -144,8 +143,8 @@ impl Shelf {
         if written.is_err() {
             let _ = fs::remove_file(&partial);
         } else if let Err(error) = self.remove_old(revision) {
-            // The new one is there all the same.
-            tracing::warn!(%error, "old backups stay");
+            // The new backup is valid regardless.
+            tracing::warn!(%error, "failed to remove old backups");
         }
         written
     }
@@ -159,11 +158,11 @@ impl Shelf {
         let writer = std::thread::Builder::new().name("backup".into()).spawn(move || write_all(file, blocks));
         let writer = writer.map_err(failed("start a thread for", partial))?;
         let passed = export.write(Sealing::new(Passing { sender, runtime, block: Vec::with_capacity(BLOCK_BYTES) }));
-        // Compactions go on from here, whatever the disk does.
+        // Release the pin, so that compaction resumes even if the disk hangs.
         drop(export);
         let sealed = passed.map(|sealing| sealing.seal().map(drop));
         let on_disk = writer.join().map_err(|_| ShelfError::Gone)?;
-        // If the disk refused something, that is the reason why nothing more could be passed on.
+        // A disk error is the root cause of a failed send, so it is reported first.
         let bytes = on_disk.map_err(failed("write", partial))?;
         sealed?.map_err(failed("write", partial))?;
         read_back(partial, revision)?;
@@ -180,8 +179,8 @@ impl Shelf {
         }
     }
 
-    /// Removes the oldest snapshots, but none that knows more than the newest. Who has lost all
-    /// members and begins anew under the same names still needs that.
+    /// Removes the oldest snapshots, but none with a higher revision than the newest: an operator
+    /// who lost all members and bootstrapped again under the same names still needs those.
     fn remove_old(&self, revision: i64) -> Result<(), ShelfError> {
         let mut all = self.all()?;
         all.retain(|kept| kept.revision <= revision);
@@ -200,9 +199,9 @@ fn read_back(path: &Path, revision: i64) -> Result<(), ShelfError> {
         return Err(ShelfError::Spoiled("its digest is missing".into()));
     }
     let database = Database::open(path, Lock::Shared)?;
-    // A compaction of early etcds erased the newest record if it was that of a delete.
+    // In early etcd releases, compaction removed the newest record if it was a tombstone.
     let compacted = contents::read(&database)?.image.compact_revision;
-    // Records are read one at a time, because this member leads, and there may be millions of keys.
+    // Stream the records: this member is the leader, and there may be millions of keys.
     let mut found = 0;
     for record in contents::records(&database)? {
         found = record?.revision.main;
@@ -214,8 +213,7 @@ fn read_back(path: &Path, revision: i64) -> Result<(), ShelfError> {
     }
 }
 
-/// Writes blocks until there are no more, and makes them durable. Returns how many
-/// bytes there were.
+/// Writes blocks until the channel closes, then fsyncs. Returns the number of bytes written.
 fn write_all(mut file: File, mut blocks: mpsc::Receiver<Vec<u8>>) -> io::Result<u64> {
     let mut bytes = 0;
     while let Some(block) = blocks.blocking_recv() {
@@ -226,7 +224,7 @@ fn write_all(mut file: File, mut blocks: mpsc::Receiver<Vec<u8>>) -> io::Result<
     Ok(bytes)
 }
 
-/// Gathers blocks and passes them on to the thread that writes.
+/// Buffers bytes into blocks and sends them to the writer thread.
 struct Passing<'a> {
     sender: mpsc::Sender<Vec<u8>>,
     runtime: &'a Handle,
@@ -251,7 +249,7 @@ impl Write for Passing<'_> {
         match self.runtime.block_on(tokio::time::timeout(PATIENCE, self.sender.send(block))) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the disk took nothing for a minute")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "disk write stalled for 60 s")),
         }
     }
 }

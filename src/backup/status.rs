@@ -1,5 +1,4 @@
-//! Tells what is in a database of etcd's: the figures of `etcdutl snapshot status`, and which keys
-//! take the space.
+//! Database statistics: the fields of `etcdutl snapshot status`, and space usage by key prefix.
 
 use super::contents::{self, ContentsError};
 use super::export::{Element, Export, ExportError};
@@ -10,7 +9,7 @@ use rusd_storage::transfer::Moment;
 use serde::Serialize;
 use std::collections::HashMap;
 
-/// The figures of a database. Names and order are those of `etcdutl -w json`.
+/// Statistics of a database. Field names and order are those of `etcdutl -w json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -18,38 +17,38 @@ pub struct Status {
     pub hash: u32,
     /// The revision of the newest record.
     pub revision: i64,
-    /// How many keys exist at that revision.
+    /// Number of live keys at that revision.
     pub total_key: u64,
-    /// How many bytes the database has.
+    /// Database size in bytes.
     pub total_size: u64,
-    /// Which release can read it.
+    /// The storage version.
     pub version: String,
-    /// The keys by their prefixes, if that was asked for.
+    /// Per-prefix statistics, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefixes: Option<Vec<Prefix>>,
 }
 
-/// Keys that begin alike.
+/// Statistics of one key prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Prefix {
-    /// How they begin.
+    /// The prefix.
     pub prefix: String,
-    /// How many exist.
+    /// Number of live keys.
     pub keys: u64,
-    /// What keys and values take, older revisions not counted.
+    /// Size of the live keys and values, without older revisions.
     pub bytes: u64,
-    /// How many changes of them are stored, deletions too.
+    /// Number of stored records, including tombstones.
     pub revisions: u64,
-    /// How many bytes all of these take, until the next compaction.
+    /// Size of all those records, until the next compaction.
     pub history: u64,
 }
 
 impl Status {
-    /// Goes through the whole database. With `depth` keys and their history are counted by their
-    /// first parts, so many of them between slashes.
+    /// Scans the whole database. With `depth`, keys and history are also grouped by that many
+    /// leading path segments.
     ///
     /// # Errors
-    /// The database is damaged.
+    /// The database is corrupt.
     pub fn of(database: &Database, depth: Option<usize>) -> Result<Self, ContentsError> {
         let version = contents::read(database)?.storage_version;
         let mut tally = Tally::new(database.bytes(), version, depth);
@@ -67,8 +66,7 @@ impl Status {
         Ok(tally.finish())
     }
 
-    /// Tells the figures of the state that a rusd holds: those of the database that it would give
-    /// away.
+    /// Returns the statistics of the snapshot that this rusd state would export.
     ///
     /// # Errors
     /// The state can't be read.
@@ -93,14 +91,14 @@ impl Status {
     }
 }
 
-/// The figures while they grow.
+/// Accumulates a [`Status`].
 struct Tally {
     status: Status,
-    /// The keys that exist, with the bytes of each. They are copies, because what a record holds
-    /// keeps the page that it was read from.
+    /// The live keys and their sizes. They are copied, because a record's bytes keep its page
+    /// alive.
     alive: HashMap<Box<[u8]>, u64>,
     depth: Option<usize>,
-    /// What is stored of each prefix: the number of records, and their bytes.
+    /// Number and size of the stored records per prefix.
     history: HashMap<Box<[u8]>, (u64, u64)>,
 }
 
@@ -134,7 +132,7 @@ impl Tally {
     }
 }
 
-/// Sums up by prefix. Those with the largest history come first.
+/// Aggregates by prefix, largest history first.
 fn by_prefix(alive: &HashMap<Box<[u8]>, u64>, history: HashMap<Box<[u8]>, (u64, u64)>, depth: usize) -> Vec<Prefix> {
     let mut living: HashMap<&[u8], (u64, u64)> = HashMap::new();
     for (key, bytes) in alive {
@@ -161,27 +159,25 @@ fn prefix_of(key: &[u8], depth: usize) -> &[u8] {
     end.map_or(key, |end| &key[..end])
 }
 
-/// Returns where the part of a key ends that begins after `begin` bytes. The last one ends with the
-/// key.
+/// Returns the end of the key segment that starts at `begin`. The last segment ends with the key.
 pub fn part_end(key: &[u8], begin: usize) -> usize {
     let end = if slashes(key).next().is_some() { slashes(key).find(|end| *end > begin) } else { joint(key, begin) };
     end.unwrap_or(key.len())
 }
 
-/// Returns where the part of a key without slashes ends that begins after `begin` bytes; `None` for
-/// the last part.
+/// Returns the end of the segment that starts at `begin` in a key without slashes; `None` for the
+/// last segment.
 pub fn joint(key: &[u8], begin: usize) -> Option<usize> {
     joints(key).find(|end| *end > begin)
 }
 
-/// Returns where the parts of a key with slashes end. What stands before the first one may be
-/// empty.
+/// Returns the segment ends of a key with slashes. A leading slash ends no segment.
 fn slashes(key: &[u8]) -> impl Iterator<Item = usize> {
     key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/').map(|(at, _)| at + 1)
 }
 
-/// Returns where the parts of a key without slashes end: behind marks that people use in their
-/// place, and before numbers. So `user:7` and `user:8` belong together, and `job1` and `job2`.
+/// Returns the segment ends of a key without slashes: after common separators, and before numbers.
+/// So `user:7` and `user:8` share a prefix, as do `job1` and `job2`.
 fn joints(key: &[u8]) -> impl Iterator<Item = usize> {
     let is_mark = |byte: u8| b":.-_|#@,;=+ ".contains(&byte);
     key.windows(2).enumerate().filter_map(move |(at, pair)| match *pair {
@@ -203,7 +199,7 @@ mod tests {
             ("registry/pods", 1, "registry/"),
             ("registry/pods", 2, "registry/pods"),
             ("", 1, ""),
-            // These have no slashes behind their first byte.
+            // These have no slash after their first byte.
             ("user:17:name", 1, "user:"),
             ("user:17:name", 2, "user:17:"),
             ("job0042", 1, "job"),
@@ -214,7 +210,7 @@ mod tests {
         ] {
             assert_eq!(prefix_of(key.as_bytes(), depth), prefix.as_bytes(), "{key} of depth {depth}");
             let end = (0..depth).fold(0, |begin, _| part_end(key.as_bytes(), begin));
-            assert_eq!(end, prefix.len(), "{key} of depth {depth}, part after part");
+            assert_eq!(end, prefix.len(), "{key} of depth {depth}, segment by segment");
         }
     }
 
@@ -229,7 +225,7 @@ mod tests {
         (3..13).for_each(|main| write(main, "/locks/a", &[0; 32], false));
         write(13, "/gone/a", &[0; 10], false);
         write(14, "/gone/a", b"", true);
-        let prefixes = tally.finish().prefixes.expect("they were asked for");
+        let prefixes = tally.finish().prefixes.expect("prefixes were requested");
         let figures: Vec<_> = prefixes.iter().map(|one| (&one.prefix[..], one.keys, one.bytes, one.revisions, one.history)).collect();
         assert_eq!(figures, [("/locks/", 1, 40, 10, 400), ("/config/", 1, 109, 1, 109), ("/gone/", 0, 0, 2, 24)]);
     }

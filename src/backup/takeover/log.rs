@@ -1,5 +1,5 @@
-//! Reads what the log of an etcd knows beyond its database: who the member is, what it has
-//! promised, and the entries after the state.
+//! Reads from etcd's WAL what its database lacks: the member's identity, its durable vote and
+//! commit index, and the unapplied entries.
 
 use super::requests::{self, RequestError, Rules};
 use crate::backup::contents::{Contents, MemberJson};
@@ -10,36 +10,34 @@ use rusd_storage::LogPosition;
 use rusd_storage::command::{Encoded, MemberRecord};
 use std::collections::BTreeSet;
 
-/// How many bytes of the log are kept for members that are behind. Those that are behind further
-/// get the whole state.
+/// Bytes of applied log retained for lagging followers. Those further behind get a snapshot.
 const KEPT_BYTES: u64 = 32 << 20;
 
-/// Why the log and the database together don't make a member.
+/// Why the WAL and the database can't be imported together.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum LogError {
     #[error(transparent)]
     Wal(#[from] WalError),
     #[error(
-        "the log and the database belong to different members or times: entry {index} has term {log} in the log, and {database} in the database"
+        "term mismatch: entry {index} has term {log} in the log, but {database} in the database; they come from different members or points in time"
     )]
     Strangers { index: u64, log: u64, database: u64 },
     #[error("entries {from} to {to} are neither in the database nor in the log")]
     Missing { from: u64, to: u64 },
-    #[error("entry {index} of the log can't be taken over: {error}")]
+    #[error("cannot import log entry {index}: {error}")]
     Request { index: u64, error: RequestError },
     #[error(
-        "entry {0} of the log changes the members, and the database doesn't have it yet; start this etcd once more, and stop it with SIGTERM"
+        "log entry {0} is an unapplied membership change; start this etcd once more, and stop it with SIGTERM"
     )]
     MembersChange(u64),
     #[error(
-        "the database names other members than the log: a fault of early releases of etcd 3.5. Save a snapshot, and restore it with `rusd snapshot restore`"
+        "membership differs between the database and the log, a bug of early etcd 3.5 releases. Save a snapshot, and restore it with `rusd snapshot restore`"
     )]
     MembersDiffer,
 }
 
-/// Returns the position of the state that the database holds. `term` of the database is 0 before
-/// 3.5.
+/// Returns the database's applied position. The database's `term` is 0 before 3.5.
 pub fn applied(log: &Log, contents: &Contents) -> Result<LogPosition, LogError> {
     let (index, database) = (contents.consistent_index, contents.term);
     let term = term_of(log, index)?;
@@ -59,16 +57,16 @@ fn term_of(log: &Log, index: u64) -> Result<Option<u64>, LogError> {
     }
 }
 
-/// Whether `etcdutl` has made this log and no etcd has run on it since: it holds the members, and a
-/// snapshot right after them.
+/// Whether this log was just created by `etcdutl`: it holds only the members and a snapshot right
+/// after them.
 pub fn is_restored(log: &Log, applied: LogPosition, members: usize) -> bool {
     let end = LogPosition { term: log.snapshot().term, index: log.snapshot().index };
     applied == end && end.index == members as u64 && log.indexes().end <= end.index + 1
 }
 
-/// Returns up to where the log is committed for sure. The commit that a member has on disk lags
-/// behind what it has acknowledged. An only voter has committed whatever it has written, because it
-/// alone was the majority. `alone` says that this member is that voter.
+/// Returns the last position known to be committed. The commit index on disk lags behind what the
+/// member has acknowledged. If this member is the only voter (`is_only_voter`), it is the quorum,
+/// so all that it has written is committed.
 pub fn committed(log: &Log, applied: LogPosition, alone: bool) -> Result<LogPosition, LogError> {
     let last = log.indexes().end.saturating_sub(1);
     let index = if alone { last } else { log.state().commit.min(last) };
@@ -78,14 +76,13 @@ pub fn committed(log: &Log, applied: LogPosition, alone: bool) -> Result<LogPosi
     }
 }
 
-/// Returns how many entries there are after the state.
+/// Returns the number of unapplied entries.
 pub fn after(log: &Log, applied: LogPosition) -> i64 {
     i64::try_from(log.indexes().end.saturating_sub(applied.index + 1)).unwrap_or(i64::MAX)
 }
 
-/// Returns the end of what the state contains already, for members that are behind: the position of
-/// the entry before it, and the entries. There is nothing from before a change of members, which
-/// isn't converted, nor before anything else that can't be.
+/// Returns the tail of the applied log, for lagging followers: the position before it, and the
+/// entries. It starts after the last membership change or other entry that can't be converted.
 pub fn kept(log: &Log, applied: LogPosition, rules: Rules) -> Result<(LogPosition, Vec<Entry>), LogError> {
     let (mut floor, mut kept) = (applied, Vec::new());
     if !log.indexes().contains(&applied.index) {
@@ -106,8 +103,8 @@ pub fn kept(log: &Log, applied: LogPosition, rules: Rules) -> Result<(LogPositio
     Ok((floor, kept))
 }
 
-/// Returns the entries after the state, as commands. Those that aren't committed for sure are among
-/// them: the next election decides on them, as after a restart of etcd.
+/// Returns the unapplied entries as commands, including those not known to be committed: the next
+/// election decides on them, as after a restart of etcd.
 pub fn entries(log: &Log, applied: LogPosition, rules: Rules) -> Result<impl Iterator<Item = Result<Entry, LogError>> + use<'_>, LogError> {
     let (from, indexes) = (applied.index + 1, log.indexes());
     if indexes.start > from && !indexes.is_empty() {
@@ -128,12 +125,12 @@ fn command(entry: rusd_etcdfiles::wal::Entry, rules: Rules) -> Result<Option<Enc
     requests::command(entry.data, rules).map_err(|error| LogError::Request { index, error })
 }
 
-/// Compares the members of the database with those that the log leads to. Early releases of 3.5
-/// could leave removed members in the database, and learners that vote already, and later releases
-/// keep what they find. Such a member would count as a voter here.
+/// Compares the database's members with the membership replayed from the log. Early 3.5 releases
+/// could leave removed members in the database, or list promoted members as learners, and later
+/// releases keep that. A removed member would count as a voter here.
 pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
     let begun = log.snapshot().members.clone();
-    // Snapshots of 3.4 name no members.
+    // Snapshots of 3.4 have no membership.
     if (begun.is_none() && log.snapshot().index > 0) || log.indexes().start > log.snapshot().index + 1 {
         return Ok(());
     }
@@ -180,8 +177,8 @@ impl Known {
     }
 }
 
-/// Whether etcd refused this change when it applied it: a member whose peer URL was taken is in the
-/// log, but never came.
+/// Whether etcd rejected this change at apply time: a member with a duplicate peer URL is in the
+/// log, but was never added.
 fn refused(change: &ConfChange, now: &[MemberRecord]) -> bool {
     let Ok(MemberJson { peer_urls, .. }) = serde_json::from_slice(&change.context) else { return false };
     let is_taken = |member: &MemberRecord| member.id != change.member && member.peer_urls.iter().any(|url| peer_urls.contains(url));

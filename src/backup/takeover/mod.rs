@@ -1,20 +1,19 @@
-//! A member goes on from the data dir of an etcd, and is that member from then on: with its ids,
-//! its state, its log and its vote.
+//! Takeover: in-place migration of an etcd data dir. rusd continues as that member, with its ids,
+//! state, log and vote.
 //!
 //! ```text
-//! Base      the keys, in one or several parts: from the database, or from snapshots while the
-//!           etcd still runs
-//! ready     the etcd has ended: the rest of the keys, and all else that its database and its
-//!           log say
-//! open      all of it is durable, and the old data are set aside
+//! StagedKeys  import the keys, in one or several steps: from the database, or from snapshots
+//!             while etcd still runs
+//! ready       etcd has exited: import the remaining keys and the rest of its database and WAL
+//! open        make everything durable, and move the old data aside
 //! ```
 //!
-//! The data are written anew beside the old ones. Two renames end it, so it may be interrupted at
-//! any moment and begins again at the next start.
+//! The new data is written next to the old. Two renames commit it, so a takeover may be interrupted
+//! at any point and is retried at the next start.
 //!
 //! | before | after |
 //! |---|---|
-//! | `DATA/member`, the etcd's | `DATA/member.etcd`, untouched: renamed back, it is the etcd's |
+//! | `DATA/member`, etcd's | `DATA/member.etcd`, untouched: rename it back to return to etcd |
 //! | `DATA/member.new`, built here | `DATA/member`, renamed while the store is open |
 
 mod log;
@@ -41,18 +40,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where an etcd keeps its data, and what the flags say of it.
+/// The location of etcd's data, and the flags that affect its import.
 #[derive(Clone, Debug)]
 pub struct TakeOver {
     /// The data dir (`--data-dir`).
     pub data_dir: PathBuf,
-    /// Where the log is, if it isn't beside the database (`--wal-dir`).
+    /// The WAL directory, if it isn't in the data dir (`--wal-dir`).
     pub wal_dir: Option<PathBuf>,
-    /// How many seconds a lease lives at least.
+    /// Minimum lease TTL in seconds.
     pub ttl_min_secs: i64,
 }
 
-/// Why the data of an etcd can't be taken over. They are as they were.
+/// Why a takeover failed. etcd's data is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum TakeOverError {
@@ -69,15 +68,14 @@ pub enum TakeOverError {
     #[error("another rusd is taking over {}, or has done so and still runs", .0.display())]
     Claimed(PathBuf),
     #[error(
-        "there are two members: {}, which has taken the place of an etcd, and {}, which has appeared since. Move away the one that isn't wanted, \
-         most likely the second", new.display(), member.display()
+        "conflicting member directories: {}, which has replaced an etcd, and {}, which has appeared since. Move away the unwanted one, most likely the second", new.display(), member.display()
     )]
     Two { member: PathBuf, new: PathBuf },
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    #[error("the database doesn't name the member {0:x}, to whom the log belongs")]
+    #[error("the log belongs to member {0:x}, which is not in the database")]
     Unknown(u64),
-    #[error("the database ends at entry {database}, and the snapshot of the leader that was to replace it isn't there: {}", path.display())]
+    #[error("missing snapshot: the database ends at entry {database}, and the leader's snapshot that should replace it is not at {}", path.display())]
     NoSnapshot { database: u64, path: PathBuf },
 }
 
@@ -102,7 +100,7 @@ impl From<AddError> for TakeOverError {
     }
 }
 
-/// Keys that were taken in so far.
+/// The keys imported so far.
 pub struct Base {
     directory: PathBuf,
     options: raft::Options,
@@ -110,18 +108,18 @@ pub struct Base {
 }
 
 impl Base {
-    /// Adds what is new in `database`, and returns its revision. It begins anew if the database
-    /// doesn't go on from what is here: a compaction may have hidden what happened in between, or
-    /// what is here came from another member that was further.
+    /// Imports what is new in `database`, and returns its revision. Starts over if the database
+    /// doesn't continue the staged keys: a compaction may have removed the changes in between, or
+    /// the staged keys came from a member that was further ahead.
     ///
     /// # Errors
-    /// The database is damaged, or a disk fails. Then nothing is left of what was here: it may be
-    /// half a revision.
+    /// The database is corrupt, or a disk fails. The staged keys are then discarded, since they may
+    /// end within a revision.
     pub fn catch_up(&mut self, database: &Database) -> Result<i64, TakeOverError> {
         let mut import = match self.import.take() {
             Some(import) if goes_on(database, import.revision())? => import,
             import => {
-                // The import must end before its files go.
+                // Close the import before removing its files.
                 drop(import);
                 discard(&self.directory)?;
                 Import::begin(&self.directory, self.options.clone())?
@@ -132,7 +130,7 @@ impl Base {
     }
 }
 
-/// Whether the database has this revision, and nothing after it can have vanished without a trace.
+/// Whether the database has this revision and the complete history after it.
 fn goes_on(database: &Database, revision: i64) -> Result<bool, ContentsError> {
     if revision == 0 {
         return Ok(true);
@@ -142,11 +140,11 @@ fn goes_on(database: &Database, revision: i64) -> Result<bool, ContentsError> {
     Ok(is_there && contents::read(database)?.image.compact_revision <= revision)
 }
 
-/// All that it takes to go on as the member.
+/// A takeover that is ready to be committed.
 pub struct Ready {
-    /// Who the member is.
+    /// The member's identity.
     pub stored: Stored,
-    /// The newest revision of the database. Entries of the log may follow.
+    /// The database's newest revision. Log entries may follow.
     pub revision: i64,
     import: Import,
     end: End,
@@ -155,7 +153,7 @@ pub struct Ready {
     applied: LogPosition,
     rules: Rules,
     place: TakeOver,
-    /// Keeps an etcd from starting on these data meanwhile.
+    /// Keeps etcd from starting on this data meanwhile.
     _lock: Database,
 }
 
@@ -168,18 +166,18 @@ impl TakeOver {
         self.data_dir.join("member.new")
     }
 
-    /// Whether the data dir is an etcd's.
+    /// Whether the data dir belongs to etcd.
     pub fn holds_etcd(&self) -> bool {
         database(&self.member()).exists()
     }
 
-    /// Opens the database of the etcd, and takes its lock.
+    /// Opens and locks etcd's database.
     ///
     /// # Errors
-    /// An etcd runs on it, or it isn't one.
+    /// etcd is running on it, or it is not a database.
     pub fn lock(&self) -> Result<Database, ReadError> {
-        // A running etcd gives up the lock of its database for moments: when it defragments, or
-        // takes in a snapshot. That of its log it keeps.
+        // A running etcd briefly releases its database lock to defragment or to install a snapshot,
+        // but always holds its WAL lock.
         if wal::is_in_use(&self.wal())? {
             return Err(ReadError::EtcdRuns);
         }
@@ -190,8 +188,8 @@ impl TakeOver {
         self.wal_dir.clone().unwrap_or_else(|| self.member().join("wal"))
     }
 
-    /// Keeps others from taking over the same data, until this process ends. Without anything to
-    /// take over it does nothing.
+    /// Locks out other takeovers of the same data until this process exits. Does nothing if there
+    /// is nothing to take over.
     fn claim(&self) -> Result<(), TakeOverError> {
         if !self.holds_etcd() && !self.successor().exists() {
             return Ok(());
@@ -206,11 +204,11 @@ impl TakeOver {
         Ok(())
     }
 
-    /// Ends what was interrupted between the two renames, or left to the next start, and removes
-    /// what is nothing yet. To be called first.
+    /// Completes interrupted or deferred renames, and removes leftovers without data. Call this
+    /// first.
     ///
     /// # Errors
-    /// The disk fails, or another process is at it.
+    /// The disk fails, or another process holds the lock.
     pub fn begin(&self) -> Result<(), TakeOverError> {
         self.claim()?;
         self.settle()?;
@@ -223,15 +221,15 @@ impl TakeOver {
             return Ok(());
         }
         if identity::is_there(&member) {
-            // A restore has ended before its first rename. What it has left must not become the
-            // member some day. What is finished is never beside a member: it waits for a name that
-            // is free, or that a file keeps for it.
-            tracing::info!(path = %new.display(), "removing what an interrupted restore has left; the member is as it was");
+            // A restore was interrupted before its first rename. Its leftover must never become the
+            // member. Committed data is never next to a member: its target name is free or held by
+            // a placeholder file.
+            tracing::info!(path = %new.display(), "removing the leftovers of an interrupted restore; the member is unchanged");
             return discard(&new);
         }
         if member.is_dir() {
-            // Until the first rename what is new is worth nothing. After it nobody but an etcd that
-            // was started by mistake makes this directory.
+            // Before the first rename the staged data is disposable. After it, only an etcd started
+            // by mistake creates this directory.
             return if aside(&self.data_dir).next().is_some() { Err(TakeOverError::Two { member, new }) } else { Ok(()) };
         }
         if member.exists() {
@@ -240,25 +238,24 @@ impl TakeOver {
         rename(&new, &member)
     }
 
-    /// Gives the open store the name under which people look for it. Nobody uses it yet.
+    /// Renames the open store to `member`. The store is not in use yet.
     fn follow(&self, opened: &Opened) -> Result<(), TakeOverError> {
         let (member, new) = (self.member(), self.successor());
         match std::fs::rename(&new, &member) {
             Ok(()) => opened.engine.moved_to(&member),
-            // The shares of some systems don't rename what is open.
+            // Some network file systems can't rename what is open.
             Err(error) => {
-                tracing::warn!(%error, path = %new.display(), "the data stay under this name until the next start");
+                tracing::warn!(%error, path = %new.display(), "rename failed; the data stays under this name until the next start");
                 identity::keep_etcd_out(&member)?;
             }
         }
         sync_directory(&self.data_dir).map_err(|error| TakeOverError::Io { action: "sync", path: self.data_dir.clone(), error })
     }
 
-    /// Takes the data over, if there are any. Blocks for as long as it takes to read and
-    /// write them all.
+    /// Takes over etcd's data, if there is any. Blocks until all of it is read and written.
     ///
     /// # Errors
-    /// They can't be taken over. Then nothing has changed.
+    /// The takeover failed. Nothing has changed.
     pub fn run(&self) -> Result<(), TakeOverError> {
         self.begin()?;
         if !self.holds_etcd() {
@@ -270,8 +267,7 @@ impl TakeOver {
         match taken {
             Ok(opened) => opened.engine.close()?,
             Err(error) => {
-                // What is left is removed at the next start. If it is whole already, the next start
-                // goes on with it.
+                // The next start removes any leftover, or continues with it if it is complete.
                 let _ = discard(&self.successor());
                 return Err(error);
             }
@@ -279,12 +275,12 @@ impl TakeOver {
         self.settle()
     }
 
-    /// Begins with no keys. `options` are those of the store that it will be.
+    /// Starts with no keys. `options` are those of the future store.
     pub fn base(&self, options: raft::Options) -> Base {
         Base { directory: self.successor(), options, import: None }
     }
 
-    /// Reads all that `base` doesn't have. `database` is the locked one.
+    /// Imports everything that `base` lacks. `database` is the locked one.
     ///
     /// # Errors
     /// The data can't be taken over.
@@ -295,8 +291,8 @@ impl TakeOver {
         let contents = contents::read(&newest)?;
         log::check_members(&log, &contents)?;
         let (stored, applied) = (stored(&log, &contents)?, log::applied(&log, &contents)?);
-        // Each entry that isn't in the database may need a revision. What was acknowledged must not
-        // be refused here.
+        // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
+        // here.
         if !contents::leaves(&newest, log::after(&log, applied))? {
             return Err(ContentsError::NoRevisionLeft.into());
         }
@@ -323,11 +319,11 @@ impl TakeOver {
 }
 
 impl Ready {
-    /// Makes all of it durable, sets the etcd's data aside, and puts the open store in their place.
+    /// Makes everything durable, moves etcd's data aside, and puts the open store in its place.
     ///
     /// # Errors
-    /// An entry of the log can't be taken over, or the disk fails. Then the next start begins
-    /// again, or goes on with what is whole.
+    /// A log entry can't be imported, or the disk fails. The next start then retries, or continues
+    /// if the staged data is complete.
     pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<Opened, TakeOverError> {
         let Self { stored, revision, import, end, kept, log, applied, rules, place, _lock } = self;
         let entries = kept.into_iter().map(Ok).chain(log::entries(&log, applied, rules)?);
@@ -341,7 +337,7 @@ impl Ready {
         rename(&member, &aside)?;
         place.follow(&opened)?;
         let member_id = format!("{:x}", stored.member_id);
-        tracing::info!(member_id, revision, aside = %aside.display(), "took over the data of an etcd; they are set aside as they were");
+        tracing::info!(member_id, revision, aside = %aside.display(), "took over the data of an etcd; the original is moved aside unchanged");
         Ok(opened)
     }
 }
@@ -350,7 +346,7 @@ fn database(member: &Path) -> PathBuf {
     member.join("snap/db")
 }
 
-/// Returns the database, or the snapshot of a leader that was to replace it when etcd ended.
+/// Returns the database, or the leader's snapshot that etcd was installing when it exited.
 fn newest(member: &Path, database: &Database, log: &Log) -> Result<Database, TakeOverError> {
     let (found, index) = (contents::read(database)?.consistent_index, log.snapshot().index);
     if found >= index {
@@ -363,8 +359,8 @@ fn newest(member: &Path, database: &Database, log: &Log) -> Result<Database, Tak
     Ok(Database::open(&path, Lock::Shared)?)
 }
 
-/// Makes the member's identity. The ids are those of the log, because after a change of members the
-/// cluster's id isn't the one that follows from them.
+/// Builds the member's identity. The ids come from the log, because after a membership change the
+/// cluster id can't be derived from the members.
 fn stored(log: &Log, contents: &Contents) -> Result<Stored, TakeOverError> {
     let (owner, image) = (log.owner(), &contents.image);
     if image.removed_members.contains(&owner.member) {
@@ -378,13 +374,13 @@ fn stored(log: &Log, contents: &Contents) -> Result<Stored, TakeOverError> {
     Ok(Stored::of_running_cluster(owner.member, owner.cluster, known.collect()))
 }
 
-/// Returns where data were set aside before: `member.etcd`, then with a number.
+/// Returns the directories moved aside earlier: `member.etcd`, then with a number.
 fn aside(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
     names(data_dir).take_while(|path| path.exists())
 }
 
 fn free_name(data_dir: &Path) -> PathBuf {
-    names(data_dir).find(|path| !path.exists()).expect("there are more numbers than directories")
+    names(data_dir).find(|path| !path.exists()).expect("some suffix is unused")
 }
 
 fn names(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
@@ -397,7 +393,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), TakeOverError> {
     renamed.map_err(|error| TakeOverError::Io { action: "rename", path: from.into(), error })
 }
 
-/// Removes what was begun, but never a whole member.
+/// Removes staged data, unless it is the only complete member.
 fn discard(path: &Path) -> Result<(), TakeOverError> {
     let whole = identity::is_there(path);
     if whole && !path.with_file_name("member").is_dir() {
@@ -426,7 +422,7 @@ mod tests {
             Some(stored)
         };
         let found = || identity::load(&member).expect("it loads");
-        // A restore was interrupted, on a host that has taken over from an etcd and on another one.
+        // An interrupted restore, on a host with and without an earlier takeover.
         let before = make(&member);
         for _ in 0..2 {
             make(&new);
@@ -441,7 +437,7 @@ mod tests {
         let finished = make(&new);
         assert!(matches!(place.settle(), Err(TakeOverError::Two { .. })));
         assert!(identity::is_there(&new));
-        // The name is free, or a file keeps it.
+        // The name is free, or held by a placeholder file.
         fs::remove_dir_all(&member).expect("it was there");
         identity::keep_etcd_out(&member).expect("it writes");
         place.settle().expect("a healthy disk");

@@ -1,9 +1,8 @@
-//! Turns requests in the log of an etcd into commands of this log. etcd has checked them before it
-//! logged them, and judges them again when it applies them, as is done here.
+//! Converts the requests in etcd's WAL to rusd commands. etcd validates a request before logging it
+//! and checks it again at apply time, as rusd does.
 //!
-//! An entry is a message with one request in the field that names its kind. Before 3.6 members
-//! wrote their names and the cluster's version as requests of etcd's former API, some of them
-//! without that message around them.
+//! An entry is a wrapper message with one request, whose field number gives its kind. Before 3.6,
+//! members logged their names and the cluster version as v2 API requests, some without the wrapper.
 
 use crate::backup::contents::MemberJson;
 use crate::pb::{self, Refusal, etcdserverpb as etcd};
@@ -18,7 +17,7 @@ use rusd_storage::command::{
     self, Carries, Encoded, LeaseGrant, LeaseRevoke, Proposal, PublishMember, SetClusterVersion, SetDowngrade, Unfit,
 };
 
-/// Why an entry can't be taken over. To pass over it would make a state that no other member has.
+/// Why an entry can't be imported. Skipping it would make this member's state diverge.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     #[error("it can't be decoded")]
@@ -30,14 +29,14 @@ pub enum RequestError {
     #[error(transparent)]
     Unfit(#[from] Unfit),
     #[error(
-        "rusd would judge it otherwise than this etcd; start the etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
+        "rusd would apply it differently than this etcd; start the etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
     )]
     JudgedOtherwise,
     #[error(
-        "it holds a password in plain, as etcd 3.4 logs them; start this etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
+        "it holds a plaintext password, as logged by etcd 3.4; start this etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
     )]
     PlainPassword,
-    #[error("it writes {0:?} with etcd's API of version 2, which is no more")]
+    #[error("it writes {0:?} with the unsupported etcd v2 API")]
     FormerApi(String),
 }
 
@@ -53,7 +52,7 @@ impl From<Refusal> for RequestError {
     }
 }
 
-/// Who has sent the request.
+/// The user who sent the request.
 #[derive(Clone, PartialEq, Message)]
 struct Header {
     #[prost(string, tag = "2")]
@@ -62,7 +61,7 @@ struct Header {
     auth_revision: u64,
 }
 
-/// A request of the former API.
+/// A request of the v2 API.
 #[derive(Clone, PartialEq, Message)]
 struct Former {
     #[prost(string, tag = "2")]
@@ -108,20 +107,20 @@ const ID: u32 = 1;
 const HEADER: u32 = 100;
 const LENGTH_DELIMITED: u64 = 2;
 
-/// What the etcd does when it applies its entries.
+/// How the source etcd applies its entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// How many seconds a lease lives at least.
+    /// Minimum lease TTL in seconds.
     pub ttl_min_secs: i64,
-    /// Whether it is of the release whose judgement is ours. Earlier ones let some txns pass that
-    /// are refused now.
+    /// Whether that release has the same apply-time checks as rusd. Earlier ones accept some txns
+    /// that rusd rejects.
     pub judges_as_we_do: bool,
 }
 
-/// Turns the data of an entry into the command that does the same; `None` if it changes nothing.
+/// Converts an entry's data to the equivalent command; `None` for a no-op.
 pub fn command(data: Bytes, rules: Rules) -> Result<Option<Encoded>, RequestError> {
     if data.is_empty() {
-        // The first entry of a leader is empty.
+        // A leader's first entry is empty.
         return Ok(None);
     }
     let (mut header, mut found) = (Header::default(), None);
@@ -135,15 +134,15 @@ pub fn command(data: Bytes, rules: Rules) -> Result<Option<Encoded>, RequestErro
                 }
             }
         }
-        // Only a request without a message around it has other numbers than its id.
+        // Only an unwrapped request has numeric fields other than its id.
         None => found = Some(former(Former::decode(data)?)?),
     }
     let Some(command) = found.ok_or(RequestError::Undecodable)? else { return Ok(None) };
     let Header { user, auth_revision } = header;
     let differs = match &command {
         Command::Txn(txn) => !rules.judges_as_we_do && is_judged_otherwise(txn, !user.is_empty()),
-        // Where a role has several ranges that begin alike, etcd adds a permission beside the one
-        // that is replaced here.
+        // If a role has several ranges with the same start key, etcd adds a permission where rusd
+        // replaces one.
         Command::RoleGrantPermission(_) => true,
         _ => false,
     };
@@ -154,7 +153,7 @@ pub fn command(data: Bytes, rules: Rules) -> Result<Option<Encoded>, RequestErro
     Ok(Some(Encoded::of(&proposal, Carries::Command)?))
 }
 
-/// Returns the fields of a message that has nothing but messages and an id; `None` for others.
+/// Returns the fields of a message that holds only sub-messages and an id; `None` for others.
 fn fields(mut data: Bytes) -> Option<Vec<(u32, Bytes)>> {
     let mut fields = Vec::new();
     while data.has_remaining() {
@@ -170,8 +169,7 @@ fn fields(mut data: Bytes) -> Option<Vec<(u32, Bytes)>> {
     Some(fields)
 }
 
-/// Reads the request of a kind; `None` if it changes nothing. Some releases log requests, too, that
-/// only read.
+/// Decodes a request by its field number; `None` for a no-op. Some releases also log reads.
 fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command>, RequestError> {
     Ok(Some(match number {
         2 => return former(Former::decode(data)?),
@@ -190,8 +188,8 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
             let items = checkpoints.into_iter().map(|one| Item { id: one.id, remaining_ttl_secs: one.remaining_ttl, granted: 0 });
             Command::LeaseCheckpoint(command::LeaseCheckpoint { items: items.collect() })
         }
-        // Most of these only read. Tokens end with the members that know them, and the last one is
-        // for etcd's own tests.
+        // Mostly reads. Tokens don't outlive the members that hold them, and the last one is for
+        // etcd's own tests.
         3 | 1012 | 1013 | 1102 | 1106 | 1107 | 1202 | 9900 => return Ok(None),
         1300 => Command::SetClusterVersion(SetClusterVersion { version: ClusterVersion::decode(data)?.version }),
         1301 => {
@@ -208,9 +206,9 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
     }))
 }
 
-/// Whether earlier releases judge this txn otherwise. Those before 3.7, but for the last ones of
-/// 3.5 and 3.6, don't check a user's rights to what lies in nested txns, to previous values and to
-/// leases, nor do they refuse puts in nested txns when there is no space left.
+/// Whether earlier releases may apply this txn differently. Those before 3.7, except the latest 3.5
+/// and 3.6, don't check permissions for nested txns, previous values and leases, and don't reject
+/// puts in nested txns when out of space.
 fn is_judged_otherwise(txn: &command::Txn, by_user: bool) -> bool {
     use command::operation::Operation;
     txn.success.iter().chain(&txn.failure).any(|operation| match &operation.operation {
@@ -233,11 +231,11 @@ fn alarm(request: etcd::AlarmRequest) -> Result<Option<Command>, RequestError> {
 }
 
 fn publish(id: u64, name: String, client_urls: Vec<String>) -> Command {
-    // No data dir is bound to the member yet, and it speaks no protocol of ours.
+    // No data dir is bound to the member yet, and it speaks no rusd peer protocol.
     Command::PublishMember(PublishMember { id, name, client_urls, ..PublishMember::default() })
 }
 
-/// Reads changes of users, roles and permissions.
+/// Decodes changes of users, roles and permissions.
 fn auth(number: u32, data: Bytes) -> Result<Command, RequestError> {
     Ok(match number {
         1000 => Command::AuthEnable(command::AuthEnable {}),
@@ -278,8 +276,7 @@ fn auth(number: u32, data: Bytes) -> Result<Command, RequestError> {
     })
 }
 
-/// Returns the hash of a password. A log of 3.5 and later has bcrypt's text in Base64, and no
-/// password.
+/// Returns the password hash. Since 3.5 the log holds the bcrypt hash in Base64, and no password.
 fn hash(password: &str, hashed: &str) -> Result<Bytes, RequestError> {
     if !password.is_empty() {
         return Err(RequestError::PlainPassword);
@@ -287,8 +284,8 @@ fn hash(password: &str, hashed: &str) -> Result<Bytes, RequestError> {
     STANDARD.decode(hashed).map(Bytes::from).map_err(|_| RequestError::Undecodable)
 }
 
-/// Reads a request of the former API. Members wrote `/0/members/ID/attributes` and `/0/version`
-/// with it. Whatever else is in it, users wrote.
+/// Converts a v2 API request. Members wrote `/0/members/ID/attributes` and `/0/version`; any other
+/// path is user data.
 fn former(request: Former) -> Result<Option<Command>, RequestError> {
     let Former { method, path, value } = request;
     if !["PUT", "POST", "DELETE"].contains(&&method[..]) {
@@ -312,7 +309,7 @@ mod tests {
     const TTL_MIN: i64 = 2;
     const RULES: Rules = Rules { ttl_min_secs: TTL_MIN, judges_as_we_do: true };
 
-    /// The message as etcd writes it: an id, a header, and one request.
+    /// An entry as etcd writes it: an id, a header, and one request.
     fn entry(number: u32, request: &impl Message) -> Bytes {
         let mut data = vec![0x08, 0x85, 0x01];
         let header = Header { user: "ann".into(), auth_revision: 7 };
@@ -340,7 +337,7 @@ mod tests {
         let expected = command::UserAdd { name: "u".into(), password_hash: "$2a$x".into(), no_password: false };
         assert_eq!(command_of(entry(1100, &add)), Ok(Some(Command::UserAdd(expected))));
         let plain = etcd::AuthUserAddRequest { password: "secret".into(), ..add };
-        assert!(command_of(entry(1100, &plain)).expect_err("3.4").contains("a password in plain"));
+        assert!(command_of(entry(1100, &plain)).expect_err("3.4").contains("a plaintext password"));
         let named = MemberAttributes { member: 9, attributes: Some(Attributes { name: "n".into(), client_urls: vec!["http://c".into()] }) };
         assert_eq!(command_of(entry(1301, &named)), Ok(Some(publish(9, "n".into(), vec!["http://c".into()]))));
         for (enabled, target) in [(true, "3.6.0"), (false, "")] {
@@ -387,12 +384,12 @@ mod tests {
         let expected = Some(publish(0x8e9e_05c5_2164_694d, "a".into(), vec!["http://c".into()]));
         let command_of = |data| decoded(data).map(|found| found.and_then(|proposal| proposal.command));
         assert_eq!(command_of(entry(2, &named)), Ok(expected.clone()));
-        // Alone it has its id, and numbers behind the value, whatever they are.
+        // Unwrapped, it has its id and arbitrary numeric fields after the value.
         let bare: Bytes = [&[0x08, 0x05][..], &named.encode_to_vec(), &[0x28, 0, 0x32, 0, 0x38, 0, 0x48, 0]].concat().into();
         assert_eq!(command_of(bare), Ok(expected));
         let version = request("PUT", "/0/version", "3.5.0");
         assert_eq!(command_of(entry(2, &version)), Ok(Some(Command::SetClusterVersion(SetClusterVersion { version: "3.5.0".into() }))));
         assert_eq!(command_of(entry(2, &request("SYNC", "", ""))), Ok(None));
-        assert!(command_of(entry(2, &request("PUT", "/1/k", "v"))).expect_err("a user's").contains("API of version 2"));
+        assert!(command_of(entry(2, &request("PUT", "/1/k", "v"))).expect_err("user data").contains("etcd v2 API"));
     }
 }

@@ -1,5 +1,5 @@
-//! Removes what an etcd leaves whose first start has failed: the directory `member/snap`, perhaps
-//! with a database that holds nothing, and no log. A next start begins as if it weren't there.
+//! Cleanup after a failed first start of etcd, which leaves `member/snap`, perhaps with an empty
+//! database, and no WAL. Startup then proceeds as with an empty data dir.
 
 use super::TakeOverError;
 use crate::backup::contents::{self, ContentsError};
@@ -8,7 +8,7 @@ use rusd_etcdfiles::schema;
 use rusd_etcdfiles::wal;
 use std::path::Path;
 
-/// Removes such a directory. Anything that could be worth something stays.
+/// Removes such a directory. Anything that might hold data is kept.
 ///
 /// # Errors
 /// The disk fails.
@@ -22,17 +22,17 @@ pub fn clear(member: &Path, wal: &Path) -> Result<(), TakeOverError> {
         return Ok(());
     }
     let names = std::fs::read_dir(&snap).map_err(failed("list"))?.flatten().map(|entry| entry.file_name());
-    // `db.tmp.*` is a copy that a defragmentation has begun.
+    // `db.tmp.*` is left by an unfinished defragmentation.
     if !names.into_iter().all(|name| name == "db" || name.to_string_lossy().starts_with("db.tmp.")) {
         return Ok(());
     }
-    // The lock is kept until the directory is gone, so that no etcd can begin with it meanwhile.
+    // Hold the lock until the directory is gone, so that etcd can't start on it meanwhile.
     let _lock = match Database::open(&snap.join("db"), Lock::Exclusive) {
         Ok(database) if holds_nothing(&database).unwrap_or(false) => Some(database),
         Err(ReadError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => None,
         _ => return Ok(()),
     };
-    tracing::info!(path = %snap.display(), "removing what an etcd has left whose first start had failed; it holds nothing");
+    tracing::info!(path = %snap.display(), "removing the empty leftovers of a failed first start of etcd");
     std::fs::remove_dir_all(&snap).map_err(failed("remove"))
 }
 
