@@ -1,12 +1,12 @@
-//! Writes log lines. On a terminal or with `--log-format=console` they are for people; otherwise
-//! they are JSON with etcd's keys.
+//! Structured logging: console format on a terminal or with `--log-format=console`, otherwise JSON
+//! with etcd's keys.
 //!
 //! | file | what |
 //! |---|---|
-//! | `line.rs` | what an event says, and its two forms |
-//! | `members.rs` | names of members beside their ids |
-//! | `repeats.rs` | a line that repeats is written a few times, and then counted |
-//! | `sinks.rs`, `log_file.rs`, `journal.rs` | where lines go |
+//! | `line.rs` | a log record and its two formats |
+//! | `member_names.rs` | annotates member ids with names |
+//! | `rate_limit.rs` | suppresses and counts repeated lines |
+//! | `sinks.rs`, `log_file.rs`, `journal.rs` | log outputs |
 
 mod journal;
 mod line;
@@ -34,10 +34,10 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-/// Crates whose log lines tell an operator nothing.
+/// Crates whose log lines are of no use to an operator.
 const NOISY: &[&str] = &["openraft", "sled", "h2", "hyper", "hyper_util", "tonic", "tower", "axum", "rustls"];
 
-/// Why logging can't be set up as asked; the texts are etcd's.
+/// Why the logging flags are invalid. The messages are etcd's.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum LoggingError {
@@ -68,18 +68,18 @@ pub enum LoggingError {
     BesideJournal(String),
 }
 
-/// The logging that the flags ask for.
+/// The logging configuration, from the flags.
 pub struct Logging {
     level: LevelFilter,
     only_fatal: bool,
     json: bool,
-    /// The member's name, if it has one of its own.
+    /// The member's name, unless it is the default.
     whose: Option<String>,
     sinks: Vec<Sink>,
 }
 
 impl Logging {
-    /// Returns the logging for when the flags aren't known yet, or are wrong.
+    /// Returns the configuration used before the flags are parsed, or if they are invalid.
     pub fn early() -> Self {
         Self { level: LevelFilter::INFO, only_fatal: false, json: true, whose: None, sinks: vec![Sink::Stderr] }
     }
@@ -110,12 +110,12 @@ impl Logging {
         Ok(Self { level, only_fatal, json, whose, sinks })
     }
 
-    /// Installs it for the whole process. Only the first call counts.
+    /// Installs it as the global subscriber. Only the first call has an effect.
     pub fn install(self) {
         let debug = self.level >= LevelFilter::DEBUG;
         let noise = self.level.min(if debug { LevelFilter::INFO } else { LevelFilter::WARN });
         let noisy = NOISY.iter().map(|target| (*target, noise));
-        // With the level debug the lines that openraft repeats are written, too.
+        // At debug level, openraft's repetitive lines are logged too.
         let repetitive = REPETITIVE.iter().map(|target| (*target, if debug { noise } else { LevelFilter::ERROR }));
         let parting = PARTING.iter().map(|target| (*target, LevelFilter::OFF));
         let left_out = if self.json { Some(FOR_PEOPLE) } else { Some(FOR_PROGRAMS).filter(|_| !debug) };
@@ -131,23 +131,22 @@ impl Logging {
 
     fn output(self) -> Arc<Output> {
         let Self { level, only_fatal, json, whose, sinks } = self;
-        // Whoever asks for every detail gets each line.
+        // No rate limiting at debug level.
         let repeats = (level < LevelFilter::DEBUG).then(Mutex::default);
         Arc::new(Output { json, only_fatal, whose, sinks, repeats })
     }
 }
 
-/// Whether a person reads the lines while they are written. A terminal without a width doesn't
-/// count: programs that start members on a pseudo terminal, etcd's own tests among them, give it no
-/// width and read the lines as JSON.
+/// Whether the output is an interactive terminal. One without a width doesn't count: programs that
+/// start members on a pseudo terminal, including etcd's own tests, set no width and parse the lines
+/// as JSON.
 fn goes_to_people(outputs: &str, has_width: bool) -> bool {
     has_width && matches!(outputs, "default" | "stderr")
 }
 
-/// Returns the lowest level that is written, and whether only fatal lines of it are.
+/// Returns the minimum level, and whether only fatal lines are logged.
 fn level(text: &str) -> Result<(LevelFilter, bool), LoggingError> {
-    // A program that speaks Turkish writes INFO with a dot on its first letter, and zap
-    // understands it.
+    // In a Turkish locale INFO is upper-cased with a dotted I, and zap accepts that.
     let level = match &*text.to_lowercase().replace("i\u{307}", "i") {
         "debug" => LevelFilter::DEBUG,
         "info" | "" => LevelFilter::INFO,
@@ -159,7 +158,7 @@ fn level(text: &str) -> Result<(LevelFilter, bool), LoggingError> {
     Ok((level, false))
 }
 
-/// Returns each place once, where log lines go.
+/// Returns the log outputs, deduplicated.
 fn outputs(text: &str) -> Result<Vec<&str>, LoggingError> {
     let mut outputs: Vec<&str> = text.split(',').collect();
     outputs.sort_unstable();
@@ -167,8 +166,8 @@ fn outputs(text: &str) -> Result<Vec<&str>, LoggingError> {
     if outputs.len() > 1 && outputs.contains(&"default") { Err(LoggingError::SeveralWithDefault) } else { Ok(outputs) }
 }
 
-/// Returns how the log is rotated. Only one of the places may be a file, and the only
-/// place must be one.
+/// Returns the rotation settings. At most one output may be a file, and a single output must be
+/// one.
 fn rotation(outputs: &[&str], flags: &Flags) -> Result<Rotation, LoggingError> {
     let files = outputs.iter().filter(|output| !matches!(**output, "default" | "stderr" | "stdout")).count();
     if files > 1 || (files == 0 && outputs.len() == 1) {
@@ -177,22 +176,21 @@ fn rotation(outputs: &[&str], flags: &Flags) -> Result<Rotation, LoggingError> {
     Ok(Rotation::read(flags.text("log-rotation-config-json"))?)
 }
 
-/// Writes the events of this process.
+/// Writes this process's events to the sinks.
 struct Output {
     json: bool,
     only_fatal: bool,
-    /// The member's name, if it has one of its own.
+    /// The member's name, unless it is the default.
     whose: Option<String>,
     sinks: Vec<Sink>,
-    /// Nothing if every line is to be written.
+    /// The rate limiter; `None` if every line is written.
     repeats: Option<Mutex<Repeats>>,
 }
 
-/// The output of the process, once there is one.
+/// The process-wide output, once installed.
 static OUTPUT: OnceLock<Arc<Output>> = OnceLock::new();
 
-/// Writes what stands for lines that were held back. To be called at the end of the process; before
-/// a fatal line it happens by itself.
+/// Writes the summaries of suppressed lines. Call before exit; a fatal line does it automatically.
 pub fn end() {
     if let Some(output) = OUTPUT.get() {
         output.write_rest();
@@ -206,10 +204,10 @@ impl Output {
         self.sinks.iter().for_each(|sink| sink.write(text.as_bytes()));
     }
 
-    /// Writes a line, or holds it back.
+    /// Writes a line, or suppresses it.
     fn take(self: &Arc<Self>, line: Line) {
         let Some(repeats) = self.repeats.as_ref().filter(|_| !line.is_fatal()) else {
-            // The reason for the end stands last.
+            // The fatal line must come last.
             self.write_rest();
             return self.write(&line);
         };
@@ -223,14 +221,14 @@ impl Output {
         }
         if is_unwatched {
             let output = self.clone();
-            // Without a thread the next line that is held back tries again.
+            // If the spawn fails, the next suppressed line retries.
             let watched = std::thread::Builder::new().name("log".into()).spawn(move || output.write_what_is_due());
             repeats.lock().is_watched &= watched.is_ok();
         }
     }
 
-    /// Writes what stands for lines that were held back, until there are none: a flood may end
-    /// without another line.
+    /// Writes summaries as they fall due, until none is pending: a flood may end without another
+    /// line.
     fn write_what_is_due(&self) {
         let Some(repeats) = &self.repeats else { return };
         loop {
@@ -250,7 +248,7 @@ impl Output {
     }
 }
 
-/// Hands events to the output.
+/// The tracing layer that passes events to the output.
 struct Lines(Arc<Output>);
 
 impl<S: Subscriber> Layer<S> for Lines {

@@ -1,8 +1,8 @@
-//! The metrics page for Prometheus, with etcd's names.
+//! Prometheus metrics, with etcd's names.
 //!
-//! Counters grow where things happen; `rusd_storage::measure` has what counts and measures. What
-//! the member knows anyway (sizes, Raft indexes) is read when somebody scrapes. Then the modules
-//! below write everything on a `Page`, each metric with its name and help.
+//! Counters are incremented where the events occur; `rusd_storage::measure` has the primitives.
+//! State that the member holds anyway (sizes, Raft indexes) is read at scrape time. The modules
+//! below then write each metric, with its name and help, to a `Page`.
 
 mod allocator;
 mod callers;
@@ -45,21 +45,21 @@ pub struct Metrics {
     pub received_bytes: Counter,
     /// Bytes of gRPC messages to clients.
     pub sent_bytes: Counter,
-    /// Streams whose clients sent what can't be read, by etcd's name for what the stream is for.
+    /// Streams that failed on an undecodable client message, by etcd's API name.
     stream_failures: Mutex<BTreeMap<&'static str, u64>>,
     /// Outcomes of health checks.
     pub health: Health,
-    /// Requests by the version of the client.
+    /// Requests by client version.
     pub clients: Clients,
-    /// What single clients cost.
+    /// Per-client statistics.
     pub callers: Arc<Callers>,
-    /// The last hour.
+    /// Samples of the last hour.
     pub recent: Recent,
     scrapes: Scrapes,
     runtimes: Vec<Handle>,
 }
 
-/// Counts the scrapes of the page itself.
+/// Counts the scrapes themselves.
 #[derive(Debug, Default)]
 struct Scrapes {
     in_flight: Inflight,
@@ -77,19 +77,19 @@ impl Scrapes {
     }
 }
 
-/// What is read when somebody scrapes.
+/// The sources that a scrape reads.
 #[derive(Clone, Copy)]
 pub struct Sources<'a> {
     /// The member.
     pub server: &'a Server,
-    /// The member's watches.
+    /// The watch dispatcher.
     pub hub: &'a Hub,
-    /// The member's clock of leases.
+    /// The lease timers.
     pub leases: &'a Leases,
 }
 
 impl Metrics {
-    /// All counters at zero. `extensive` adds how long calls take. The tasks of
+    /// Creates all counters at zero. `extensive` adds RPC latency histograms. The tasks of
     /// `runtimes` are counted.
     pub fn new(extensive: bool, runtimes: Vec<Handle>) -> Self {
         Self {
@@ -118,8 +118,8 @@ impl Metrics {
             .any(|path| path.strip_prefix('/').and_then(|path| path.rsplit_once('/')).is_some_and(|(known, _)| known == service))
     }
 
-    /// Counts a stream that ends because a message of its client can't be read. `api` is etcd's
-    /// name for what the stream is for.
+    /// Counts a stream that failed on an undecodable client message. `api` is etcd's name for the
+    /// stream's API.
     pub fn unreadable_stream(&self, api: &'static str) {
         *self.stream_failures.lock().entry(api).or_default() += 1;
     }
@@ -137,7 +137,7 @@ impl Metrics {
         })
     }
 
-    /// Returns the text of a scrape for a process that passes calls on and is no member.
+    /// Returns the text of a scrape for a proxy, which is not a member.
     pub fn render_alone(&self) -> Vec<u8> {
         self.write(process::read)
     }

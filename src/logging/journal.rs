@@ -1,32 +1,32 @@
-//! systemd's journal, for `--log-outputs=systemd/journal`. Each line becomes a message with the
-//! priority of its level, so that `journalctl -p warning` finds it. A line that the journal doesn't
-//! take goes to stderr.
+//! journald sink, for `--log-outputs=systemd/journal`. Each line is sent with the syslog priority
+//! of its level, so that `journalctl -p warning` finds it. A line that can't be sent goes to
+//! stderr.
 
 use crate::config::text::system_text;
 use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
-/// Where the journal takes messages.
+/// journald's native socket.
 const SOCKET: &str = "/run/systemd/journal/socket";
-/// The level stands among the first bytes of a line, in either form.
+/// In both formats the level is within this many leading bytes.
 const BEGIN_BYTES: usize = 24;
 
-/// There is no journal. The text is etcd's.
+/// journald is unavailable. The message is etcd's.
 #[derive(Debug, thiserror::Error)]
 #[error("can't find journal (dial unixgram {SOCKET}: connect: {})", system_text(.0))]
 pub struct NoJournal(io::Error);
 
-/// The way to the journal.
+/// A journald client.
 pub struct Journal {
     socket: UnixDatagram,
     path: PathBuf,
-    /// What stands before each line besides its priority.
+    /// The fields between the priority and the message.
     sender: String,
 }
 
 impl Journal {
-    /// Finds this machine's journal.
+    /// Checks that journald is available, and returns a client.
     pub fn find() -> Result<Self, NoJournal> {
         Self::at(Path::new(SOCKET)).map_err(NoJournal)
     }
@@ -35,7 +35,7 @@ impl Journal {
         UnixDatagram::unbound()?.connect(path)?;
         let program = std::env::args().next().unwrap_or_default();
         let name = Path::new(&program).file_name().unwrap_or_default().to_string_lossy();
-        // Without a connection the socket outlives a restart of the journal.
+        // An unconnected socket survives a restart of journald.
         Ok(Self { socket: UnixDatagram::unbound()?, path: path.into(), sender: format!("SYSLOG_IDENTIFIER={name}\nMESSAGE=") })
     }
 
@@ -49,7 +49,7 @@ impl Journal {
     }
 }
 
-/// Returns syslog's number for the level of a line. What is no level of tracing is fatal.
+/// Returns the syslog priority of a line. A level that tracing lacks is fatal.
 fn priority(line: &[u8]) -> u8 {
     let begin = String::from_utf8_lossy(&line[..line.len().min(BEGIN_BYTES)]).to_lowercase();
     let levels = [("debug", 7), ("info", 6), ("warn", 4), ("error", 3)];

@@ -1,7 +1,7 @@
-//! One log line: what an event says, and how that is written for programs and for people.
+//! A log record, and its JSON and console formats.
 //!
 //! etcd's tools and many collectors read `level`, `ts`, `caller`, `msg`. An event field `fatal`
-//! makes the level `fatal`, which tracing lacks.
+//! sets the level `fatal`, which tracing lacks.
 
 use super::members;
 use chrono::{DateTime, Local};
@@ -10,24 +10,24 @@ use std::fmt::{self, Write as _};
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
-/// What an event says.
+/// One log record.
 #[derive(Clone, Debug)]
 pub struct Line {
     pub level: &'static str,
     pub time: DateTime<Local>,
-    /// The place in the source text.
+    /// The source location.
     pub caller: String,
     pub message: String,
     pub fields: Map<String, Value>,
 }
 
 impl Line {
-    /// A line of the present moment.
+    /// Creates a record with the current time.
     pub fn new(level: &'static str, caller: &str, message: &str) -> Self {
         Self { level, time: Local::now(), caller: caller.into(), message: message.into(), fields: Map::new() }
     }
 
-    /// Reads an event.
+    /// Converts a tracing event.
     pub fn of(event: &Event<'_>) -> Self {
         let mut line = Self::new(level_name(*event.metadata().level()), "", "");
         event.record(&mut line);
@@ -37,13 +37,13 @@ impl Line {
         line
     }
 
-    /// Whether the process ends with it.
+    /// Whether the process exits after it.
     pub fn is_fatal(&self) -> bool {
         self.level == "fatal"
     }
 
-    /// Writes it as JSON. It is put together by hand, because the four keys must come first and in
-    /// etcd's order.
+    /// Formats it as JSON. Built by hand, because the four keys must come first and in etcd's
+    /// order.
     pub fn for_programs(&self) -> String {
         let string = |text: &str| Value::from(text).to_string();
         let (level, time, caller, message) = (self.level, timestamp(&self.time), string(&self.caller), string(&self.message));
@@ -51,7 +51,7 @@ impl Line {
         for (name, value) in &self.fields {
             // Writing to a String can't fail.
             let _ = write!(line, ",{}:{value}", string(name));
-            // Collectors know the field as it is, so the name gets one of its own.
+            // Collectors rely on the id field, so the name goes into a separate one.
             let beside = format!("{}-name", name.strip_suffix("-id").unwrap_or(name));
             if let Some(known) = members::named(value).filter(|_| !self.fields.contains_key(&beside)) {
                 let _ = write!(line, ",{}:{}", string(&beside), string(&known));
@@ -61,15 +61,14 @@ impl Line {
         line
     }
 
-    /// Writes it for people, who may have several members on one terminal: `whose` says which one
-    /// this is.
+    /// Formats it for the console. `member_name` distinguishes members that share a terminal.
     pub fn for_people(&self, whose: Option<&str>) -> String {
         let message = members::introduced(&self.message);
         let message = message.as_ref().unwrap_or(&self.message).replace('\n', " ");
         let whose = whose.map(|name| format!("[{}] ", members::legible(name))).unwrap_or_default();
         let mut line = format!("{} {:<5} {whose}{message}", self.time.format("%H:%M:%S%.3f"), self.level.to_uppercase());
         for (name, value) in &self.fields {
-            // Other texts may be those of users.
+            // Other fields may hold user data.
             let error = value.as_str().filter(|_| name == "error").and_then(members::introduced).map(Value::from);
             let _ = write!(line, "  {name}={}", legible(error.as_ref().unwrap_or(value)));
         }
@@ -82,10 +81,10 @@ impl Line {
         match (name, value) {
             ("message", Value::String(text)) => self.message = text,
             ("fatal", Value::Bool(is_fatal)) => self.level = if is_fatal { "fatal" } else { self.level },
-            // Events of the `log` crate bring their origin along as fields.
+            // Events of the `log` crate carry their source location as fields.
             ("log.file", Value::String(file)) => self.caller = file,
             (_, _) if name.starts_with("log.") => {}
-            // A field must not hide one of the four keys. Raw identifiers lose their mark, and
+            // A field must not shadow one of the four keys. Raw identifiers lose their `r#`, and
             // underscores become dashes, as in etcd.
             ("level" | "ts" | "caller" | "msg", value) => drop(self.fields.insert(format!("{name}_"), value)),
             (_, value) => drop(self.fields.insert(name.trim_start_matches("r#").replace('_', "-"), value)),
@@ -93,7 +92,7 @@ impl Line {
     }
 }
 
-/// Writes the value of a field for people: text without quotes, as long as one sees where it ends.
+/// Formats a field value for the console: strings are unquoted unless that is ambiguous.
 fn legible(value: &Value) -> String {
     if members::named(value).is_some() {
         let ids = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -107,8 +106,7 @@ fn legible(value: &Value) -> String {
     }
 }
 
-/// Writes a time as `2006-01-02T15:04:05.000000Z0700`, with Z for UTC, else with the offset without
-/// a colon.
+/// Formats a time as `2006-01-02T15:04:05.000000Z0700`: Z for UTC, else the offset without a colon.
 fn timestamp<T: chrono::TimeZone<Offset: fmt::Display>>(now: &DateTime<T>) -> String {
     use chrono::Offset;
     match now.offset().fix().local_minus_utc() {
@@ -126,7 +124,7 @@ fn level_name(level: tracing::Level) -> &'static str {
     }
 }
 
-/// Returns the event's origin with one directory, as in etcd's `embed/etcd.go:65`.
+/// Returns the event's source location with one directory, as in etcd's `embed/etcd.go:65`.
 fn caller(event: &Event<'_>) -> String {
     let (file, line) = (event.metadata().file().unwrap_or("unknown"), event.metadata().line().unwrap_or(0));
     let start = file.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
@@ -179,7 +177,7 @@ mod tests {
             [("peer", format!("{b:x}")), ("remote-peer-id", format!("{b:x}")), ("leader", unknown.into()), ("error", "a b".into())];
         line.fields = fields.map(|(name, text)| (name.to_owned(), Value::String(text))).into_iter().collect();
         let json: Map<String, Value> = serde_json::from_str(&line.for_programs()).expect("JSON");
-        assert_eq!(json["msg"], format!("{b:x} can't be reached"), "etcd's words stay");
+        assert_eq!(json["msg"], format!("{b:x} can't be reached"), "the JSON message is unchanged");
         assert_eq!((&json["peer"], &json["peer-name"]), (&format!("{b:x}").into(), &"b".into()));
         assert_eq!((&json["remote-peer-name"], json.get("leader-name")), (&"b".into(), None));
         let text = line.for_people(Some("a"));
@@ -187,6 +185,6 @@ mod tests {
             "WARN  [a] b ({b:x}) can't be reached  error=\"a b\"  leader={unknown}  peer=b ({b:x})  remote-peer-id=b ({b:x})  (src/x.rs:1)"
         );
         assert!(text.ends_with(&expected), "{text}");
-        assert!(line.for_people(None).contains("WARN  b ("), "nobody asks whose it is where only one member is");
+        assert!(line.for_people(None).contains("WARN  b ("), "no prefix without a member name");
     }
 }

@@ -1,9 +1,9 @@
-//! A log file. With `--enable-log-rotation` it is replaced by a new one when it has become large.
-//! What becomes of the older ones is as with etcd, whose library for this is lumberjack: `x.log` is
-//! renamed to `x-2026-11-04T18-30-00.000.log`, later perhaps compressed to a file with `.gz` after
-//! that name, and removed when it is too old or one too many.
+//! File sink with size-based log rotation (`--enable-log-rotation`), compatible with lumberjack,
+//! which etcd uses: `x.log` is renamed to `x-2026-11-04T18-30-00.000.log`, optionally compressed
+//! with the suffix `.gz`, and removed when it exceeds the age or count limit.
 //!
-//! A line that can't be written, on a full disk for example, is lost, and the member goes on.
+//! A line that can't be written, on a full disk for example, is dropped, and the member keeps
+//! running.
 
 use crate::config::Rotation;
 use chrono::{Days, Local, NaiveDateTime, TimeDelta, Utc};
@@ -15,36 +15,35 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-/// The time in the name of an older file.
+/// Timestamp format in the names of rotated files.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const COMPRESSED: &str = ".gz";
-/// A new file is its owner's alone, unless it takes the place of one that wasn't.
+/// Mode of a new file, unless it inherits that of the file it replaces.
 const MODE: u32 = 0o600;
 
 /// A log file that is written line by line.
 pub struct LogFile {
     path: PathBuf,
-    /// A file that is rotated is opened for its first line.
+    /// With rotation, the file is opened on the first write.
     file: Option<File>,
     bytes: u64,
     rotation: Option<Rotation>,
-    /// Tells the thread that looks after the older files that there is one more.
+    /// Wakes the thread that compresses and removes rotated files.
     cleaner: Option<SyncSender<()>>,
-    /// Only a part of the last line is there.
+    /// The last line was only partly written.
     torn: bool,
     /// Whether the last line was lost.
     failing: bool,
 }
 
 impl LogFile {
-    /// Opens a file that grows for ever.
+    /// Opens a file without rotation.
     pub fn open(path: &str) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         Ok(Self { file: Some(file), ..Self::closed(path) })
     }
 
-    /// A file that is rotated. It is opened when there is something to write, together with the
-    /// directories that it lies in.
+    /// Creates a rotating log. The file and its directories are created on the first write.
     pub fn rotated(path: &str, rotation: Rotation) -> Self {
         let mut log = Self { rotation: Some(rotation), ..Self::closed(path) };
         if rotation.compress || rotation.days_max > 0 || rotation.files_max > 0 {
@@ -60,13 +59,12 @@ impl LogFile {
         Self { path: path.into(), file: None, bytes: 0, rotation: None, cleaner: None, torn: false, failing: false }
     }
 
-    /// Where the file is.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Writes a line. Returns an error only for the first line that is lost after
-    /// others were written.
+    /// Writes a line. Returns an error only for the first of consecutive failures.
     pub fn write(&mut self, line: &[u8]) -> Option<io::Error> {
         let written = self.make_room(line.len() as u64).and_then(|()| self.append(line));
         let was_failing = std::mem::replace(&mut self.failing, written.is_err());
@@ -95,7 +93,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Opens or replaces a file that is rotated, if the next line needs it.
+    /// Opens or rotates the file, if the next line requires it.
     fn make_room(&mut self, more: u64) -> io::Result<()> {
         let Some(rotation) = self.rotation else { return Ok(()) };
         if self.file.is_none() {
@@ -103,7 +101,7 @@ impl LogFile {
             let attributes = file.metadata()?;
             (self.file, self.bytes) = (Some(file), attributes.len());
             if !attributes.is_file() {
-                // A terminal or a pipe stays where it is.
+                // Terminals and pipes are never rotated.
                 self.rotation = None;
                 return Ok(());
             }
@@ -111,13 +109,13 @@ impl LogFile {
         }
         let full = self.bytes > 0 && self.bytes + more > rotation.bytes_max;
         match if full { self.replace(rotation) } else { Ok(()) } {
-            // Better one large file than none.
+            // If rotation fails, keep writing to the current file.
             Err(_) if self.file.is_some() => Ok(()),
             replaced => replaced,
         }
     }
 
-    /// Puts the file aside, if there is one, and opens a new one with its mode and owner.
+    /// Renames the current file, if any, and opens a new one with the same mode and owner.
     fn replace(&mut self, rotation: Rotation) -> io::Result<()> {
         let old = fs::metadata(&self.path);
         match &old {
@@ -128,7 +126,7 @@ impl LogFile {
         let mode = old.as_ref().map_or(MODE, |old| old.mode() & 0o7777);
         let file = OpenOptions::new().create(true).append(true).mode(mode).open(&self.path)?;
         if let Ok(old) = old {
-            // Only root can give files away, and others write their own.
+            // Only root can chown; other users already own the file.
             let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
         }
         (self.file, self.bytes, self.torn) = (Some(file), 0, false);
@@ -138,7 +136,7 @@ impl LogFile {
 
     fn clean(&self) {
         if let Some(cleaner) = &self.cleaner {
-            // If a wish waits already, it is for this file, too.
+            // A pending request covers this file, too.
             let _ = cleaner.try_send(());
         }
     }
@@ -152,7 +150,7 @@ fn directory(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The older files of a log.
+/// The rotated files of a log.
 struct Older {
     directory: PathBuf,
     /// The log's name up to its last dot, and the rest.
@@ -161,7 +159,7 @@ struct Older {
     rotation: Rotation,
 }
 
-/// One of them.
+/// One rotated file.
 struct OlderFile {
     time: NaiveDateTime,
     path: PathBuf,
@@ -179,7 +177,7 @@ impl Older {
         self.directory.join(format!("{}-{}{}", self.stem, time.format(TIME), self.extension))
     }
 
-    /// Returns a name that no file has.
+    /// Returns an unused name.
     fn next_name(&self) -> PathBuf {
         let mut time = now(self.rotation);
         while self.name(time).exists() {
@@ -190,7 +188,7 @@ impl Older {
 
     fn clean(&self) {
         if let Err(error) = self.try_clean() {
-            tracing::warn!(directory = %self.directory.display(), %error, "old log files can't be removed or compressed");
+            tracing::warn!(directory = %self.directory.display(), %error, "failed to remove or compress rotated log files");
         }
     }
 
@@ -199,7 +197,7 @@ impl Older {
         let oldest = now(self.rotation).checked_sub_days(Days::new(days_max.into())).filter(|_| days_max > 0);
         let (mut count, mut last) = (0, None);
         for file in self.files()? {
-            // One that was being compressed when the member ended is there twice, and counts once.
+            // A file whose compression was interrupted exists twice, and counts once.
             count += usize::from(last.replace(file.time) != Some(file.time));
             if (files_max > 0 && count > files_max) || oldest.is_some_and(|oldest| file.time < oldest) {
                 fs::remove_file(&file.path)?;
@@ -210,7 +208,7 @@ impl Older {
         Ok(())
     }
 
-    /// All of them, the newest first.
+    /// Returns all rotated files, newest first.
     fn files(&self) -> io::Result<Vec<OlderFile>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
@@ -223,7 +221,7 @@ impl Older {
         Ok(files)
     }
 
-    /// Reads the name of an older file. Other files aren't touched.
+    /// Parses the name of a rotated file. Other files are never touched.
     fn read(&self, name: &str) -> Option<(NaiveDateTime, bool)> {
         let (plain, compressed) = name.strip_suffix(COMPRESSED).map_or((name, false), |plain| (plain, true));
         let time = plain.strip_prefix(&self.stem)?.strip_prefix('-')?.strip_suffix(&self.extension)?;
@@ -231,7 +229,7 @@ impl Older {
     }
 }
 
-/// Compresses a file. The plain one goes once the other is complete.
+/// Compresses a file, and removes the original once that has succeeded.
 fn pack(path: &Path) -> io::Result<()> {
     let mut packed = path.as_os_str().to_owned();
     packed.push(COMPRESSED);
@@ -286,8 +284,7 @@ mod tests {
         for other in ["x.log", "x-1.log", "y-2026-11-04T18-30-00.000.log", "x-2026-11-04T18-30-00.000.txt"] {
             assert!(older.read(other).is_none(), "{other}");
         }
-        // The next member goes on where this one has stopped, and a line that fits nowhere gets a
-        // file of its own.
+        // A restart appends to the existing file, and an oversized line gets a file of its own.
         let mut next = LogFile::rotated(path.to_str().expect("UTF-8"), ROTATION);
         assert!(next.write(&line).is_none() && next.write(&[b'y'; 2000]).is_none());
         assert_eq!(fs::metadata(&path).expect("it is there").len(), 2000);
@@ -320,7 +317,7 @@ mod tests {
         assert_eq!(young.files().expect("it reads").len(), 1, "those of two days and more are gone");
     }
 
-    /// `/dev/full` takes no byte.
+    /// Every write to `/dev/full` fails.
     #[test]
     fn a_full_disk_is_told_of_once() {
         let mut log = LogFile::open("/dev/full").expect("it opens");

@@ -1,25 +1,23 @@
-//! The names of the members, so that whoever reads a log needn't know their ids by heart.
+//! Member name lookup for logs, so that operators need not memorize ids.
 //!
-//! Log lines say whom they mean by an id, in the hexadecimal form of `etcdctl`. When a line is
-//! written, people get the name before the id, and programs get it in a field beside it. So no
-//! place that logs something has to look names up.
+//! Log lines refer to members by id, in `etcdctl`'s hexadecimal form. On output, the console format
+//! puts the name before the id, and JSON adds a separate field. So no call site has to look names
+//! up.
 
 use parking_lot::RwLock;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The members of this process's cluster. Those that were removed stay, for others may still speak
-/// of them.
+/// The members of this process's cluster. Removed members are kept, since logs may still mention
+/// them.
 static KNOWN: RwLock<BTreeMap<u64, String>> = RwLock::new(BTreeMap::new());
-/// With more than this, those that were removed are forgotten.
+/// Above this size, removed members are evicted.
 const KNOWN_MAX: usize = 500;
-/// Shorter words aren't ids: these are hashes of 64 bits, and the first half of one is hardly ever
-/// zero.
+/// Shorter tokens aren't ids: ids are 64-bit hashes, whose upper half is hardly ever zero.
 const ID_LETTERS_MIN: usize = 8;
 
-/// Remembers names of members, by their ids. A member that has no name yet keeps the one that it is
-/// known by.
+/// Registers member names by id. An empty name does not overwrite a known one.
 pub fn know_members(members: impl IntoIterator<Item = (u64, String)>) {
     let members: BTreeMap<u64, String> = members.into_iter().collect();
     let mut known = KNOWN.write();
@@ -29,7 +27,7 @@ pub fn know_members(members: impl IntoIterator<Item = (u64, String)>) {
     known.extend(members.into_iter().filter(|(_, name)| !name.is_empty()));
 }
 
-/// Returns who is meant by a value that consists of nothing but ids, with commas between the names.
+/// If a value consists only of ids, returns their names, separated by commas.
 pub(super) fn named(value: &Value) -> Option<String> {
     let known = KNOWN.read();
     let Value::String(text) = value else { return known.get(&value.as_u64()?).cloned() };
@@ -40,14 +38,14 @@ pub(super) fn named(value: &Value) -> Option<String> {
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-/// Puts the names of members before their ids; `None` if there are none in the text.
+/// Puts each member's name before its id; `None` if the string has no ids.
 pub(super) fn introduced(text: &str) -> Option<String> {
     let known = KNOWN.read();
     let (mut told, mut count) = (String::new(), 0);
     for piece in text.split_inclusive(is_gap) {
         let word = piece.trim_end_matches(is_gap);
         match member(&known, word).map(|(id, name)| (id, legible(name))) {
-            // Whoever wrote the text may have named the member already.
+            // The message may include the name already.
             Some((id, name)) if !told.ends_with(&format!("{name} (")) => {
                 count += 1;
                 // Writing to a String can't fail.
@@ -63,7 +61,7 @@ fn is_gap(letter: char) -> bool {
     !letter.is_ascii_alphanumeric()
 }
 
-/// Looks a word up that may be an id, in hexadecimal or decimal form.
+/// Looks up a token that may be a hexadecimal or decimal id.
 fn member<'a>(known: &'a BTreeMap<u64, String>, word: &str) -> Option<(u64, &'a str)> {
     if word.len() < ID_LETTERS_MIN {
         return None;
@@ -74,7 +72,7 @@ fn member<'a>(known: &'a BTreeMap<u64, String>, word: &str) -> Option<(u64, &'a 
     })
 }
 
-/// Returns a name as it may stand in a line: quoted if one couldn't see where it ends.
+/// Quotes a name if its end would otherwise be ambiguous.
 pub(super) fn legible(name: &str) -> String {
     let is_plain = |letter: char| !letter.is_whitespace() && !letter.is_control() && !"\"()[]".contains(letter);
     if name.chars().all(is_plain) { name.to_owned() } else { Value::from(name).to_string() }
@@ -89,11 +87,11 @@ mod tests {
         let (b, c) = (0x7de0_1234_5678_9abc_u64, 0x91bc_a7b1_c5e3_0042_u64);
         know_members([(b, "b".to_owned()), (c, "my c".to_owned())]);
         know_members([(b, String::new())]);
-        let told = |text: &str| introduced(text).unwrap_or_else(|| "nobody".into());
+        let told = |text: &str| introduced(text).unwrap_or_else(|| "none".into());
         assert_eq!(told(&format!("{b:x}")), format!("b ({b:x})"));
         assert_eq!(told(&format!("lost {b:x}, {c:x}.")), format!("lost b ({b:x}), \"my c\" ({c:x})."));
         assert_eq!(told(&format!("[{b}]")), format!("[b ({b:x})]"), "Rust's own lists are decimal");
-        assert_eq!(told(&format!("{}", b + 1)), "nobody");
+        assert_eq!(told(&format!("{}", b + 1)), "none");
         assert_eq!(introduced(&format!("b ({b:x}) has other data")), None, "it has its name already");
         assert_eq!(introduced("café 12345678"), None);
 

@@ -1,19 +1,19 @@
-//! Keeps a line that repeats from hiding all others, and from filling disks. Every line passes
-//! here, so nobody who logs something has to think of it.
+//! Log rate limiting with token buckets: keeps a repeating line from drowning out others and
+//! filling disks. Every line passes through here, so call sites need no limits of their own.
 //!
-//! | | at once | then |
+//! | | burst | sustained |
 //! |---|---|---|
 //! | lines of one kind | 10 | one a minute |
-//! | all lines of one place, whatever they say | 100 | one a second |
+//! | all lines of one call site | 100 | one a second |
 //!
-//! Lines are of one kind if they come from one place of the source, and are the same but for
-//! quantities and ports.
+//! Lines are of one kind if they come from the same call site and differ only in quantities and
+//! ports.
 //!
-//! Clients can choose texts, so the second limit is the one that holds in any case. It leaves much
-//! to lines that each tell something else, such as those of slow requests. What is held back is
-//! counted, and the last such line is written for all of them within a minute: with the time at
-//! which it was logged, and `repeated=N` if they were of one kind, or `left-out=N` if they weren't.
-//! A line without either stands for itself. So no count is lost, whoever adds them up.
+//! Clients control some strings, so only the second limit is a hard bound. It is generous to lines
+//! that all differ, such as those of slow requests. Suppressed lines are counted, and the last one
+//! is written as a summary within a minute: with its original time, and `repeated=N` if they were
+//! of one kind, or `left-out=N` if not. A line with neither field counts as one, so the totals are
+//! exact.
 
 use super::line::Line;
 use chrono::{DateTime, Local};
@@ -23,18 +23,18 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-/// So many kinds of lines are told apart at one place. Others have the limit of the place alone.
+/// Number of kinds tracked per call site. Further kinds have only the call site's limit.
 const KINDS_MAX: usize = 32;
-/// So much of each text is kept of a line that is held back.
+/// Each string of a suppressed line is truncated to this length.
 const KEPT_BYTES: usize = 1 << 10;
-/// How long a count may wait.
+/// Maximum delay of a summary.
 const COUNT: Duration = Duration::from_secs(60);
-/// Whole numbers from here on are ids: nothing that is counted here gets so large.
+/// Integers from here on are taken for ids: no quantity gets this large.
 const IDS_FROM: u64 = 1 << 53;
-/// What may follow a number that is a quantity.
+/// Unit suffixes of quantities.
 const UNITS: &[&str] = &["", "ns", "µs", "us", "ms", "s", "m", "h", "B", "kB", "KB", "MB", "GB", "KiB", "MiB", "GiB", "%"];
 
-/// A limit: so many lines at once, and one more after each pause.
+/// A burst size, and the refill interval per line.
 struct Limit {
     burst: u32,
     pause: Duration,
@@ -43,7 +43,7 @@ struct Limit {
 const KIND: Limit = Limit { burst: 10, pause: COUNT };
 const PLACE: Limit = Limit { burst: 100, pause: Duration::from_secs(1) };
 
-/// What is left of a limit, as the time at which all of it is there again.
+/// A token bucket, stored as the time at which it is full again.
 #[derive(Clone, Copy)]
 struct Left(Instant);
 
@@ -53,13 +53,13 @@ impl Left {
         self.0.saturating_duration_since(now + limit.pause * (limit.burst - 1))
     }
 
-    /// Nobody waits for longer than one pause, even if more was written than there was left.
+    /// Takes a token. The wait never exceeds one interval, even if the bucket was overdrawn.
     fn spend(&mut self, limit: &Limit, now: Instant) {
         self.0 = (self.0.max(now) + limit.pause).min(now + limit.pause * limit.burst);
     }
 }
 
-/// The last line of those that were held back, and how many they were.
+/// The last suppressed line, and the number suppressed.
 struct Held {
     line: Line,
     count: u64,
@@ -71,7 +71,7 @@ impl Held {
         *held = Some(Self { line: shortened(line), count: count + 1 });
     }
 
-    /// The line that stands for all of them.
+    /// Returns the summary line.
     fn into_line(self, count: &str) -> Line {
         let Self { mut line, count: lines } = self;
         if lines > 1 {
@@ -87,11 +87,11 @@ struct Kind {
     held: Option<Held>,
 }
 
-/// A place in the source text.
+/// The state of one source location.
 struct Place {
     left: Left,
     kinds: Vec<Kind>,
-    /// What was beyond the limit of the place, and when that is told.
+    /// Lines over the call site's limit, and when their summary is due.
     held: Option<Held>,
     due: Instant,
 }
@@ -99,17 +99,16 @@ struct Place {
 const REPEATED: &str = "repeated";
 const LEFT_OUT: &str = "left-out";
 
-/// What was written lately, and what is held back. There are as many places as the source text has,
-/// and each takes little memory.
+/// The rate limiter's state. Memory is bounded by the number of call sites, each of which is small.
 #[derive(Default)]
 pub struct Repeats {
     places: HashMap<String, Place>,
-    /// Whether somebody will ask for what is due.
+    /// Whether a thread is waiting to write the due summaries.
     pub is_watched: bool,
 }
 
 impl Repeats {
-    /// Returns the line if it may be written now. Otherwise it is held back, and counted.
+    /// Returns the line if it may be written now. Otherwise it is suppressed and counted.
     pub fn pass(&mut self, digest: u64, line: Line, now: Instant) -> Option<Line> {
         if !self.places.contains_key(&line.caller) {
             self.places.insert(line.caller.clone(), Place { left: Left(now), kinds: Vec::new(), held: None, due: now });
@@ -124,7 +123,7 @@ impl Repeats {
             if place.left.wait(&PLACE, now).is_zero() {
                 kind.left.spend(&KIND, now);
                 place.left.spend(&PLACE, now);
-                // Others of this kind may be due at this moment.
+                // Suppressed lines of this kind may be due right now.
                 let earlier = kind.held.take().map_or(0, |held| held.count);
                 return Some(Held { line, count: earlier + 1 }.into_line(REPEATED));
             }
@@ -140,21 +139,20 @@ impl Repeats {
         None
     }
 
-    /// Returns what stands for the lines that have waited long enough, and how long the others
-    /// still may. Whatever was logged before these comes with them, so that the last line tells the
-    /// last thing that has happened.
+    /// Returns the summaries that are due, and the time until the next one. Summaries of earlier
+    /// lines are included, so that the last line is the latest event.
     pub fn due(&mut self, now: Instant) -> (Vec<Line>, Option<Duration>) {
         let newest = self.waits(now).filter(|(wait, _)| wait.is_zero()).map(|(_, time)| time).max();
         let lines = newest.map(|newest| self.take(now, |time| time <= newest)).unwrap_or_default();
         (lines, self.waits(now).map(|(wait, _)| wait).min())
     }
 
-    /// Returns what stands for all that is held back.
+    /// Returns the summaries of all suppressed lines.
     pub fn all(&mut self) -> Vec<Line> {
         self.take(Instant::now(), |_| true)
     }
 
-    /// How long each line that is held back may still wait, and when it was logged.
+    /// Returns each pending summary's remaining delay and original time.
     fn waits(&self, now: Instant) -> impl Iterator<Item = (Duration, DateTime<Local>)> {
         self.places.values().flat_map(move |place| {
             let kinds = place.kinds.iter().filter_map(move |kind| Some((kind.left.wait(&KIND, now), kind.held.as_ref()?.line.time)));
@@ -179,8 +177,7 @@ impl Repeats {
 }
 
 impl Place {
-    /// A line of another kind was written. If there are too many kinds, the one that was quiet for
-    /// longest is forgotten.
+    /// Tracks a new kind. If there are too many, evicts the one that has been quiet longest.
     fn remember(&mut self, digest: u64, now: Instant) {
         self.kinds.retain(|kind| kind.held.is_some() || kind.left.0 > now);
         if self.kinds.len() == KINDS_MAX {
@@ -194,7 +191,8 @@ impl Place {
     }
 }
 
-/// Returns a number that two lines of one place share if they differ in quantities and ports alone.
+/// Returns a hash that is equal for lines of one call site that differ only in quantities and
+/// ports.
 pub fn digest(line: &Line) -> u64 {
     let mut hasher = DefaultHasher::new();
     line.caller.hash(&mut hasher);
@@ -222,8 +220,8 @@ fn digest_text(text: &str, hasher: &mut DefaultHasher) {
     }
 }
 
-/// Whether a word that begins with a digit is a number with its unit, several of them (`1m2.5s`),
-/// or a time of day.
+/// Whether a token that begins with a digit is a number with a unit, several of them (`1m2.5s`), or
+/// a time of day.
 fn is_quantity(word: &str) -> bool {
     let is_id = word.parse::<u64>().is_ok_and(|number| number >= IDS_FROM) || word.parse::<IpAddr>().is_ok();
     let is_part = |letter: char| letter.is_ascii_digit() || letter == '.';
@@ -231,7 +229,7 @@ fn is_quantity(word: &str) -> bool {
     !is_id && (is_time || word.matches('.').count() < 2 && word.split(is_part).all(|unit| UNITS.contains(&unit)))
 }
 
-/// Cuts long texts off, because many lines may be held back at a time.
+/// Truncates long strings, because many lines may be suppressed at once.
 fn shortened(mut line: Line) -> Line {
     let texts = line.fields.values_mut().filter_map(|value| if let Value::String(text) = value { Some(text) } else { None });
     for text in texts.chain([&mut line.message]).filter(|text| text.len() > KEPT_BYTES) {
@@ -256,8 +254,8 @@ mod tests {
         [REPEATED, LEFT_OUT].iter().find_map(|count| line.fields.get(*count)?.as_u64()).unwrap_or(1)
     }
 
-    /// Logs what `message` says so many times, and asks for what is due as the writer does. Returns
-    /// the lines that were written meanwhile, and those of the minute after it.
+    /// Logs `count` messages, polling for summaries as the writer does. Returns the lines written
+    /// meanwhile, and those of the following minute.
     fn flood(count: u32, pause: Duration, message: impl Fn(u32) -> String) -> (Vec<Line>, Vec<Line>) {
         let (mut repeats, begin, mut written) = (Repeats::default(), Instant::now(), Vec::new());
         for number in 0..count {
@@ -277,7 +275,7 @@ mod tests {
         let (written, rest) = flood(12 * 600, Duration::from_secs(1) / 12, |number| format!("it took {number}ms"));
         assert_eq!((written.len(), rest.len()), (10 + 9, 1), "in ten minutes");
         assert!(written[..10].iter().all(|line| events(line) == 1) && events(&written[10]) > 600);
-        // What comes once a minute or less often isn't late, and isn't counted.
+        // A line that comes at most once a minute is never suppressed.
         let (written, rest) = flood(50, COUNT, |_| "again".into());
         assert_eq!((written.len(), rest.len()), (50, 0));
     }
@@ -285,8 +283,8 @@ mod tests {
     #[test]
     fn lines_that_say_something_else_have_a_limit_of_their_own() {
         let (written, rest) = flood(60, Duration::from_millis(1), |number| format!("slow: \"/registry/pods/p{number}\""));
-        assert_eq!((written.len(), rest.len()), (60, 0), "one sees which keys are slow");
-        // Somebody makes up a new text for each of 100,000 lines in a hundred seconds.
+        assert_eq!((written.len(), rest.len()), (60, 0), "every slow key is logged");
+        // A client sends a new string for each of 100,000 lines in 100 s.
         let (written, rest) = flood(100_000, Duration::from_millis(1), |number| format!("server name x{number}"));
         assert!((150..250).contains(&written.len()), "{} lines", written.len());
         assert_eq!(rest.len(), 1);

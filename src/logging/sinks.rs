@@ -1,4 +1,4 @@
-//! The places to which log lines go.
+//! Log sinks: stderr, stdout, journald and files.
 
 use super::journal::Journal;
 use super::line::Line;
@@ -10,10 +10,10 @@ use crate::logging::LoggingError;
 use parking_lot::Mutex;
 use std::io::{self, Write};
 
-/// The output that is systemd's journal.
+/// The output name that selects journald.
 pub const JOURNAL: &str = "systemd/journal";
 
-/// One place.
+/// One log output.
 pub enum Sink {
     Stderr,
     Stdout,
@@ -22,7 +22,7 @@ pub enum Sink {
 }
 
 impl Sink {
-    /// Opens the place that `--log-outputs` names.
+    /// Opens an output listed in `--log-outputs`.
     pub fn open(name: &str, rotation: Option<Rotation>) -> Result<Self, LoggingError> {
         match (name, rotation) {
             ("default" | "stderr", _) => Ok(Self::Stderr),
@@ -37,8 +37,8 @@ impl Sink {
         }
     }
 
-    /// Writes a line if that is possible. The member goes on without it, for example when the disk
-    /// is full.
+    /// Writes a line, best effort. The member keeps running if it fails, for example on a full
+    /// disk.
     pub fn write(&self, line: &[u8]) {
         match self {
             Self::Stderr => drop(io::stderr().lock().write_all(line)),
@@ -54,9 +54,9 @@ impl Sink {
     }
 }
 
-/// Tells on stderr that a log file can't be written.
+/// Reports on stderr that a log file can't be written.
 fn lament(file: &LogFile, error: &io::Error) {
-    let mut line = Line::new("error", "src/logging.rs", "the log file can't be written; its lines are lost until it can");
+    let mut line = Line::new("error", "src/logging.rs", "log file write failed; lines are dropped until it is writable again");
     line.fields.insert("path".into(), file.path().display().to_string().into());
     line.fields.insert("error".into(), system_text(error).into());
     let _ = writeln!(io::stderr(), "{}", line.for_programs());

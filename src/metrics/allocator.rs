@@ -1,36 +1,35 @@
-//! What jemalloc tells of the memory that it gives away.
+//! Allocator statistics from jemalloc.
 
 use std::ffi::CString;
 use std::ptr::null_mut;
 
-/// By this number jemalloc names all of its arenas together.
+/// jemalloc's index for the sum of all arenas (`MALLCTL_ARENAS_ALL`).
 const ARENAS: &str = "stats.arenas.4096";
 
-/// Bytes, and how often memory was taken and given back.
+/// Heap sizes and allocation counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// Bytes that the program has.
+    /// Bytes currently allocated.
     pub allocated: u64,
-    /// Bytes of the pages in which they lie.
+    /// Bytes of the pages that hold allocations.
     pub active: u64,
-    /// Bytes that all pages take in the machine's memory, those that are kept for later and
-    /// jemalloc's own among them.
+    /// Resident bytes, including cached pages and allocator metadata.
     pub resident: u64,
-    /// Bytes of addresses that are in use or kept for later.
+    /// Bytes of address space mapped or retained.
     pub reserved: u64,
-    /// Bytes that jemalloc takes for itself.
+    /// Bytes of allocator metadata.
     pub own: u64,
-    /// Bytes that the program was given since the start.
+    /// Bytes allocated since startup.
     pub allocated_ever: u64,
-    /// How often it was given memory.
+    /// Number of allocations.
     pub allocations: u64,
-    /// How often it gave some back.
+    /// Number of deallocations.
     pub releases: u64,
 }
 
 impl Memory {
-    /// The numbers of this moment; what threads keep for themselves may be missing. `None` if this
-    /// build of jemalloc doesn't count.
+    /// Returns the current statistics; thread caches may be missing. `None` if jemalloc was built
+    /// without statistics.
     pub fn now() -> Option<Self> {
         refresh();
         let sum =
@@ -48,7 +47,7 @@ impl Memory {
     }
 }
 
-/// jemalloc counts for each size how often it gave away memory.
+/// Sums jemalloc's allocation counts over all size classes.
 fn allocated_ever() -> Option<u64> {
     let of_size = |sizes: &str, at: u64| {
         let count = statistic::<u64>(&format!("{ARENAS}.{sizes}s.{at}.nmalloc"))?;
@@ -58,11 +57,11 @@ fn allocated_ever() -> Option<u64> {
     Some(of_all("bin")? + of_all("lextent")?)
 }
 
-/// Makes jemalloc sum up what its arenas have counted. Until then it tells the old numbers.
+/// Advances jemalloc's epoch, which refreshes its cached statistics.
 fn refresh() {
     let mut any = 1_u64;
-    // SAFETY: the name is a C string, and `any` is a number of the size that jemalloc is told.
-    // Whatever it answers, the old numbers are still there.
+    // SAFETY: the name is a C string, and `epoch` has the size passed to jemalloc. On failure the
+    // old statistics remain.
     #[allow(unsafe_code)]
     unsafe {
         tikv_jemalloc_sys::mallctl(c"epoch".as_ptr(), null_mut(), null_mut(), (&raw mut any).cast(), size_of::<u64>());
@@ -73,8 +72,8 @@ fn refresh() {
 fn statistic<T: Copy + Default + Into<u64>>(name: &str) -> Option<u64> {
     let name = CString::new(name).ok()?;
     let (mut value, mut bytes) = (T::default(), size_of::<T>());
-    // SAFETY: the name is a C string, and jemalloc writes no more than `bytes` bytes. `T` is a
-    // plain number, for which all of them are good.
+    // SAFETY: the name is a C string, and jemalloc writes at most `bytes` bytes. `T` is a plain
+    // integer, so any bit pattern is valid.
     #[allow(unsafe_code)]
     let error = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut value).cast(), &raw mut bytes, null_mut(), 0) };
     (error == 0).then(|| value.into())
@@ -84,17 +83,17 @@ fn statistic<T: Copy + Default + Into<u64>>(name: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// The tests have another allocator, so this asks for memory by name.
+    /// Tests use another allocator, so this calls jemalloc directly.
     #[test]
     fn memory_is_counted() {
-        let before = Memory::now().expect("this build counts");
-        // SAFETY: the memory isn't touched, and is given back once.
+        let before = Memory::now().expect("jemalloc has statistics");
+        // SAFETY: the memory is never accessed, and is freed once.
         #[allow(unsafe_code)]
         let after = unsafe {
             let taken = tikv_jemalloc_sys::malloc(10 << 20);
             let after = Memory::now();
             tikv_jemalloc_sys::free(taken);
-            after.expect("this build counts")
+            after.expect("jemalloc has statistics")
         };
         assert!(after.allocated >= before.allocated + (10 << 20), "{before:?}, {after:?}");
         assert!(after.allocated_ever >= before.allocated_ever + (10 << 20), "{before:?}, {after:?}");

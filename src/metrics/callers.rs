@@ -1,8 +1,8 @@
-//! Metrics of single clients. Each family has few series, and one for all the rest.
+//! Per-client metrics. Each family has series for the top clients, and one for all others.
 //!
-//! Whoever reaches the page may read it, also without a password. So it names users only with
-//! `--metrics=extensive`; otherwise the label is empty, which to Prometheus means that there is
-//! none, and the users of an address count together.
+//! `/metrics` needs no authentication, so user names appear only with `--metrics=extensive`.
+//! Otherwise the label is empty, which Prometheus treats as absent, and the users of one address
+//! are summed.
 
 use super::Sources;
 use super::page::Page;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
     let names_users = sources.server.config.extensive_metrics;
     for (name, help, cost) in [
-        ("rusd_client_writes_total", "Puts, deletes and transactions of the clients that send most of them.", Cost::Writes),
-        ("rusd_client_written_bytes_total", "Bytes of such requests, by the clients that send most.", Cost::WrittenBytes),
-        ("rusd_client_calls_total", "Requests and streams of the clients that begin most of them.", Cost::Calls),
-        ("rusd_client_sent_bytes_total", "Bytes of answers and events, by the clients that get most.", Cost::SentBytes),
-        ("rusd_client_refused_total", "Calls that a limit has refused, by the clients that have most of them.", Cost::Refused),
+        ("rusd_client_writes_total", "Number of puts, deletes and transactions, for the top clients.", Cost::Writes),
+        ("rusd_client_written_bytes_total", "Bytes of write requests, for the top clients.", Cost::WrittenBytes),
+        ("rusd_client_calls_total", "Number of requests and streams started, for the top clients.", Cost::Calls),
+        ("rusd_client_sent_bytes_total", "Bytes of responses and events sent, for the top clients.", Cost::SentBytes),
+        ("rusd_client_refused_total", "Number of requests rejected by a limit, for the top clients.", Cost::Refused),
         (
             "rusd_client_late_events_total",
-            "Watch events that came more than a second late because their client was slow to take them.",
+            "Number of watch events delayed by more than 1 s because the client was slow to read them.",
             Cost::LateEvents,
         ),
     ] {
@@ -36,8 +36,8 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
         }
     }
     for (name, help, streams) in [
-        ("rusd_client_waiting_events", "Watch events that wait for their clients, by those for whom most do.", sources.hub.waiting()),
-        ("rusd_client_watchers", "Open watches of the clients that have most.", sources.hub.watching()),
+        ("rusd_client_waiting_events", "Number of watch events queued for delivery, for the top clients.", sources.hub.waiting()),
+        ("rusd_client_watchers", "Number of open watches, for the top clients.", sources.hub.watching()),
     ] {
         let (told, others) = by_client(streams, names_users);
         let mut family = page.gauges(name, help);
@@ -53,7 +53,7 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
 /// Address and user of a client.
 type Name = (String, String);
 
-/// Puts the streams of each client together, by its host and its user.
+/// Aggregates streams by client host and user.
 fn by_client(streams: Vec<(Arc<Client>, usize)>, names_users: bool) -> (Vec<(Name, usize)>, usize) {
     let mut clients: HashMap<(String, String), usize> = HashMap::new();
     for (client, events) in streams {

@@ -1,5 +1,5 @@
-//! Counters of gRPC calls, with the names of the interceptor that etcd uses. All series are there
-//! from the start, at zero.
+//! gRPC server metrics, with the names of the interceptor that etcd uses. All series exist from
+//! startup, at zero.
 
 use super::page::{Counters, Page};
 use crate::pb;
@@ -32,15 +32,15 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Bounds in seconds of how long calls take: the defaults of Prometheus' library for Go.
+/// Latency buckets in seconds: the defaults of Prometheus' Go client.
 const HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The methods that may change keys.
 const WRITES: [&str; 3] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Txn"];
-/// The calls that find out who a client is, or tell of it in the log.
+/// The RPCs that identify or log their client.
 const ASK_FOR_CALLER: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/Authenticate"];
 
-/// How a method is called.
+/// The streaming type of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
     /// One request, one response.
@@ -69,32 +69,32 @@ impl CallKind {
 pub struct Method {
     /// `/package.Service/Method`.
     pub path: String,
-    /// How it is called.
+    /// Its streaming type.
     pub kind: CallKind,
-    /// Whether it may change keys. What that costs is counted for the client.
+    /// Whether it may change keys. Such requests count as the client's writes.
     pub writes: bool,
-    /// Whether the service asks whose connection a call comes from.
+    /// Whether the service needs the client of the connection.
     pub asks_for_caller: bool,
-    /// Calls begun.
+    /// RPCs started.
     pub started: Counter,
-    /// Calls ended, by code.
+    /// RPCs completed, by status code.
     handled: [Counter; CODES.len()],
     /// Messages from clients.
     pub received: Counter,
-    /// Messages to clients. A refusal is one, too, if the method has a single answer.
+    /// Messages to clients. For a unary method an error counts as one.
     sent: Counter,
-    /// How long calls took; only with `--metrics=extensive`.
+    /// RPC latency; only with `--metrics=extensive`.
     took: Option<Histogram>,
 }
 
 impl Method {
-    /// Its labels on the page, in order.
+    /// Returns its labels, in order.
     fn labels(&self) -> [(&'static str, &str); 3] {
-        let (service, name) = self.path[1..].split_once('/').expect("`methods` has made it of both");
+        let (service, name) = self.path[1..].split_once('/').expect("a path has a service and a method");
         [("grpc_method", name), ("grpc_service", service), ("grpc_type", self.kind.name())]
     }
 
-    /// Counts a call that was refused at once.
+    /// Counts an RPC that was rejected immediately.
     pub fn refused(&self, code: Code) {
         if self.kind == CallKind::Unary {
             self.received.inc();
@@ -103,15 +103,14 @@ impl Method {
         self.handled(code, Duration::ZERO);
     }
 
-    /// Counts messages of an answer under way.
+    /// Counts messages of a streaming response.
     pub fn sends(&self, messages: u64) {
         if self.kind != CallKind::Unary {
             self.sent.add(messages);
         }
     }
 
-    /// How many calls have ended, and how many of them with an error. Whoever gave up
-    /// was told none.
+    /// Returns the number of completed RPCs, and of failed ones. A cancellation is not a failure.
     pub(super) fn ends(&self) -> (u64, u64) {
         let of = |code: Code| self.handled[code as usize].get();
         let all: u64 = self.handled.iter().map(Counter::get).sum();
@@ -121,7 +120,7 @@ impl Method {
     fn ended(&self, code: Code, took: Duration) {
         match self.kind {
             CallKind::Unary => self.sent.inc(),
-            // etcd's counter takes the end of a client's messages for one of them.
+            // etcd counts the end of the client's stream as a message.
             CallKind::ClientStream | CallKind::BidiStream => self.received.inc(),
             CallKind::ServerStream => {}
         }
@@ -136,21 +135,20 @@ impl Method {
     }
 }
 
-/// A call in a service. Whoever makes one must tell how it ends.
+/// An RPC in progress. The owner must report its outcome with `ended`.
 #[derive(Debug)]
 pub struct Underway {
     method: Arc<Method>,
     handling: Option<Handling>,
-    /// When its client stops to wait.
+    /// The client's deadline.
     deadline: Option<Instant>,
 }
 
-/// A client's clock began to run a moment before ours, so it gives up a moment before the deadline.
+/// The client's timer started slightly before ours, so it cancels slightly before our deadline.
 const EARLY: Duration = Duration::from_millis(20);
 
-/// How long a call is being handled. With a stream that is its whole life. With a single answer
-/// the time doesn't count that the connection takes to send a part of it, for there a slow client
-/// waits for itself.
+/// Measures an RPC's handling time. For a stream that is its whole lifetime. For a unary RPC it
+/// excludes the time spent sending the response, which a slow client determines.
 #[derive(Debug)]
 struct Handling {
     before: Duration,
@@ -164,32 +162,31 @@ impl Handling {
 }
 
 impl Underway {
-    /// A call that begins.
+    /// Starts tracking an RPC.
     pub fn new(method: Arc<Method>, deadline: Option<Instant>) -> Self {
         let handling = method.took.is_some().then(|| Handling { before: Duration::ZERO, since: Some(Instant::now()) });
         Self { method, handling, deadline }
     }
 
-    /// How a call ends that its client has given up: for want of time, or because nobody wants its
-    /// answer any more.
+    /// Returns the status code for an RPC that its client abandoned: timed out or cancelled.
     pub fn given_up(&self) -> Code {
         let is_late = self.deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) < EARLY);
         if is_late { Code::DeadlineExceeded } else { Code::Cancelled }
     }
 
-    /// Counts the call as ended.
+    /// Counts the RPC as completed.
     pub fn ended(&self, code: Code) {
         self.method.ended(code, self.handling.as_ref().map_or(Duration::ZERO, Handling::total));
     }
 
-    /// The connection has got a part of the answer.
+    /// Called when the connection has taken a chunk of the response.
     pub fn handed_over(&mut self) {
         if let Some(handling) = self.handling.as_mut().filter(|_| self.method.kind == CallKind::Unary) {
             *handling = Handling { before: handling.total(), since: None };
         }
     }
 
-    /// The connection wants the next part.
+    /// Called when the connection polls for the next chunk.
     pub fn goes_on(&mut self) {
         if let Some(handling) = &mut self.handling {
             handling.since.get_or_insert_with(Instant::now);
@@ -207,7 +204,7 @@ impl Deref for Underway {
 
 /// Makes the counters for every method of every service.
 pub(super) fn methods(extensive: bool) -> HashMap<String, Arc<Method>> {
-    let set = prost_types::FileDescriptorSet::decode(pb::DESCRIPTORS).expect("made from our protocols");
+    let set = prost_types::FileDescriptorSet::decode(pb::DESCRIPTORS).expect("the descriptors are valid");
     let mut methods = HashMap::new();
     for file in set.file {
         for service in &file.service {

@@ -1,6 +1,6 @@
-//! Families that etcd has for parts that rusd lacks: the store of version 2, in which etcd still
-//! keeps its members, and the proxy that the same program can be. Nothing happens there, so all of
-//! them are zero; whoever asks for them finds them.
+//! Stub metrics for etcd components that rusd lacks: the v2 store, in which etcd still keeps its
+//! members, and the gRPC proxy in the same binary. They are always zero, and exist so that queries
+//! for them succeed.
 
 use super::page::Page;
 

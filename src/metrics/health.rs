@@ -1,20 +1,20 @@
-//! Outcomes of `/health`, `/livez` and `/readyz`.
+//! Health check metrics: outcomes of `/health`, `/livez` and `/readyz`.
 
 use super::page::Page;
 use parking_lot::Mutex;
 use rusd_storage::measure::Counter;
 use std::collections::BTreeMap;
 
-/// Counts what the pages answer.
+/// Counts the outcomes of the health endpoints.
 #[derive(Debug, Default)]
 pub struct Health {
     failures: Counter,
     successes: Counter,
-    /// By the names of check and page, from their first use on.
+    /// By check and endpoint name; added on first use.
     checks: Mutex<BTreeMap<(&'static str, &'static str), Checked>>,
 }
 
-/// What a check has found so far.
+/// The outcomes of one check.
 #[derive(Debug, Default)]
 struct Checked {
     successes: u64,
@@ -23,12 +23,12 @@ struct Checked {
 }
 
 impl Health {
-    /// Counts an answer of `/health`.
+    /// Counts a response of `/health`.
     pub fn answered(&self, healthy: bool) {
         if healthy { &self.successes } else { &self.failures }.inc();
     }
 
-    /// Counts one check of a page, which is `livez` or `readyz`.
+    /// Counts one check of an endpoint, `livez` or `readyz`.
     pub fn checked(&self, page: &'static str, check: &'static str, passed: bool) {
         let mut checks = self.checks.lock();
         let checked = checks.entry((check, page)).or_default();

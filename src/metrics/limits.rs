@@ -1,9 +1,9 @@
-//! Metrics of limits: what is used of them, and how often they refuse.
+//! Metrics of operator-set limits: utilization and rejections.
 //!
-//! Whoever reaches the page may read it, also without a password. So it names keys and users by the
-//! rules of `prefixes.rs` and `callers.rs`, and while there are users it tells nothing of how much
-//! keys hold. Limits that it doesn't name are told together, by kind.
-//! There are no more limits than `rusd_storage::limits::LIMITS_MAX`.
+//! `/metrics` needs no authentication. So keys and users are labelled by the rules of `prefixes.rs`
+//! and `client_stats.rs`, and with authentication enabled the utilization of key limits is hidden.
+//! Unlabelled limits are aggregated by kind. Cardinality is bounded by
+//! `rusd_storage::limits::LIMITS_MAX`.
 
 use super::page::Page;
 use crate::callers::{Callers, Exceeded, kind_name};
@@ -24,7 +24,7 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &Callers) {
     for (limit, count) in callers.refusals.all() {
         *refused.entry((kind_name(limit.kind), name(&limit))).or_default() += count;
     }
-    let mut family = page.counters("rusd_limit_refusals_total", "Calls that were refused because a limit is exceeded.");
+    let mut family = page.counters("rusd_limit_refusals_total", "Number of requests rejected because a limit was exceeded.");
     refused.iter().for_each(|((kind, name), count)| family.add(&[("kind", kind), ("name", name)], *count));
     drop(family);
     let mut shares: BTreeMap<(&str, String), f64> = BTreeMap::new();
@@ -33,7 +33,7 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &Callers) {
         let share = shares.entry((kind_name(used.limit.kind), name(&used.limit))).or_default();
         *share = share.max(used.used as f64 / used.most.max(1) as f64);
     }
-    let help = "What is used of a limit, 1 for all of it; of limits that aren't named, the one of which most is used.";
+    let help = "Utilization of a limit, where 1 is fully used; for unnamed limits, the maximum per kind.";
     let mut family = page.gauges("rusd_limit_used_ratio", help);
     shares.iter().for_each(|((kind, name), share)| family.add(&[("kind", kind), ("name", name)], *share));
 }

@@ -1,4 +1,4 @@
-//! Metrics of the member itself: who it is, its place in the cluster, its process.
+//! Member metrics: identity, Raft role, versions and process.
 
 use super::page::Page;
 use crate::config::flags::GATES;
@@ -14,11 +14,11 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     flag("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", status.is_learner);
     let changes = server.consensus.leader_changes();
     page.count("etcd_server_leader_changes_seen_total", "The number of leader changes seen.", changes);
-    // Both are indexes, as etcd's are. In a cluster that was restored, or taken over from an etcd,
-    // they begin at 2^32, so only their difference and their growth count.
+    // Both are log indexes, as in etcd. After a restore or a takeover from etcd they start at 2^32,
+    // so only their difference and rate are meaningful.
     page.gauge("etcd_server_proposals_committed_total", "The total number of consensus proposals committed.", status.committed as f64);
     page.gauge("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.", status.applied as f64);
-    // As in etcd, a negative quota is none.
+    // As in etcd, a negative value means no quota.
     let quota = server.config.quota_bytes.map_or(-1.0, |bytes| bytes as f64);
     page.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", quota);
     page.gauge(
@@ -34,30 +34,30 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     super::process::read(page);
 }
 
-/// Only of a member that writes some.
+/// Writes the backup metrics, if backups are configured.
 fn backups(page: &mut Page, server: &Server) {
     if server.config.backups.directory.is_none() {
         return;
     }
-    let mut outcomes = page.counters("rusd_backups_total", "Backups that this member has written, or couldn't write, since its start.");
+    let mut outcomes = page.counters("rusd_backups_total", "Number of backups by this member since startup, by outcome.");
     outcomes.add(&[("outcome", "made")], server.backups.made.get());
     outcomes.add(&[("outcome", "failed")], server.backups.failed.get());
     drop(outcomes);
     if let Some((time, bytes)) = server.backups.newest() {
-        page.gauge("rusd_backup_timestamp_seconds", "When the newest backup was begun, in Unix time.", time.timestamp() as f64);
+        page.gauge("rusd_backup_timestamp_seconds", "Start time of the newest backup, in Unix time.", time.timestamp() as f64);
         page.gauge("rusd_backup_size_bytes", "The size of the newest backup.", bytes as f64);
     }
 }
 
 fn certificates(page: &mut Page, server: &Server) {
-    let help = "Seconds until the certificate ends that this member shows; negative if it has ended.";
+    let help = "Seconds until this member's certificate expires; negative if it has expired.";
     let mut certificates = page.gauges("rusd_certificate_expiry_seconds", help);
     for (side, left) in server.certificates.left_secs() {
         certificates.add(&[("side", side)], left as f64);
     }
 }
 
-/// Writes the promotions of learners. Failures have etcd's reasons.
+/// Writes the learner promotion metrics. Failure reasons are etcd's.
 fn promotions(page: &mut Page, promotions: &Promotions) {
     page.counter(
         "etcd_server_learner_promote_successes",
@@ -80,7 +80,7 @@ fn promotions(page: &mut Page, promotions: &Promotions) {
     }
 }
 
-/// Writes the metrics whose information is a label.
+/// Writes the info metrics, whose value is in a label.
 fn names(page: &mut Page, server: &Server) {
     page.gauges("etcd_server_version", "Which version is running. 1 for 'server_version' label with current version.")
         .add(&[("server_version", crate::names::ETCD_VERSION)], 1.0);
@@ -102,8 +102,7 @@ fn names(page: &mut Page, server: &Server) {
     }
 }
 
-/// Writes the feature gates as the flags set them. Which of them have an effect is
-/// logged at the start.
+/// Writes the feature gates as set by the flags. Startup logs which of them have an effect.
 fn features(page: &mut Page, server: &Server) {
     let mut family = page.gauges("etcd_server_feature_enabled", "Whether or not a feature is enabled. 1 is enabled, 0 is not.");
     for (name, enabled) in &server.config.gates {

@@ -1,4 +1,4 @@
-//! Metrics of peers and of linearizable reads.
+//! Peer network and ReadIndex metrics.
 
 use super::page::Page;
 use crate::server::Server;
@@ -47,7 +47,7 @@ pub(super) fn read(page: &mut Page, server: &Server) {
 /// A peer's id, and the counters for it.
 type Peer = (String, Arc<PeerMetrics>);
 
-/// Writes how calls to peers went. A peer without failures has no series, as in etcd.
+/// Writes the outcomes of peer RPCs. A peer without failures has no series, as in etcd.
 fn calls(page: &mut Page, local: &str, peers: &[Peer]) {
     let mut family = page.counters("etcd_network_disconnected_peers_total", "The total number of disconnected peers.");
     for (remote, metrics) in peers.iter().filter(|(_, metrics)| metrics.disconnects.get() > 0) {
@@ -100,8 +100,8 @@ fn snapshots(page: &mut Page, peers: &[Peer]) {
         let mut took = page.histograms(&family("total_duration_seconds"), &help);
         used.iter().for_each(|(remote, snapshots)| took.add_used(&[(label, remote)], &snapshots.transfers));
     }
-    // etcd begins each transfer anew, so it has no such figure.
-    let help = "Total number of snapshot receives that went on where one before had broken";
+    // etcd can't resume a snapshot transfer, so it lacks this metric.
+    let help = "Total number of snapshot receives that resumed an interrupted transfer";
     let mut resumed = page.counters("rusd_network_snapshot_receive_resumed_total", help);
     for (remote, metrics) in peers.iter().filter(|(_, metrics)| metrics.received_snapshots.resumed.get() > 0) {
         resumed.add(&[("From", remote)], metrics.received_snapshots.resumed.get());

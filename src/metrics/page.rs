@@ -1,10 +1,10 @@
-//! The page of metrics as text, in the format of Prometheus. It is written anew for each scrape.
+//! Encoder for the Prometheus text exposition format. Each scrape builds a new page.
 
 use rusd_storage::measure::{Counter, Histogram, Observed};
 use std::fmt::{Display, Write as _};
 
-/// The families of the page, each with its name and text. A family without a series is left out, as
-/// by etcd's client library.
+/// The metric families of a scrape, each with its name and text. A family without series is
+/// omitted, as in etcd's client library.
 #[derive(Default)]
 pub(super) struct Page(Vec<(String, String)>);
 
@@ -34,7 +34,7 @@ impl Page {
     pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
         self.histograms(name, help).add(&[], &histogram.observed());
     }
-    /// Adds a summary of nothing, with the quantiles that Go tells.
+    /// Adds an empty summary, with the quantiles that Go reports.
     pub fn empty_summary(&mut self, name: &str, help: &str) {
         let mut family = self.family(name, help, "summary");
         let mut series = family.series(&[]);
@@ -102,7 +102,8 @@ struct Series<'a> {
 }
 
 impl Series<'_> {
-    /// Writes a line. `part` follows the family's name, and `label` the labels of the series.
+    /// Writes a sample. `suffix` is appended to the family's name, and `label` to the series'
+    /// labels.
     fn sample(&mut self, part: &str, label: Option<(&str, &dyn Display)>, value: f64) {
         let comma = if self.labels.is_empty() { "" } else { "," };
         // Writing to a string can't fail.
@@ -114,7 +115,7 @@ impl Series<'_> {
     }
 }
 
-/// Quotes stand for themselves in a help text, but not in the value of a label.
+/// Escapes a string. Quotes are escaped in label values, but not in help.
 fn escaped(text: &str, with_quotes: bool) -> String {
     let text = text.replace('\\', r"\\").replace('\n', r"\n");
     if with_quotes { text.replace('"', "\\\"") } else { text }
@@ -128,7 +129,7 @@ impl Counters<'_> {
     pub fn add(&mut self, labels: Labels<'_>, value: u64) {
         self.add_part(labels, value as f64);
     }
-    /// Adds one series that doesn't count whole things.
+    /// Adds one series with a fractional value.
     pub fn add_part(&mut self, labels: Labels<'_>, value: f64) {
         self.0.series(labels).sample("", None, value);
     }

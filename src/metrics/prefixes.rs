@@ -1,6 +1,5 @@
-//! Metrics of the keys that take most space, by how they begin. Whoever reaches the page may read
-//! it, also without a password. So it tells of them only with `--metrics=extensive`, and never
-//! while there are users.
+//! Per-prefix metrics for the largest key prefixes. `/metrics` needs no authentication, so they are
+//! exported only with `--metrics=extensive`, and never with authentication enabled.
 
 use super::page::Page;
 use crate::callers::{LISTED_MAX, OTHER};
@@ -9,7 +8,7 @@ use rusd_storage::mvcc::Sum;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// What a family tells of a part.
+/// Selects a family's value from a prefix's statistics.
 type Figure = fn(&Sum) -> u64;
 
 pub(super) fn read(page: &mut Page, server: &Server) {
@@ -18,16 +17,16 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     }
     let mut parts = census::sizes(server);
     parts.sort_by_key(|part| Reverse(part.sum.history));
-    // A key and those that begin with its name count together.
+    // A key and the prefix of the same name are summed.
     let mut told: BTreeMap<String, Sum> = BTreeMap::new();
     for (place, part) in parts.into_iter().enumerate() {
         let name = if place < LISTED_MAX { part.name.escape_ascii().to_string() } else { OTHER.to_owned() };
         *told.entry(name).or_default() += part.sum;
     }
     let families: [(&str, &str, Figure); 3] = [
-        ("rusd_prefix_keys", "Number of keys that begin so, of those that take most space.", |sum| sum.keys as u64),
-        ("rusd_prefix_size_bytes", "Bytes of these keys and their values.", |sum| sum.bytes),
-        ("rusd_prefix_history_size_bytes", "Bytes of all their changes that compactions have left.", |sum| sum.history),
+        ("rusd_prefix_keys", "Number of keys with this prefix, for the largest prefixes.", |sum| sum.keys as u64),
+        ("rusd_prefix_size_bytes", "Bytes of the live keys and values with this prefix.", |sum| sum.bytes),
+        ("rusd_prefix_history_size_bytes", "Bytes of all uncompacted revisions with this prefix.", |sum| sum.history),
     ];
     for (name, help, figure) in families {
         let mut family = page.gauges(name, help);

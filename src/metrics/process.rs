@@ -1,18 +1,18 @@
-//! Metrics of the process, as the client library for Go tells them. What the system doesn't
-//! tell is left out.
+//! Process metrics from `/proc`, as exported by Prometheus' Go client. Unavailable ones are
+//! omitted.
 
 use super::page::Page;
 use std::sync::OnceLock;
 
-/// Linux counts the time of processes in such parts of a second, whatever its own clock does.
+/// `USER_HZ`: the unit of process times in `/proc`, regardless of the kernel's tick rate.
 const TICKS_PER_SEC: f64 = 100.0;
 
-/// The CPU time that this process has taken; 0 if the system doesn't tell it.
+/// Returns this process's CPU time; 0 if unavailable.
 pub(super) fn cpu_micros() -> u64 {
     Usage::of(&text_of("/proc/self/stat")).map_or(0, |usage| (usage.cpu_secs * 1e6) as u64)
 }
 
-/// The memory that this process has now; 0 if the system doesn't tell it.
+/// Returns this process's resident memory; 0 if unavailable.
 pub(super) fn resident() -> u64 {
     resident_bytes(&text_of("/proc/self/status")).map_or(0, |bytes| bytes as u64)
 }
@@ -53,19 +53,19 @@ pub(super) fn read(page: &mut Page) {
     }
 }
 
-/// What `/proc/self/stat` tells.
+/// Fields of `/proc/self/stat`.
 #[derive(Debug, PartialEq)]
 struct Usage {
     cpu_secs: f64,
     threads: f64,
-    /// Since the machine was started.
+    /// Start time, in seconds since boot.
     began_secs: f64,
     virtual_bytes: f64,
 }
 
 impl Usage {
-    /// The program's name stands in parentheses, and may have spaces and parentheses itself. The
-    /// fields after it are numbered from 3 on.
+    /// The command name is in parentheses, and may itself contain spaces and parentheses. The
+    /// fields after it are numbered from 3.
     fn of(stat: &str) -> Option<Self> {
         let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
         let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
@@ -78,8 +78,7 @@ impl Usage {
     }
 }
 
-/// When the machine was started, in Unix time. On large machines the file takes long to read, so
-/// it is read once.
+/// Returns the boot time in Unix time. Cached, because the file is slow to read on large machines.
 fn boot_time() -> Option<f64> {
     static TIME: OnceLock<Option<f64>> = OnceLock::new();
     *TIME.get_or_init(|| {
@@ -93,14 +92,14 @@ fn resident_bytes(status: &str) -> Option<f64> {
     Some(kib.parse::<f64>().ok()? * 1024.0)
 }
 
-/// Returns the soft limit. If there is none, this is the largest number there is.
+/// Returns the soft limit; `u64::MAX` if unlimited.
 fn limit(limits: &str, name: &str) -> Option<f64> {
     let soft = limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?;
     if soft == "unlimited" { Some(u64::MAX as f64) } else { soft.parse().ok() }
 }
 
-/// Returns a count of the whole network namespace, as the client library for Go does. The file has
-/// a line of names, and a line of numbers below it.
+/// Returns a counter of the whole network namespace, as the Go client does. The file has a line of
+/// names followed by a line of values.
 fn octets(netstat: &str, name: &str) -> Option<u64> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt: "));
     let at = lines.next()?.split(' ').position(|known| known == name)?;

@@ -1,6 +1,5 @@
-//! What this member did in the last hour, for the page at `/ui`: one sample for every ten seconds,
-//! in as much memory as a small page. Counters and histograms are those of the metrics, looked at
-//! again and compared. So no request pays for it.
+//! Time series of the last hour for the web UI (`/ui`): a small ring buffer with one sample per 10
+//! s. Samples are deltas of the existing counters and histograms, so they add no cost to requests.
 
 use super::Metrics;
 use super::process;
@@ -13,22 +12,22 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval_at};
 
-/// How much time a sample stands for.
+/// The time that one sample covers.
 pub const STEP: Duration = Duration::from_secs(10);
-/// An hour of them.
+/// One hour of samples.
 const SAMPLES: usize = 360;
 
-/// The methods that read keys and nothing else.
+/// The read-only KV methods.
 const READS: [&str; 2] = ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"];
-/// Proposals of clients that write keys.
+/// The client proposals that write keys.
 const WRITES: [CommandKind; 3] = [CommandKind::Put, CommandKind::DeleteRange, CommandKind::Txn];
 
-/// The samples, the newest last, each with the time at which it ended.
+/// The samples, newest last, each with its end time.
 #[derive(Debug, Default)]
 pub struct Recent(Mutex<VecDeque<(Instant, Sample)>>);
 
 impl Recent {
-    /// All samples there are, the newest last.
+    /// Returns all samples, newest last.
     pub fn samples(&self) -> Vec<Sample> {
         let ago = |at: &Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.0.lock().iter().map(|(at, sample)| Sample { ago_millis: ago(at), ..*sample }).collect()
@@ -47,7 +46,7 @@ impl Recent {
 pub async fn keep(metrics: &Metrics, server: &Server, hub: &Hub) {
     let mut before = Totals::now(metrics, server);
     let mut ticks = interval_at(tokio::time::Instant::now() + STEP, STEP);
-    // If the machine has slept, nobody knows what was in between.
+    // Don't catch up after a suspend: there is no data for the gap.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -67,7 +66,7 @@ pub async fn keep(metrics: &Metrics, server: &Server, hub: &Hub) {
     }
 }
 
-/// What has been counted since the start of the process.
+/// Cumulative counts since startup.
 struct Totals {
     reads: u64,
     writes: u64,
@@ -99,10 +98,10 @@ impl Totals {
         }
     }
 
-    /// Adds to a sample what was counted since `before`.
+    /// Fills a sample with the deltas since `before`.
     fn since(&self, before: &Self, state: Sample) -> Sample {
         let (reads, writes) = (self.reads.saturating_sub(before.reads), self.writes.saturating_sub(before.writes));
-        // The member itself reads and writes, too. That isn't told where no client did.
+        // The member also reads and writes internally. Report no latency if no client did.
         let read = |part| if reads == 0 { 0 } else { quantile(&before.read_times, &self.read_times, part) };
         let write = |part| if writes == 0 { 0 } else { quantile(&before.write_times, &self.write_times, part) };
         Sample {
@@ -131,8 +130,8 @@ fn together(all: &[&Outcomes]) -> Observed {
     sum.unwrap_or_default()
 }
 
-/// Returns how many microseconds this part of what was observed between two looks took at most, as
-/// Prometheus' `histogram_quantile` does: within a bucket the times count as evenly spread.
+/// Returns a quantile, in microseconds, of the observations between two readings. Interpolates
+/// linearly within a bucket, like Prometheus' `histogram_quantile`.
 fn quantile(before: &Observed, now: &Observed, part: f64) -> u64 {
     let wanted = now.count.saturating_sub(before.count) as f64 * part;
     let (mut lower, mut below) = (0.0, 0.0);
@@ -164,7 +163,7 @@ mod tests {
             outcomes.success.took(Duration::from_millis(millis));
         }
         let now = together(&[&outcomes]);
-        // The first three lie between one and two milliseconds, as far as the buckets tell.
+        // The first three are in the bucket from 1 to 2 ms.
         assert_eq!(quantile(&before, &now, 0.75), 2000);
         assert_eq!(quantile(&before, &now, 0.375), 1500);
         assert_eq!(quantile(&before, &now, 1.0), 4000);

@@ -1,4 +1,4 @@
-//! Metrics of clients' requests: how long they take, and which versions the clients have.
+//! Client request metrics: latency, and client versions.
 
 use super::page::Page;
 use crate::server::requests::Requests;
@@ -33,17 +33,17 @@ pub(super) fn read(page: &mut Page, requests: &Requests, clients: &Clients) {
     clients.read(page);
 }
 
-/// Versions that clients of today send. A client that sends none counts as "unknown".
+/// Versions that current clients send. A client that sends none counts as "unknown".
 const KNOWN: [&str; 6] = ["3.3", "3.4", "3.5", "3.6", "3.7", "unknown"];
-/// How many further versions are counted separately. Clients may send any text, so there
-/// must be a limit.
+/// Number of further versions with their own series. Clients may send any string, so cardinality
+/// must be bounded.
 const OTHERS_MAX: usize = 32;
-/// A longer version isn't counted separately.
+/// A longer version gets no series of its own.
 const OTHER_BYTES_MAX: usize = 32;
-/// The name under which all other versions are counted together.
+/// The label for all remaining versions.
 const BEYOND: &str = "other";
 
-/// Requests by the version that the client says it has.
+/// Request counts by reported client version.
 #[derive(Debug, Default)]
 pub struct Clients {
     known: [Counts; KNOWN.len()],
@@ -63,7 +63,7 @@ impl Counts {
 }
 
 impl Clients {
-    /// Counts a request that is let in. `version` is empty if the client sent none.
+    /// Counts an admitted request. `version` is empty if the client sent none.
     pub fn count(&self, version: &str, unary: bool) {
         let version = if version.is_empty() { "unknown" } else { version };
         if let Some(at) = KNOWN.iter().position(|known| *known == version) {

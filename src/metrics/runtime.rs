@@ -1,6 +1,6 @@
-//! What boards show of processes that are written in Go. The names are Go's, and the help texts say
-//! what is counted here: Tokio's tasks and threads, and the memory that jemalloc gives away. What
-//! belongs to a garbage collector is zero, for there is none.
+//! Go runtime metrics, which dashboards expect. The names are Go's; the help describes what they
+//! hold here: Tokio's tasks and threads, and jemalloc's statistics. Garbage collector metrics are
+//! zero.
 
 use super::allocator::Memory;
 use super::page::Page;
@@ -12,7 +12,7 @@ pub(super) fn read(page: &mut Page, runtimes: &[Handle]) {
     page.gauge("go_goroutines", "Number of asynchronous tasks that currently exist.", sum(RuntimeMetrics::num_alive_tasks));
     page.gauge("go_sched_gomaxprocs_threads", "Number of threads that run asynchronous tasks.", sum(RuntimeMetrics::num_workers));
     page.gauge("go_gc_gomemlimit_bytes", "Number of bytes of memory that this process may use.", allowance::memory_bytes() as f64);
-    page.gauges("go_info", "Which version of Go this is: none.").add(&[("version", "none")], 1.0);
+    page.gauges("go_info", "Go version: none, since rusd is not written in Go.").add(&[("version", "none")], 1.0);
     let help = "Which Go version server is running with. 1 for 'server_go_version' label with current version.";
     page.gauges("etcd_server_go_version", help).add(&[("server_go_version", "none")], 1.0);
     if let Some(memory) = Memory::now() {
@@ -32,28 +32,28 @@ fn memory_in_use(page: &mut Page, memory: Memory) {
             "Number of bytes allocated and currently in use, same as go_memstats_alloc_bytes.",
             memory.allocated,
         ),
-        ("go_memstats_heap_inuse_bytes", "Number of bytes of the pages in which allocated bytes lie.", memory.active),
-        ("go_memstats_heap_idle_bytes", "Number of bytes of addresses that wait to be used.", idle),
-        ("go_memstats_heap_released_bytes", "Number of bytes of addresses that take no memory.", released),
-        ("go_memstats_heap_sys_bytes", "Number of bytes of addresses that are in use or wait to be used.", memory.reserved),
-        ("go_memstats_heap_objects", "Number of currently allocated pieces of memory.", objects),
-        ("go_memstats_other_sys_bytes", "Number of bytes that the allocator takes for itself.", memory.own),
-        ("go_memstats_sys_bytes", "Number of bytes of addresses, the allocator's own among them.", memory.reserved + memory.own),
+        ("go_memstats_heap_inuse_bytes", "Number of bytes in pages that hold allocations.", memory.active),
+        ("go_memstats_heap_idle_bytes", "Number of bytes of idle address space.", idle),
+        ("go_memstats_heap_released_bytes", "Number of bytes of address space that is not resident.", released),
+        ("go_memstats_heap_sys_bytes", "Number of bytes of address space, in use or idle.", memory.reserved),
+        ("go_memstats_heap_objects", "Number of live allocations.", objects),
+        ("go_memstats_other_sys_bytes", "Number of bytes of allocator metadata.", memory.own),
+        ("go_memstats_sys_bytes", "Number of bytes of address space, including allocator metadata.", memory.reserved + memory.own),
     ] {
         page.gauge(name, help, value as f64);
     }
     for (name, help, value) in [
         ("go_memstats_alloc_bytes_total", "Total number of bytes allocated until now, even if released already.", memory.allocated_ever),
         ("go_memstats_mallocs_total", "Total number of allocations.", memory.allocations),
-        ("go_memstats_frees_total", "Total number of releases.", memory.releases),
+        ("go_memstats_frees_total", "Total number of deallocations.", memory.releases),
     ] {
         page.count(name, help, value);
     }
 }
 
-/// Writes what only Go has.
+/// Writes zeros for the metrics that only Go has.
 fn nothing(page: &mut Page) {
-    page.empty_summary("go_gc_duration_seconds", "Pauses for the collection of garbage: none, for there is no such thing.");
+    page.empty_summary("go_gc_duration_seconds", "Garbage collection pauses: none, since rusd has no garbage collector.");
     for name in [
         "go_gc_gogc_percent",
         "go_memstats_buck_hash_sys_bytes",
@@ -67,6 +67,6 @@ fn nothing(page: &mut Page) {
         "go_memstats_stack_inuse_bytes",
         "go_memstats_stack_sys_bytes",
     ] {
-        page.gauge(name, "Only programs in Go have this; always 0.", 0.0);
+        page.gauge(name, "Specific to Go; always 0.", 0.0);
     }
 }

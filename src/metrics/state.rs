@@ -1,4 +1,4 @@
-//! Metrics of the replicated state, its disk and its watches.
+//! Metrics of the state machine: MVCC store, leases, watches, disk and snapshots.
 
 use super::Sources;
 use super::page::Page;
@@ -41,14 +41,14 @@ fn keys(page: &mut Page, sources: &Sources<'_>, measures: &Measures) {
     files(page, &sources.server.engine);
 }
 
-/// What etcd has no name for: its log and its database are files of their own.
+/// Writes file sizes that etcd has no metrics for, since its log and database are separate files.
 fn files(page: &mut Page, engine: &Engine) {
     page.gauge("rusd_file_size_bytes", "Size of the file that holds log and state.", engine.usage().file_bytes as f64);
     page.gauge("rusd_log_size_bytes", "Bytes of the Raft log in that file.", engine.log_bytes() as f64);
     if let Some(space) = engine.space() {
         page.gauge("rusd_disk_size_bytes", "Size of the disk that holds the data directory.", space.total as f64);
-        page.gauge("rusd_disk_free_bytes", "Bytes of it that this member may still use.", space.free as f64);
-        page.gauge("rusd_disk_low_bytes", "With less than this free the member raises the NOSPACE alarm.", space.low() as f64);
+        page.gauge("rusd_disk_free_bytes", "Bytes of that disk available to this member.", space.free as f64);
+        page.gauge("rusd_disk_low_bytes", "Free-space threshold below which this member raises the NOSPACE alarm.", space.low() as f64);
     }
 }
 
@@ -82,20 +82,20 @@ fn compactions(page: &mut Page, compactions: &Compactions) {
     );
 }
 
-/// Writes what the self-check has done. etcd has none of these, because it doesn't check its index.
+/// Writes the self-check metrics. etcd lacks these, because it doesn't verify its index.
 fn checks(page: &mut Page, checks: &Checks) {
-    page.counter("rusd_self_check_keys_total", "Keys of the index that this member has checked.", &checks.keys);
-    page.counter("rusd_self_check_records_total", "Records on disk that this member has held against its index.", &checks.records);
-    page.counter("rusd_self_check_passes_total", "Times that this member has checked all it has.", &checks.passes);
+    page.counter("rusd_self_check_keys_total", "Number of index keys verified by the self-check.", &checks.keys);
+    page.counter("rusd_self_check_records_total", "Number of on-disk records verified against the index.", &checks.records);
+    page.counter("rusd_self_check_passes_total", "Number of completed self-check passes.", &checks.passes);
     page.gauge(
         "rusd_self_check_last_pass",
-        "The unix time at which this member had last checked all it has. Resets to 0 on start.",
+        "The unix time of the last completed self-check pass. Resets to 0 on start.",
         ago(checks.since_last()),
     );
-    page.counter("rusd_self_check_failures_total", "Contradictions found. One ends the service of this member.", &checks.failures);
+    page.counter("rusd_self_check_failures_total", "Number of inconsistencies found by the self-check. After one, this member stops serving.", &checks.failures);
 }
 
-/// Returns the unix time of something that happened so long ago; 0 if it never did.
+/// Converts an elapsed time to a Unix timestamp; 0 for `None`.
 fn ago(since: Option<Duration>) -> f64 {
     let time = since.and_then(|since| SystemTime::now().checked_sub(since));
     time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).map_or(0.0, |since| since.as_secs_f64().round())
@@ -163,8 +163,8 @@ fn watches(page: &mut Page, sources: &Sources<'_>) {
     }
 }
 
-/// Writes how long the disk takes. One fdatasync is for log and state alike: it is both etcd's
-/// fsync of the WAL and the end of its backend's commit.
+/// Writes disk latencies. One fdatasync covers both log and state, so it is reported as etcd's WAL
+/// fsync and as the end of its backend commit.
 fn disk(page: &mut Page, engine: &Engine) {
     let metrics = engine.metrics();
     page.histogram("etcd_disk_wal_fsync_duration_seconds", "The latency distributions of fsync called by WAL.", &metrics.syncs);
@@ -177,7 +177,7 @@ fn disk(page: &mut Page, engine: &Engine) {
         &metrics.moves,
     );
     let (commits, inserts, syncs) = (metrics.commits.observed(), metrics.inserts.observed(), metrics.syncs.observed());
-    // No commit moves keys between pages, so that part of each one takes no time.
+    // Commits never rebalance pages, so that phase is reported as zero.
     let no_time = commits.buckets.iter().map(|(bound, _)| (*bound, commits.count)).collect();
     let rebalances = Observed { buckets: no_time, count: commits.count, sum: 0.0 };
     for (part, observed) in [("rebalance", rebalances), ("spill", inserts), ("write", syncs)] {

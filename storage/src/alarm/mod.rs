@@ -1,5 +1,5 @@
-//! The alarms that are on, per member. This is only the replicated fact; the proposer decides
-//! when to raise one.
+//! The active alarms, per member. This is only the replicated state; the proposer decides when to
+//! raise one.
 
 use crate::command::AlarmType;
 use crate::command::state::AlarmMember;
@@ -12,11 +12,11 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// Raises an alarm. Returns false if it was on already, or if the kind is no alarm.
+    /// Raises an alarm. Returns false if it was already active, or if the kind is `NoAlarm`.
     pub fn raise(&mut self, member_id: u64, kind: i32) -> bool {
         kind != AlarmType::NoAlarm as i32 && self.on.insert((kind, member_id))
     }
-    /// Disarms an alarm. Returns false if it was off.
+    /// Disarms an alarm. Returns false if it was not active.
     pub fn disarm(&mut self, member_id: u64, kind: i32) -> bool {
         self.on.remove(&(kind, member_id))
     }
@@ -28,7 +28,7 @@ impl Alarms {
     pub fn is_raised(&self, member_id: u64, kind: AlarmType) -> bool {
         self.on.contains(&(kind as i32, member_id))
     }
-    /// All alarms that are on.
+    /// Returns all active alarms.
     pub fn all(&self) -> Vec<AlarmMember> {
         self.on.iter().map(|&(kind, member_id)| AlarmMember { member_id, r#type: kind }).collect()
     }

@@ -1,12 +1,12 @@
-//! What a slow request was about, for the log: its first key, and never a value. Of users and roles
-//! nothing is told but the kind.
+//! Request summaries for the slow request log: the first key, never a value. Auth commands are
+//! logged by kind only.
 
 use crate::command::proposal::Command;
 
-/// How many bytes of a key are told.
+/// Keys are truncated to this length.
 const KEY_BYTES_MAX: usize = 200;
 
-/// Describes a command in etcd's way.
+/// Describes a command in etcd's format.
 pub fn request(command: &Command) -> String {
     match command {
         Command::Put(put) => format!("put:<key:{} value_size:{}>", quoted(&put.key), put.value.len()),
@@ -22,7 +22,7 @@ pub fn request(command: &Command) -> String {
     }
 }
 
-/// Writes a key as etcd's log does, and only the beginning of a long one.
+/// Quotes a key as etcd's log does, truncating a long one.
 pub fn quoted(key: &[u8]) -> String {
     let told = &key[..key.len().min(KEY_BYTES_MAX)];
     format!("\"{}{}\"", told.escape_ascii(), if told.len() < key.len() { "..." } else { "" })

@@ -1,11 +1,11 @@
-//! Alarms: activate and disarm.
+//! Applies alarm commands: activate and disarm.
 
 use super::Parts;
 use crate::command::state::{AlarmMember, delta};
 use crate::command::{Alarm, AlarmType, ApplyResult, Response, alarm::Action};
 
-/// Raises or disarms one alarm and answers it, also one that was on already; answers nothing for no
-/// alarm, or one that was off.
+/// Raises or disarms one alarm and returns it, even if it was already active. The response is empty
+/// for `NoAlarm`, or when disarming an inactive alarm.
 pub fn alarm(parts: &Parts, change: &Alarm) -> ApplyResult {
     let member = AlarmMember { member_id: change.member_id, r#type: change.r#type };
     let mut alarms = parts.alarms.write();

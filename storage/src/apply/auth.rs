@@ -1,4 +1,4 @@
-//! Users, roles and permissions: changes, and who is logged in.
+//! Applies auth commands: changes of users, roles and permissions, and logins.
 
 use super::{Parts, empty};
 use crate::auth::{AuthView, Ruled};
@@ -6,7 +6,7 @@ use crate::command::state::delta;
 use crate::command::{ApplyResult, Response};
 use crate::types::LogPosition;
 
-/// What `rule` makes of the commanded change.
+/// Applies the change that `rule` computes.
 pub fn change(parts: &Parts, rule: impl FnOnce(&AuthView) -> Ruled) -> ApplyResult {
     if let Some(changed) = parts.auth.change(rule)? {
         parts.delta(delta::Delta::Auth(changed));
@@ -14,8 +14,8 @@ pub fn change(parts: &Parts, rule: impl FnOnce(&AuthView) -> Ruled) -> ApplyResu
     Ok(empty(parts))
 }
 
-/// A user whose password was compared at `auth_revision` gets a token. The state doesn't keep it:
-/// members are told of it as they apply this.
+/// Admits a login whose password was verified at `auth_revision`. The token is not part of the
+/// state: each member is notified of it as it applies this entry.
 pub fn authenticate(parts: &Parts, position: LogPosition, auth_revision: u64, user: &str) -> ApplyResult {
     parts.auth.view().admit(user, auth_revision)?;
     Ok(Response::Authenticated { revision: parts.store.revision(), index: position.index, auth_revision })

@@ -1,4 +1,4 @@
-//! Members: what openraft's membership and the member records say, changed by one entry.
+//! Applies cluster commands: one entry changes both openraft's membership and the member records.
 
 use super::{Parts, empty};
 use crate::cluster::Changed;
@@ -7,7 +7,8 @@ use crate::command::state::{self, delta};
 use crate::command::{self, ApplyResult, ChangeMember, PublishMember, Response};
 use crate::types::LogPosition;
 
-/// openraft's membership changed at `position`. Founding members get their records here.
+/// Applies a change of openraft's membership at `position`. Bootstrap members get their records
+/// here.
 pub fn membership(parts: &Parts, position: LogPosition, membership: state::Membership) {
     let voters: Vec<u64> = membership.configs.iter().flat_map(|config| config.ids.iter().copied()).collect();
     for node in &membership.nodes {
@@ -22,7 +23,7 @@ pub fn membership(parts: &Parts, position: LogPosition, membership: state::Membe
     *parts.membership.write() = stored;
 }
 
-/// A member record changes, together with the membership of the same entry.
+/// Changes a member record, together with the membership of the same entry.
 pub fn change(parts: &Parts, change: &ChangeMember) -> ApplyResult {
     let changes = parts.cluster.write().change(change)?;
     for changed in changes {
@@ -34,36 +35,35 @@ pub fn change(parts: &Parts, change: &ChangeMember) -> ApplyResult {
     Ok(Response::Members { revision: parts.store.revision(), members: parts.cluster.read().members() })
 }
 
-/// A member says its name and client URLs.
+/// Publishes a member's name and client URLs.
 pub fn publish(parts: &Parts, publish: &PublishMember) -> ApplyResult {
     let record = parts.cluster.write().publish(publish)?;
     parts.delta(delta::Delta::Member(record));
     Ok(empty(parts))
 }
 
-/// The cluster version.
+/// Sets the cluster version.
 pub fn set_version(parts: &Parts, version: &str) -> ApplyResult {
     parts.cluster.write().set_version(version.to_string());
     parts.delta(delta::Delta::ClusterVersion(version.to_string()));
     Ok(empty(parts))
 }
 
-/// The cluster is to become one of an older version, or no longer. Who asks for it has looked
-/// whether that is possible.
+/// Enables or cancels a downgrade. The proposer has validated it.
 pub fn set_downgrade(parts: &Parts, target: &str) -> ApplyResult {
     parts.cluster.write().set_downgrade(target.to_string());
     parts.delta(delta::Delta::Downgrade(target.to_string()));
     Ok(empty(parts))
 }
 
-/// From now on the log holds this command, whether it is refused or not, and members of a protocol
-/// older than it can't apply that.
+/// Raises the minimum protocol version: the log holds this command, even if it is rejected, and
+/// older members can't apply it.
 pub fn must_be_read(parts: &Parts, command: &Command) {
     let protocol = command::since(command);
-    // Those that know downgrades and no later command don't know this change of the state either.
-    // What they need to know is that a downgrade was asked for.
+    // Releases that know downgrades but no later command don't know this delta either. For them it
+    // suffices that a downgrade was requested.
     if protocol > command::DOWNGRADES_SINCE && parts.cluster.write().raise_oldest_reader(protocol) {
-        tracing::warn!(protocol, "the log holds a command that older releases don't know; they can't be members any more");
+        tracing::warn!(protocol, "minimum protocol version raised: the log holds a command that older releases don't know, so they can't be members any more");
         parts.delta(delta::Delta::OldestReader(protocol));
     }
 }

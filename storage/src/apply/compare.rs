@@ -1,4 +1,4 @@
-//! One compare of a txn against one key, as etcd's `applyCompare`.
+//! Evaluates one txn compare against one key, like etcd's `applyCompare`.
 
 use crate::command::{Compare, compare::Result as Wanted, compare::Target};
 use crate::types::KeyValue;

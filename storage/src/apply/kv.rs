@@ -1,4 +1,4 @@
-//! Put, delete, compact.
+//! Applies KV commands: put, delete and compact.
 
 use super::{Parts, empty, size};
 use crate::command::state::delta;
@@ -8,7 +8,7 @@ use crate::mvcc::{Deleted, Finding, Question, Replaced, WriteTxn};
 use crate::types::RangeResult;
 use std::sync::Arc;
 
-/// A put of its own.
+/// Applies a standalone put.
 pub fn put(parts: &Parts, put: &Put) -> Result<ApplyResult, StorageError> {
     if let Err(full) = size::check_put(parts, put) {
         return Ok(Err(full));
@@ -21,7 +21,7 @@ pub fn put(parts: &Parts, put: &Put) -> Result<ApplyResult, StorageError> {
     Ok(Ok(put_response(parts, write.publish(), previous)))
 }
 
-/// What a put answers.
+/// Builds the response to a put.
 pub fn put_response(parts: &Parts, revision: i64, previous: Option<Replaced>) -> Response {
     match previous.and_then(|previous| previous.kv) {
         None => Response::Put { revision, prev_kv: None },
@@ -30,13 +30,13 @@ pub fn put_response(parts: &Parts, revision: i64, previous: Option<Replaced>) ->
     }
 }
 
-/// An answer that is made when somebody asks for it.
+/// Builds a deferred response, which is read from the store on demand.
 pub fn later(parts: &Parts, question: Question, answer: impl Fn(RangeResult) -> Response + Send + Sync + 'static) -> Response {
     let store = Arc::clone(&parts.store);
     Response::Later(Later::new(move || Ok(answer(store.answer(&question)?))))
 }
 
-/// A put inside an entry; keeps the lessor's attachments.
+/// Applies a put within a write txn, and updates the lease attachments.
 pub fn put_in(parts: &Parts, write: &mut WriteTxn<'_>, put: &Put) -> Result<Result<Option<Replaced>, Rejection>, StorageError> {
     if put.lease != 0 && !parts.lessor.read().contains(put.lease) {
         return Ok(Err(Rejection::LeaseNotFound));
@@ -55,7 +55,7 @@ pub fn put_in(parts: &Parts, write: &mut WriteTxn<'_>, put: &Put) -> Result<Resu
     Ok(Ok(previous))
 }
 
-/// A delete of its own.
+/// Applies a standalone delete.
 pub fn delete_range(parts: &Parts, delete: &DeleteRange) -> Result<ApplyResult, StorageError> {
     let mut write = parts.store.write();
     let deleted = delete_in(parts, &mut write, delete)?;
@@ -63,7 +63,7 @@ pub fn delete_range(parts: &Parts, delete: &DeleteRange) -> Result<ApplyResult, 
     Ok(Ok(deleted_response(parts, revision, deleted)))
 }
 
-/// A delete inside an entry.
+/// Applies a delete within a write txn.
 pub fn delete_in(parts: &Parts, write: &mut WriteTxn<'_>, delete: &DeleteRange) -> Result<Deleted, StorageError> {
     let deleted = write.delete_range(delete)?;
     if !deleted.leased.is_empty() {
@@ -73,7 +73,7 @@ pub fn delete_in(parts: &Parts, write: &mut WriteTxn<'_>, delete: &DeleteRange) 
     Ok(deleted)
 }
 
-/// What a delete answers.
+/// Builds the response to a delete.
 pub fn deleted_response(parts: &Parts, revision: i64, deleted: Deleted) -> Response {
     let count = i64::try_from(deleted.count).expect("keys fit in memory");
     match deleted.kvs {

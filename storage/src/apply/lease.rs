@@ -1,4 +1,4 @@
-//! Leases: grant, revoke (deletes the keys as one revision), checkpoint.
+//! Applies lease commands: grant, revoke (deletes the keys in one revision), checkpoint.
 
 use super::{Parts, empty};
 use crate::command::state::delta;
@@ -7,7 +7,7 @@ use crate::error::{Rejection, StorageError};
 use crate::lessor::TTL_SECS_MAX;
 use crate::types::LogPosition;
 
-/// A new lease.
+/// Grants a lease.
 pub fn grant(parts: &Parts, position: LogPosition, grant: &LeaseGrant) -> ApplyResult {
     let lease = parts.lessor.write().grant(grant.id, grant.ttl_secs, position.index)?;
     let leases = &parts.log.measures().leases;
@@ -18,16 +18,16 @@ pub fn grant(parts: &Parts, position: LogPosition, grant: &LeaseGrant) -> ApplyR
     Ok(Response::LeaseGrant { revision: parts.store.revision(), id, ttl_secs, granted })
 }
 
-/// Ends a lease whose time is over. If a client has revoked it and granted its id anew before this
-/// entry, the new lease stays.
+/// Revokes an expired lease. If its id was revoked and granted again before this entry, the new
+/// lease is kept.
 pub fn expire(parts: &Parts, LeaseExpire { id, granted }: &LeaseExpire) -> Result<ApplyResult, StorageError> {
-    // Members that were of an older release when they applied a grant know it as 0, so only a
-    // later one counts.
+    // Members that applied a grant on an older release recorded its index as 0, so only a later
+    // index counts.
     let is_another = parts.lessor.read().get(*id).is_some_and(|lease| lease.granted > *granted);
     if is_another { Ok(Err(Rejection::LeaseNotFound)) } else { revoke(parts, *id) }
 }
 
-/// Ends a lease; its keys go, in order, as one revision.
+/// Revokes a lease, and deletes its keys in key order, in one revision.
 pub fn revoke(parts: &Parts, id: i64) -> Result<ApplyResult, StorageError> {
     let Some(keys) = parts.lessor.write().revoke(id) else { return Ok(Err(Rejection::LeaseNotFound)) };
     parts.log.measures().leases.revoked.inc();
@@ -37,10 +37,10 @@ pub fn revoke(parts: &Parts, id: i64) -> Result<ApplyResult, StorageError> {
     Ok(Ok(Response::Empty { revision: write.publish() }))
 }
 
-/// Remembers remaining times.
+/// Checkpoints the remaining TTLs.
 pub fn checkpoint(parts: &Parts, checkpoint: &LeaseCheckpoint) -> ApplyResult {
     for item in &checkpoint.items {
-        // Clocks count on from it.
+        // Clamped, because deadlines are computed from it.
         let remaining = item.remaining_ttl_secs.clamp(0, TTL_SECS_MAX);
         let changed = parts.lessor.write().checkpoint(item.id, item.granted, remaining);
         if let Some(lease) = changed {

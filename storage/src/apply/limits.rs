@@ -1,4 +1,4 @@
-//! Limits are set and removed.
+//! Applies commands that set and remove limits.
 
 use super::{Parts, empty, unknown};
 use crate::command::state::delta;
@@ -6,7 +6,7 @@ use crate::command::{ApplyResult, ChangeLimits};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 
-/// Changes limits, all that it names or none.
+/// Changes limits atomically.
 pub fn change(parts: &Parts, position: LogPosition, change: &ChangeLimits) -> Result<ApplyResult, StorageError> {
     if !change.is_known() {
         return Err(unknown(position, "a kind of limit"));

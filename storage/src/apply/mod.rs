@@ -1,6 +1,8 @@
-//! Applies one entry after the other to all parts of the state, and shows the result to readers.
+//! The replicated state machine: applies entries in order to all parts of the state, and publishes
+//! the result to readers.
 //!
-//! One entry is one unit of the state log: `begin`, changes of every part, `publish`, `end`.
+//! Each entry is one unit (atomic change set) of the state log: `begin`, the changes of every part,
+//! `publish`, `end`.
 
 mod about;
 mod alarm;
@@ -42,19 +44,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// How many deltas there are between two images of the small parts of the state. An image lets a
-/// restart replay few deltas, and old ones leave the disk. There may be more if there are more
-/// leases, users and roles, because each change of one would cost many of them in images.
+/// Number of deltas between two images (checkpoints of the non-key state). An image bounds the
+/// replay at restart, and lets old deltas be removed from disk. The interval grows with the number
+/// of leases, users and roles, to bound write amplification.
 const DELTAS_PER_IMAGE: usize = 10_000;
 
-/// The parts of one state; a snapshot install makes new ones.
+/// The components of the state; a snapshot install creates new ones.
 pub(crate) struct Parts {
     pub store: Arc<Store>,
     pub log: Arc<StateLog>,
     pub lessor: RwLock<Lessor>,
     pub alarms: RwLock<Alarms>,
     pub cluster: RwLock<Cluster>,
-    /// Shared with the parts that take the place of these.
+    /// Shared with the parts that replace these.
     pub auth: Arc<Auth>,
     /// Shared in the same way.
     pub limits: Arc<Limits>,
@@ -73,7 +75,7 @@ impl Parts {
         deltas > DELTAS_PER_IMAGE && deltas > self.lessor.read().len() + self.auth.view().len()
     }
 
-    /// Everything but the key-value records.
+    /// Returns everything but the key-value records.
     pub fn image(&self) -> state::Image {
         let cluster = self.cluster.read();
         state::Image {
@@ -98,16 +100,15 @@ impl Parts {
 /// than one request.
 pub struct State {
     parts: RwLock<Arc<Parts>>,
-    /// The users and roles of the parts, whichever these are. So nobody who asks whether auth is on
-    /// takes a lock.
+    /// The auth state of the current parts, so that checking whether auth is enabled takes no lock.
     auth: Arc<Auth>,
     /// The limits, for the same reason.
     limits: Arc<Limits>,
     revision: watch::Sender<i64>,
-    /// When revisions were published that the watch hub hasn't read yet.
+    /// Publication times of the revisions that the watch dispatcher hasn't read yet.
     unread: Unread,
     members: watch::Sender<u64>,
-    /// Entries that take longer than this to be applied are logged.
+    /// Entries that take longer than this to apply are logged.
     slow: Option<Duration>,
 }
 
@@ -122,13 +123,13 @@ impl State {
         Arc::clone(&self.parts.read())
     }
 
-    /// A snapshot was installed.
+    /// Replaces the state after a snapshot install.
     pub(crate) fn replace(&self, mut parts: Parts) {
         let revision = parts.store.revision();
         let mut current = self.parts.write();
         parts.store.succeed(&current.store);
-        // Before the keys: who reads the new ones and looks at the auth revision again must see
-        // that it has moved.
+        // Auth first: a reader that sees the new keys and rechecks the auth revision must see it
+        // changed.
         self.auth.replace(&parts.auth.view());
         parts.auth = Arc::clone(&self.auth);
         self.limits.replace(&parts.limits.view());
@@ -143,17 +144,17 @@ impl State {
     pub fn store(&self) -> Arc<Store> {
         Arc::clone(&self.parts.read().store)
     }
-    /// What etcd calls the db size: bytes of all records that are on disk, dead ones included until
-    /// a compaction has erased them. Cheap.
+    /// etcd's db size: bytes of all records on disk, including dead ones until GC has removed them.
+    /// Cheap.
     pub fn held_bytes(&self) -> u64 {
         self.parts.read().log.held_bytes()
     }
-    /// The db size, and how much of it is in use. It looks at every frame.
+    /// The db size, and how much of it is in use. Scans all frames.
     pub fn sizes(&self) -> Sizes {
         self.parts().log.sizes()
     }
-    /// Makes the next sweep of the store rewrite parts of which little is dead, too.
-    /// `Store::compact_step` does it.
+    /// Makes the next GC pass also rewrite frames with little dead data. `Store::compact_step` runs
+    /// it.
     pub fn sweep_thoroughly(&self) {
         self.parts().log.sweep_thoroughly();
     }
@@ -165,8 +166,8 @@ impl State {
     pub fn revision(&self) -> watch::Receiver<i64> {
         self.revision.subscribe()
     }
-    /// Since when the oldest revision from `from` on has been published that the caller hasn't
-    /// asked for yet. There is one caller: the task that hands events to watchers.
+    /// Returns when the oldest unread revision from `from` on was published. The only caller is the
+    /// watch dispatcher.
     pub fn published_since(&self, from: i64) -> Option<Instant> {
         self.unread.since(from)
     }
@@ -174,11 +175,11 @@ impl State {
     pub fn members(&self) -> Vec<MemberRecord> {
         self.parts().cluster.read().members()
     }
-    /// Whether the id was removed for ever.
+    /// Whether the id was permanently removed.
     pub fn is_removed(&self, id: u64) -> bool {
         self.parts().cluster.read().is_removed(id)
     }
-    /// Whether a membership change would be accepted by the records as they are now.
+    /// Checks a membership change against the current member records, without applying it.
     ///
     /// # Errors
     /// It would be rejected.
@@ -189,12 +190,12 @@ impl State {
     pub fn cluster_version(&self) -> String {
         self.parts().cluster.read().version().to_string()
     }
-    /// The version to which the cluster is to be downgraded: empty once that has ended, `None` if
-    /// it was never asked for.
+    /// The downgrade target version: empty once the downgrade has ended, `None` if none was ever
+    /// requested.
     pub fn downgrade(&self) -> Option<String> {
         self.parts().cluster.read().downgrade().map(Into::into)
     }
-    /// What the history of this state began with.
+    /// How this state's cluster incarnation began.
     pub fn origin(&self) -> Origin {
         let parts = self.parts();
         origin(&parts.cluster.read(), parts.log.applied())
@@ -216,12 +217,12 @@ impl State {
     pub fn members_changed(&self) -> watch::Receiver<u64> {
         self.members.subscribe()
     }
-    /// openraft's applied membership position (for judging strangers).
+    /// Log position of the applied membership, for checking unknown peers.
     pub fn membership_position(&self) -> Option<LogPosition> {
         let position = self.parts().membership.read().log_position;
         position.map(|at| LogPosition { term: at.term, index: at.index })
     }
-    /// Alarms on.
+    /// The active alarms.
     pub fn alarms(&self) -> Vec<state::AlarmMember> {
         self.parts().alarms.read().all()
     }
@@ -233,45 +234,45 @@ impl State {
     pub fn is_alarmed(&self, member_id: u64, kind: AlarmType) -> bool {
         self.parts.read().alarms.read().is_raised(member_id, kind)
     }
-    /// A lease, with its keys if asked.
+    /// A lease, with its keys if `keys` is set.
     pub fn lease(&self, id: i64, keys: bool) -> Option<(state::Lease, Vec<Bytes>)> {
         let parts = self.parts();
         let lessor = parts.lessor.read();
         let attached = if keys { lessor.keys(id).into_iter().flatten().cloned().collect() } else { Vec::new() };
         lessor.get(id).map(|lease| (*lease, attached))
     }
-    /// Users, roles and permissions as they are now. See [`crate::auth`] for how to check a read.
+    /// The current users, roles and permissions. See [`crate::auth`] for how to authorize a read.
     pub fn auth(&self) -> Arc<AuthView> {
         self.auth.view()
     }
-    /// Whether auth is on: one relaxed load.
+    /// Whether auth is enabled: one relaxed load.
     pub fn is_auth_enabled(&self) -> bool {
         self.auth.is_enabled()
     }
-    /// The auth revision, from 1: one relaxed load. It moves with every change of users, roles and
-    /// permissions, and when auth is switched off.
+    /// The auth revision, from 1: one relaxed load. It increases with every change of users, roles
+    /// and permissions, and when auth is disabled.
     pub fn auth_revision(&self) -> u64 {
         self.auth.revision()
     }
-    /// What somebody may use of the cluster.
+    /// The operator-set limits.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
-    /// Whether somebody may read all keys of a lease: then he may be told of them. The cost doesn't
-    /// grow with the keys.
+    /// Whether `permissions` allow reading all keys of a lease, and so listing them. The cost is
+    /// independent of the number of keys.
     pub fn may_read_lease(&self, permissions: &Permissions, id: i64) -> bool {
         self.parts().lessor.read().keys(id).is_none_or(|keys| permissions.may_read_all(keys))
     }
-    /// Whether somebody may write all keys of a lease: then he may renew it. To end it is judged
-    /// when it is applied.
+    /// Whether `permissions` allow writing all keys of a lease, and so renewing it. A revoke is
+    /// authorized at apply time.
     pub fn may_write_lease(&self, permissions: &Permissions, id: i64) -> bool {
         self.parts().lessor.read().keys(id).is_none_or(|keys| permissions.may_write_all(keys))
     }
-    /// Whether a user may do what a command says, by what this member knows now.
+    /// Predicts from this member's current state whether a user is authorized for a command.
     pub fn outlook(&self, user: &str, auth_revision: u64, command: &Command) -> Outlook {
         if self.is_auth_enabled() { permit::look_ahead(&self.parts(), user, auth_revision, command) } else { Outlook::Good }
     }
-    /// Whether these permissions allow to read all keys of all leases.
+    /// Whether `permissions` allow reading all keys of all leases.
     pub fn may_read_leases(&self, permissions: &Permissions) -> bool {
         permissions.is_root() || self.parts().lessor.read().all_keys(|keys| permissions.may_read_all(keys))
     }
@@ -280,8 +281,8 @@ impl State {
         self.parts().lessor.read().all()
     }
 
-    /// Hands what is not framed yet to the engine, at exit: the next start replays less. The log
-    /// covers it anyway.
+    /// Flushes unframed units to the engine at exit, so that the next start replays less. The log
+    /// covers them anyway.
     pub fn hand_over(&self) {
         self.parts().log.hand_over();
     }
@@ -298,12 +299,12 @@ impl State {
     ) -> Result<Option<ApplyResult>, StorageError> {
         let parts = self.parts();
         parts.log.begin(position);
-        // The state before this entry; what the entry changes follows it.
+        // The image holds the state before this entry; the entry's changes follow it.
         if parts.image_is_due() {
             parts.image().stored().for_each(|delta| parts.log.delta(&delta));
             parts.deltas.store(0, Ordering::Relaxed);
         }
-        // Such a command may change who can read the log.
+        // Such a command may raise the minimum protocol version.
         let named = proposal.and_then(|proposal| proposal.command.as_ref());
         let reader = named.filter(|command| command::since(command) != command::FIRST_PROTOCOL).map(|_| self.oldest_reader());
         let changes_cluster = membership.is_some()
@@ -313,15 +314,15 @@ impl State {
             );
         let mut membership = membership;
         let mut set_membership = || membership.take().into_iter().for_each(|membership| cluster::membership(&parts, position, membership));
-        // A member's own change writes its record; only who has none after it is a founder. Other
-        // commands may publish, which ends the unit.
+        // A `ChangeMember` writes its own record, so only members without one after it are
+        // bootstrap members. Other commands may publish, which ends the unit.
         if !matches!(named, Some(Command::ChangeMember(_))) {
             set_membership();
         }
         let (result, took) = proposal.map(|proposal| self.measured(&parts, position, proposal)).transpose()?.unzip();
         set_membership();
-        // Ended already if the entry published changes of keys: history must hold them before
-        // anyone is told.
+        // Already ended if the entry published key changes: history must hold them before watchers
+        // are notified.
         parts.log.end();
         let revision = parts.store.revision();
         self.revision.send_if_modified(|seen| {
@@ -337,8 +338,8 @@ impl State {
         Ok(result)
     }
 
-    /// Applies a command, and how long it takes is counted; accepted is what etcd counts as a
-    /// success. Also returns when it began, and how long it took.
+    /// Applies a command and records its latency, with etcd's definition of success. Also returns
+    /// its start time and duration.
     fn measured(
         &self,
         parts: &Parts,
@@ -367,8 +368,8 @@ impl State {
     }
 }
 
-/// What the history began with. An image writes it down; before the first one, and in stores of
-/// older releases, it follows from where the log began.
+/// Returns the origin. Images record it; before the first one, and in stores of older releases, it
+/// is derived from the log index.
 fn origin(cluster: &Cluster, applied: Option<LogPosition>) -> Origin {
     match (cluster.origin(), applied) {
         (_, None) => Origin::NONE,
@@ -423,13 +424,13 @@ fn command(parts: &Parts, position: LogPosition, proposal: &Proposal) -> Result<
     }
 }
 
-/// What a newer release says with a field that this one doesn't know; passing over
-/// it would diverge.
+/// The error for a newer release's field that this one doesn't know; skipping it would make the
+/// state diverge.
 fn unknown(position: LogPosition, what: &str) -> StorageError {
     StorageError::UnknownCommand { index: position.index, detail: what.into() }
 }
 
-/// What alarms forbid, and what has no revision left.
+/// Rejects commands that an alarm forbids, or for which no revision is left.
 fn guard(parts: &Parts, command: &Command) -> Result<(), Rejection> {
     let alarms = parts.alarms.read();
     let puts = matches!(command, Command::Put(_) | Command::LeaseGrant(_)) || matches!(command, Command::Txn(txn) if txn::has_put(txn));
@@ -450,8 +451,8 @@ fn guard(parts: &Parts, command: &Command) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Whether a command may need a revision. A delete may find no key and a txn may only read, but at
-/// the last revision nobody depends on that.
+/// Whether a command may need a revision. Conservative: a delete may match no key and a txn may
+/// only read, but at the last revision that doesn't matter.
 fn may_change_keys(parts: &Parts, command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => true,

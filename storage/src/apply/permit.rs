@@ -1,12 +1,12 @@
-//! Whether the user for whom an entry was proposed may do what it says.
+//! Apply-time authorization: checks that an entry's user may run its command.
 //!
-//! That is decided when the entry is applied, by all members alike: the member that was asked may
-//! not have known of a grant or a revoke that stands before the entry in the log. Alarms come
-//! first, then this, then all else that an entry may be refused for.
+//! All members decide identically at apply time, because the member that received the request may
+//! not have known of a grant or revoke earlier in the log. Alarms are checked first, then
+//! permissions, then everything else.
 //!
-//! What members write of their own accord (their names, the cluster's version, alarms, compactions,
-//! remaining times of leases) passes without a user. For compactions, alarms, downgrades and
-//! changes of members that clients ask for, the member that is asked looks.
+//! Internal commands (member names, cluster version, alarms, compactions, lease checkpoints) need
+//! no user. When clients request compactions, alarms, downgrades or membership changes, the
+//! receiving member authorizes them.
 
 use super::Parts;
 use crate::auth::{AuthView, Permissions};
@@ -16,35 +16,35 @@ use crate::command::{DeleteRange, LeaseExpire, LeaseRevoke, Proposal, Put, Txn};
 use crate::error::AuthRejection;
 use std::sync::Arc;
 
-/// What is to be expected of an entry that isn't proposed yet. Its fate is decided
-/// when it is applied.
+/// The predicted authorization of an entry before it is proposed. The final decision is made at
+/// apply time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
-    /// It will be let in.
+    /// It will be allowed.
     Good,
-    /// It will be rejected, unless something changes before.
+    /// It will be rejected, unless permissions change first.
     Bad,
-    /// It would be let in, but etcd lets nobody ask so, and neither must we: it has a range that
-    /// ends before it begins.
+    /// It would pass at apply time, but etcd rejects the request, so rusd must too: it has an
+    /// inverted range.
     Forbidden(AuthRejection),
 }
 
-/// The user of an entry: what it may do, or why nobody can tell.
+/// An entry's user: its permissions, or why they can't be determined.
 struct Asker<'r> {
     parts: &'r Parts,
     permissions: Result<Arc<Permissions>, AuthRejection>,
-    /// Whether an entry is judged, and not what a client asks for.
+    /// Whether a log entry is checked, as opposed to a client request.
     is_entry: bool,
 }
 
-/// Judges an entry. Only while auth is on.
+/// Authorizes an entry. Call only with auth enabled.
 pub fn check(parts: &Parts, proposal: &Proposal, command: &Command) -> Result<(), AuthRejection> {
     let auth = parts.auth.view();
     let asker = Asker { parts, permissions: auth.authorize(&proposal.user, proposal.auth_revision), is_entry: true };
     judge(&auth, &asker, &proposal.user, command)
 }
 
-/// Judges what a client asks for. Only while auth is on.
+/// Authorizes a client request before it is proposed. Call only with auth enabled.
 pub fn look_ahead(parts: &Parts, user: &str, auth_revision: u64, command: &Command) -> Outlook {
     let auth = parts.auth.view();
     let mut asker = Asker { parts, permissions: auth.authorize(user, auth_revision), is_entry: false };
@@ -54,16 +54,16 @@ pub fn look_ahead(parts: &Parts, user: &str, auth_revision: u64, command: &Comma
 }
 
 fn judge(auth: &AuthView, asker: &Asker<'_>, user: &str, command: &Command) -> Result<(), AuthRejection> {
-    // All commands are named, so that the compiler asks who may use a new one.
+    // Exhaustive on purpose: a new command must state who may use it.
     match command {
         Command::Put(put) => asker.put(put),
         Command::DeleteRange(delete) => asker.delete(delete),
         Command::Txn(txn) => asker.txn(txn),
-        // At any auth revision: a lease that has expired must end, and the leader that says so
-        // can't log in again.
+        // At any auth revision: an expired lease must be revoked, and the leader can't
+        // reauthenticate.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) if auth.is_root(user) => Ok(()),
         Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseExpire(LeaseExpire { id, .. }) => asker.lease(*id),
-        // At any auth revision, too, as with etcd.
+        // Also at any auth revision, as in etcd.
         Command::AuthEnable(_)
         | Command::AuthDisable(_)
         | Command::UserAdd(_)
@@ -111,8 +111,8 @@ impl Asker<'_> {
         if put.prev_kv { self.read(&put.key, &[]) } else { Ok(()) }
     }
 
-    /// Whether keys may be tied to this lease. Who can't write a key of it can't end it, and so
-    /// must not tie other keys to it.
+    /// Checks that keys may be attached to this lease. A user who can't write all its keys can't
+    /// revoke it, and so must not attach keys to it.
     fn lease(&self, id: i64) -> Result<(), AuthRejection> {
         if id == 0 {
             return Ok(());
@@ -127,8 +127,8 @@ impl Asker<'_> {
         if delete.prev_kv { self.read(&delete.key, &delete.range_end) } else { Ok(()) }
     }
 
-    /// Checks both branches, whichever would run. Otherwise a txn would tell what its user may not
-    /// read.
+    /// Checks both branches, whichever would run. Otherwise a txn could leak data that its user may
+    /// not read.
     fn txn(&self, txn: &Txn) -> Result<(), AuthRejection> {
         txn.compare.iter().try_for_each(|compare| self.read(&compare.key, &compare.range_end))?;
         txn.success.iter().chain(&txn.failure).try_for_each(|operation| match &operation.operation {
@@ -136,7 +136,7 @@ impl Asker<'_> {
             Some(Operation::Put(put)) => self.put(put),
             Some(Operation::DeleteRange(delete)) => self.delete(delete),
             Some(Operation::Txn(nested)) => self.txn(&nested.0),
-            // A newer release's: the txn itself will stop this member.
+            // A newer release's operation: applying the txn will stop this member.
             None => Ok(()),
         })
     }

@@ -1,7 +1,7 @@
-//! Txns that only read need no log entry: a member answers them from its own state.
+//! Read-only txns: served from the member's own state, without a log entry.
 //!
-//! All compares and ranges are of one revision, taken at the start. A compaction beyond it
-//! meanwhile starts the txn again.
+//! All compares and ranges use one revision, taken at the start. If that revision is compacted
+//! meanwhile, the txn is retried.
 
 use super::holds;
 use crate::auth::Permissions;
@@ -19,17 +19,17 @@ pub fn ranges(operations: &[Operation]) -> impl Iterator<Item = &Range> {
     })
 }
 
-/// Whether these permissions allow to read all that it looks at, in both branches: else the branch
-/// that runs would tell what may not be read.
+/// Whether the permissions cover all keys that the txn reads, in both branches. Otherwise the
+/// chosen branch could leak data.
 pub fn may_read_txn(txn: &Txn, may: &Permissions) -> bool {
     let compared = txn.compare.iter().all(|compare| may.may_read(&compare.key, &compare.range_end));
     compared && ranges(&txn.success).chain(ranges(&txn.failure)).all(|range| may.may_read(&range.key, &range.range_end))
 }
 
-/// Answers a txn whose operations are all ranges.
+/// Executes a txn whose operations are all ranges.
 ///
 /// # Errors
-/// One of its ranges is refused, or the disk fails.
+/// One of its ranges is rejected, or the disk fails.
 pub fn read_txn(store: &Store, txn: &Txn, tally: &mut Tally) -> Result<Response, ReadError> {
     loop {
         let revision = store.revision();
@@ -61,8 +61,8 @@ fn read_at(store: &Store, txn: &Txn, revision: i64, tally: &mut Tally) -> Result
     Ok(Response::Txn { revision, succeeded, responses })
 }
 
-/// The revision a range inside a txn reads at: `asked`, or the txn's. A negative one is looked at,
-/// unlike outside of txns.
+/// Returns the revision that a range in a txn reads at: `requested`, or the txn's. Unlike outside a
+/// txn, a negative one is validated.
 fn read_revision(store: &Store, asked: i64, revision: i64) -> Result<i64, Rejection> {
     match asked {
         0 => Ok(revision),

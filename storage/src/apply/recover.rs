@@ -1,4 +1,4 @@
-//! Makes the parts of the state from frames: at start, and from a received snapshot.
+//! State recovery: rebuilds the state machine from frames, at startup and from a received snapshot.
 
 use super::Parts;
 use crate::alarm::Alarms;
@@ -18,16 +18,16 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-/// Records handed over at once: so many, or so many bytes of keys and values. A record keeps the
-/// whole frame that it came from, of up to 64 KiB, so that few wait even if each frame holds but
-/// one small record.
+/// A batch is sent at this many records, or this many bytes of keys and values. A record keeps its
+/// whole frame (up to 64 KiB) alive, so the count bounds memory even if each frame holds one small
+/// record.
 const BATCH_RECORDS: usize = 64;
 const BATCH_BYTES: usize = 128 << 10;
-/// Batches that wait for the index.
+/// Number of batches queued for the index thread.
 const BATCHES: usize = 8;
 
-/// Takes records and deltas, and makes the parts of the state. The index is built by a thread of
-/// its own while the next frames are read: of a million keys that is more than half of the work.
+/// Builds the state from records and deltas. A separate thread builds the index while the next
+/// frames are read: with a million keys that is more than half of the work.
 pub(crate) struct Recovering {
     batch: Vec<Record>,
     bytes: usize,
@@ -47,10 +47,10 @@ struct Small {
 }
 
 impl Recovering {
-    /// Starts the thread; it ends with this, or when `finish` has taken what it built.
+    /// Starts the index thread. It exits when this is dropped or `finish` is called.
     ///
     /// # Errors
-    /// There is no thread to be had.
+    /// The thread can't be spawned.
     pub fn new(memory_bytes: u64) -> Result<Self, StorageError> {
         let (sender, batches) = sync_channel::<Vec<Record>>(BATCHES);
         let build = move || {
@@ -63,7 +63,7 @@ impl Recovering {
         Ok(Self { batch: Vec::new(), bytes: 0, sender, builder })
     }
 
-    /// A record, in any order.
+    /// Adds a record. Records may come in any order.
     pub fn record(&mut self, record: Record) {
         self.bytes += record.kv.key.len() + record.kv.value.len();
         self.batch.push(record);
@@ -74,11 +74,11 @@ impl Recovering {
 
     fn hand_over(&mut self) {
         self.bytes = 0;
-        // It fails only if the thread has panicked, and then `finish` does.
+        // Fails only if the thread has panicked, which `finish` propagates.
         let _ = self.sender.send(std::mem::take(&mut self.batch));
     }
 
-    /// Deltas in log order, then the parts.
+    /// Replays the deltas, which are in log order, and returns the state.
     pub fn finish(mut self, log: StateLog, deltas: Vec<(LogPosition, Delta)>) -> Result<Parts, StorageError> {
         let count = deltas.len();
         let mut small = Small::default();
@@ -108,10 +108,9 @@ impl Recovering {
     }
 }
 
-/// Only a restore of an early build can have left such a store, or whoever sends a snapshot is
-/// broken.
+/// Such a store can only come from a restore by an early build, or from a faulty snapshot sender.
 fn beyond_the_last(revision: i64) -> StorageError {
-    let detail = format!("a store ends at revision {REVISION_MAX}");
+    let detail = format!("it exceeds the maximum revision {REVISION_MAX}");
     StorageError::Damaged { path: "db".into(), what: format!("revision {revision}"), detail }
 }
 
@@ -140,7 +139,7 @@ impl Small {
             Some(delta::Delta::CompactRevision(revision)) => self.compact_revision = Some(revision),
             Some(delta::Delta::Auth(change)) if change.change.is_some() => self.auth.apply(change),
             Some(delta::Delta::Limits(change)) if change.is_known() => self.limits.take(&change),
-            // Passing over what a newer version has written would diverge.
+            // Skipping a newer version's delta would make the state diverge.
             Some(delta::Delta::Auth(_) | delta::Delta::Limits(_)) | None => {
                 return Err(StorageError::UnknownCommand { index: at.index, detail: "a state change unknown to this version".into() });
             }

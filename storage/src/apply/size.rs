@@ -1,9 +1,9 @@
-//! Keeps keys that begin alike from growing beyond their limit.
+//! Per-prefix size quotas, enforced at apply time.
 //!
-//! Size is what `rusd top` shows: the bytes of all keys that exist, and of their values. What an
-//! entry makes of it is known exactly before it changes anything, from the sums that the index
-//! keeps: `after = before - deleted - replaced + put`. All members have the same sums, so they say
-//! the same. An entry that makes nothing larger always passes, also while a limit is exceeded.
+//! Size is what `rusd top` shows: the bytes of all live keys and their values. An entry's effect is
+//! computed exactly before it changes anything, from the index's subtree sums: `after = before -
+//! deleted - replaced + put`. All members have the same sums, so the decision is deterministic. An
+//! entry that grows nothing always passes, even while a limit is exceeded.
 
 use super::Parts;
 use crate::command::{DeleteRange, Put};
@@ -12,29 +12,28 @@ use crate::mvcc::{Spans, Store, behind, in_range};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// What an entry would do to sizes.
+/// An entry's effect on prefix sizes.
 #[derive(Debug, Default)]
 pub struct Effect<'t> {
-    /// Deleted at some time. Some of these keys may be put afterwards.
+    /// The deleted ranges. Some of their keys may be put again afterwards.
     deleted: Spans<'t>,
-    /// The keys that are there at the end because the entry puts them, with the bytes of each and
-    /// its value.
+    /// The keys that the entry puts and doesn't delete again, with the size of key and value.
     put: BTreeMap<&'t [u8], u64>,
 }
 
 impl<'t> Effect<'t> {
-    /// Adds a put, which comes after all that was added before.
+    /// Adds a put. Operations must be added in order.
     pub fn put(&mut self, store: &Store, put: &'t Put) {
         let key = &put.key[..];
         let bytes = match put.ignore_value {
-            // A put that keeps a value which isn't there is refused for that.
+            // `ignore_value` on a missing key is rejected elsewhere.
             true => self.put.get(key).copied().or_else(|| store.bytes_of(key)).unwrap_or_default(),
             false => (key.len() + put.value.len()) as u64,
         };
         self.put.insert(key, bytes);
     }
 
-    /// Adds a deletion, which comes after all that was added before.
+    /// Adds a delete. Operations must be added in order.
     pub fn delete(&mut self, delete: &'t DeleteRange) {
         let (start, end) = (&delete.key[..], &delete.range_end[..]);
         let from = (Bound::Included(start), Bound::Unbounded);
@@ -44,11 +43,11 @@ impl<'t> Effect<'t> {
         self.deleted.insert(start, end);
     }
 
-    /// Refuses the entry if it makes keys larger that have reached their limit.
+    /// Rejects the entry if it grows a prefix beyond its limit.
     pub fn check(&self, parts: &Parts) -> Result<(), Rejection> {
         let (limits, store) = (parts.limits.view(), &parts.store);
         let sizes = limits.sizes();
-        // What puts add and replace. Where there are none, nothing can grow.
+        // Bytes added and replaced by puts, per limit. Without a put nothing can grow.
         let mut grown: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         for (key, bytes) in &self.put {
             let mut places = sizes.of(key).peekable();
@@ -74,14 +73,13 @@ impl<'t> Effect<'t> {
     }
 }
 
-/// Whether the size of any keys is limited. As long as there are no limits at all, this is one
-/// relaxed load.
+/// Whether any size limit is set. Without any limits this is one relaxed load.
 pub fn is_limited(parts: &Parts) -> bool {
     parts.limits.edition() != 0 && !parts.limits.view().sizes().is_empty()
 }
 
-/// Refuses a put of its own. It passes if it will be refused for another reason, which is told
-/// first as in txns: its lease is gone, or the key whose value or lease it keeps.
+/// Checks a standalone put. It passes if it will be rejected for a reason that takes precedence, as
+/// in txns: its lease is missing, or the key whose value or lease it keeps.
 pub fn check_put(parts: &Parts, put: &Put) -> Result<(), Rejection> {
     let has_lease = || put.lease == 0 || parts.lessor.read().contains(put.lease);
     let has_key = || !(put.ignore_value || put.ignore_lease) || parts.store.bytes_of(&put.key).is_some();

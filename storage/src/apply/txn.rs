@@ -1,5 +1,5 @@
-//! Transactions, exactly as etcd's: compares of nested txns are evaluated up front on the state
-//! before; everything that may be refused on the chosen path is checked before anything is written.
+//! Transactions, with etcd's semantics: the compares of nested txns are evaluated up front against
+//! the prior state, and the chosen path is fully validated before anything is written.
 
 use super::kv::{delete_in, deleted_response, later, put_in, put_response};
 use super::size::{self, Effect};
@@ -11,7 +11,7 @@ use crate::measure::Tally;
 use crate::mvcc::{Finding, ReadError, Spans, WriteTxn};
 use crate::types::LogPosition;
 
-/// Which branch runs, at every level, in order of the nested txns of that branch.
+/// The branch that runs, and recursively those of its nested txns, in order.
 struct Path {
     succeeded: bool,
     nested: Vec<Path>,
@@ -30,7 +30,7 @@ pub fn has_put(txn: &Txn) -> bool {
     })
 }
 
-/// A txn.
+/// Applies a txn.
 pub fn txn(parts: &Parts, position: LogPosition, txn: &Txn) -> Result<ApplyResult, StorageError> {
     let mut write = parts.store.write();
     let mut compared = Tally::default();
@@ -50,7 +50,7 @@ pub fn txn(parts: &Parts, position: LogPosition, txn: &Txn) -> Result<ApplyResul
     let responses = match run(parts, &mut write, txn, &path) {
         Ok(responses) => responses,
         Err(ReadError::Storage(error)) => return Err(error),
-        // Everything refusable was checked before: a half-done txn must not be published.
+        // The path was validated above, and a half-applied txn must not be published.
         Err(ReadError::Rejected(rejection)) => return Err(StorageError::Assertion(format!("a checked txn was refused: {rejection}"))),
     };
     Ok(Ok(Response::Txn { revision: write.publish(), succeeded: path.succeeded, responses }))
@@ -81,7 +81,7 @@ fn compares(write: &WriteTxn<'_>, compare: &Compare) -> Result<bool, StorageErro
     write.all(&compare.key, &compare.range_end, values, &mut |kv| holds(compare, kv))
 }
 
-/// `deleted` are the keys that earlier operations delete.
+/// Validates the chosen path. `deleted` holds the keys that earlier operations delete.
 fn check<'t>(
     parts: &Parts,
     write: &WriteTxn<'_>,
@@ -120,8 +120,8 @@ fn check_range(parts: &Parts, range: &Range) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// The lease first, as for a put of its own. What to keep must be there when the put runs: not
-/// deleted by an operation before it.
+/// Checks the lease first, as for a standalone put. A key whose value or lease is kept must exist,
+/// and not be deleted by an earlier operation.
 fn check_put(parts: &Parts, write: &WriteTxn<'_>, put: &Put, deleted: &Spans<'_>) -> Result<Result<(), Rejection>, StorageError> {
     if put.lease != 0 && !parts.lessor.read().contains(put.lease) {
         return Ok(Err(Rejection::LeaseNotFound));
@@ -133,7 +133,7 @@ fn check_put(parts: &Parts, write: &WriteTxn<'_>, put: &Put, deleted: &Spans<'_>
     Ok(Ok(()))
 }
 
-/// Adds up what the chosen path does to sizes.
+/// Accumulates the chosen path's effect on prefix sizes.
 fn weigh<'t>(parts: &Parts, txn: &'t Txn, path: &Path, effect: &mut Effect<'t>) {
     let mut nested = path.nested.iter();
     for op in branch(txn, path) {

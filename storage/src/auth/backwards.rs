@@ -1,17 +1,16 @@
-//! Ranges that end where they begin, or before that. They hold no key, so whoever may ask for
-//! one is told nothing; but etcd doesn't let everybody ask. It keeps the ranges that a user has
-//! in an interval tree (Cormen et al., *Introduction to Algorithms*, chapters 13 and 14), and
-//! its search turns back too early when it is asked for such a range. So who may ask depends on
-//! how the tree stands, which follows from the order of roles and permissions. It is built here
-//! when somebody asks.
+//! etcd's interval tree, reproduced to authorize inverted ranges (`range_end <= key`). Such a range
+//! holds no key, so it leaks nothing, but etcd still denies it to some users. It keeps a user's
+//! ranges in a red-black interval tree (Cormen et al., *Introduction to Algorithms*, chapters 13
+//! and 14), whose search stops too early for an inverted range. So the outcome depends on the
+//! tree's shape, which follows from the order of roles and permissions. The tree is built lazily.
 //!
-//! Entries of the log are judged otherwise, as all releases do it
+//! Log entries use another rule, the same in all releases
 //! ([`super::Permissions::may_read_by_entry`]): members must agree on them.
 
 use crate::command::Permission;
 use bytes::Bytes;
 
-/// The end of a range. One without an end comes after all others.
+/// The end of a range. An open end sorts last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
@@ -31,7 +30,7 @@ impl End {
 struct Node {
     begin: Bytes,
     end: End,
-    /// The greatest end of all ranges from here downwards.
+    /// The maximum end in this subtree.
     greatest: End,
     is_red: bool,
     parent: usize,
@@ -39,17 +38,17 @@ struct Node {
     children: [usize; 2],
 }
 
-/// Where no node is.
+/// The null node index.
 const NONE: usize = usize::MAX;
 
-/// Ranges, as etcd's tree has them after all were put into it in their order.
+/// The tree that etcd builds by inserting the ranges in order.
 #[derive(Debug)]
 pub(super) struct Tree {
     nodes: Vec<Node>,
     root: usize,
 }
 
-/// Whether a request's range ends before it has begun.
+/// Whether a request's range ends at or before its start.
 pub(super) fn is_backwards(key: &[u8], range_end: &[u8]) -> bool {
     !matches!(range_end, [] | [0]) && range_end <= key
 }
@@ -92,7 +91,8 @@ impl Tree {
         self.nodes.get(at).is_some_and(|node| node.is_red)
     }
 
-    /// No red node may have a red parent. The root is black, so a red parent has a parent itself.
+    /// Insert fixup: no red node may have a red parent. The root is black, so a red parent has a
+    /// parent itself.
     fn balance(&mut self, mut at: usize) {
         while self.is_red(self.nodes[at].parent) {
             let parent = self.nodes[at].parent;
@@ -116,7 +116,7 @@ impl Tree {
         self.nodes[self.root].is_red = false;
     }
 
-    /// Moves a node down to `side`; its child of the other side takes its place.
+    /// Rotates a node down to `side`; its child on the other side takes its place.
     fn rotate(&mut self, at: usize, side: usize) {
         let up = self.nodes[at].children[1 - side];
         let (parent, between) = (self.nodes[at].parent, self.nodes[up].children[side]);
@@ -143,7 +143,7 @@ impl Tree {
         Some(node.greatest.clone())
     }
 
-    /// Whether etcd finds the range from `key` to `range_end`, which is backwards.
+    /// Whether etcd's search finds the inverted range from `key` to `range_end`.
     pub fn finds(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.finds_below(self.root, key, range_end)
     }
@@ -154,8 +154,7 @@ impl Tree {
         if key < &begin[..] {
             return below(left);
         }
-        // To the right of a node etcd goes only if this node begins before the end of
-        // what it looks for.
+        // etcd descends to the right only if this node starts before the end of the query.
         end.is_above(key) || (&begin[..] < range_end && greatest.is_above(key) && (below(left) || below(right)))
     }
 }

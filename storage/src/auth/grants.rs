@@ -1,18 +1,17 @@
-//! What a grant makes of the permissions that a role has.
+//! How a grant changes a role's permissions.
 //!
-//! etcd looks at the first permission for the granted key only. If that is for the same range it is
-//! replaced: so who could read `a..b` and is granted to write it can't read it any more. Otherwise
-//! the new one joins the others, even if one of them is for the same range; both count then, and
-//! both are taken back together.
+//! etcd looks only at the first permission with the granted key. If that has the same range it is
+//! replaced: granting WRITE on `a..b` removes READ on it. Otherwise the new one is added, even if
+//! another has the same range; both then apply, and are revoked together.
 //!
-//! | the role has, in this order | granted | and then has |
+//! | existing, in this order | granted | result |
 //! |---|---|---|
 //! | READ a..b | WRITE a..b | WRITE a..b |
 //! | READ a, READ a..b | WRITE a..b | READ a, READ a..b, WRITE a..b |
 //!
-//! Members of peer protocols 1 and 2 replace one for the same range wherever it stands
-//! ([`replacing_any`]). Most grants come to the same by both rules, and are still written so that
-//! all members can read them.
+//! Members of peer protocols 1 and 2 replace a permission with the same range at any position
+//! ([`replacing_any`]). For most grants both rules agree, and those are logged in the form that all
+//! members can read.
 
 use super::order;
 use crate::command::Permission;

@@ -1,34 +1,32 @@
-//! Users, roles and permissions, as etcd's.
+//! Role-based access control (RBAC), with etcd's semantics.
 //!
-//! A user has roles, a role has permissions on ranges of keys, and what a user may do is all of
-//! that merged (`permissions.rs`). Only the role `root` may do everything, whoever has it; the name
-//! `root` alone gives nothing. Each change moves the auth revision, so that what was decided on an
-//! older state can be told (`rules.rs`).
+//! A user has roles, a role has permissions on key ranges, and a user's permissions are their union
+//! (`permissions.rs`). The role `root` may do everything; the user name `root` alone grants
+//! nothing. Each change increments the auth revision, so that stale decisions can be detected
+//! (`rules.rs`).
 //!
-//! The apply thread changes the state, and readers take an [`AuthView`], which stays as it is for
-//! as long as they keep it:
+//! The apply thread changes the state. Readers take an immutable [`AuthView`]:
 //!
 //! ```text
-//! // One relaxed load, and with auth off nothing else.
+//! One relaxed load, and nothing else with auth disabled.
 //! if state.is_auth_enabled() {
 //!     let permissions = state.auth().authorize(user, auth_revision)?;
-//!     // A binary search; if it fails, the answer is AuthRejection::PermissionDenied.
+//!     // A binary search; on failure, return AuthRejection::PermissionDenied.
 //!     permissions.may_read(key, range_end)
 //! }
 //! .. read ..
-//! // If it fails, the answer must not be sent, but AuthRejection::AuthOldRevision.
+//! On failure, discard the response and return AuthRejection::AuthOldRevision.
 //! state.auth_revision() == auth_revision
 //! ```
 //!
-//! `user` and `auth_revision` are those of the caller's token, or of its certificate at the current
-//! revision. Who serves a caller again and again may keep its `Arc<Permissions>` until the auth
-//! revision moves. For the keys of a lease there are `State::may_read_lease` and
-//! `State::may_write_lease`. Writes need none of this: they are checked when they are applied, by
-//! the user and the auth revision in their entry. What the server itself proposes for a user's
-//! keys, the end of an expired lease, names `root`.
+//! `user` and `auth_revision` come from the client's token, or from its certificate and the current
+//! revision. An `Arc<Permissions>` may be cached until the auth revision changes. For a lease's
+//! keys use `State::may_read_lease` and `State::may_write_lease`. Writes need none of this: they
+//! are authorized at apply time, by the user and auth revision in their entry. Lease expiry, which
+//! the server itself proposes, runs as `root`.
 //!
-//! Passwords are hashed and compared before anything is proposed; here are only hashes, which no
-//! `Debug` output shows. Tokens aren't here at all: see [`crate::command::TokenChange`].
+//! Passwords are hashed and verified before anything is proposed; this module holds only hashes,
+//! which no `Debug` output shows. For tokens see [`crate::command::TokenChange`].
 
 mod backwards;
 mod grants;
@@ -50,10 +48,10 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The user that must exist before auth is switched on, and the role that may do everything.
+/// The user that must exist before auth is enabled, and the role that may do everything.
 pub const ROOT: &str = "root";
 
-/// What holds now. It outlives a snapshot install, which puts another content into it.
+/// The current auth state. It survives a snapshot install, which replaces its content.
 #[derive(Debug)]
 pub struct Auth {
     view: RwLock<Arc<AuthView>>,
@@ -67,37 +65,37 @@ impl Auth {
         Self { view: RwLock::new(Arc::new(view)), enabled, revision }
     }
 
-    /// All of it as it is now; no lock is held afterwards.
+    /// Returns an immutable view of the current state; no lock is held afterwards.
     pub fn view(&self) -> Arc<AuthView> {
         Arc::clone(&self.view.read())
     }
 
-    /// Whether auth is on.
+    /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// The auth revision. Whoever has seen a change of keys also sees, here, all changes of
-    /// permissions that were applied before it: the locks of the key-value store order them.
+    /// The auth revision. A reader that has seen a key change also sees all permission changes
+    /// applied before it: the key-value store's locks order them.
     pub fn revision(&self) -> u64 {
         self.revision.load(Ordering::Relaxed)
     }
 
-    /// Changes what `rule` says, which looks at the state as it is; `None` if that needs no change.
-    /// Apply thread only.
+    /// Applies the change that `rule` computes from the current state; `None` for a no-op. Apply
+    /// thread only.
     pub(crate) fn change(&self, rule: impl FnOnce(&AuthView) -> Ruled) -> Result<Option<AuthChange>, AuthRejection> {
         let mut current = self.view.write();
         let Some(change) = rule(&current)? else { return Ok(None) };
-        // As with etcd, to switch auth on is no change of who may do what; to switch it off is one.
+        // As in etcd, enabling auth doesn't increment the revision, but disabling it does.
         let revision = current.revision() + u64::from(change != Change::Enabled(true));
         let change = AuthChange { revision, change: Some(change) };
-        // In place, unless a reader keeps the view.
+        // Copy-on-write: in place unless a reader holds the view.
         Arc::make_mut(&mut current).apply(change.clone());
         self.publish(&current);
         Ok(Some(change))
     }
 
-    /// A snapshot was installed.
+    /// Replaces the content after a snapshot install.
     pub(crate) fn replace(&self, view: &Arc<AuthView>) {
         let mut current = self.view.write();
         *current = Arc::clone(view);

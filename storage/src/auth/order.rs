@@ -1,22 +1,20 @@
-//! The order of a role's permissions. They are sorted by key, and those of one key stand as they
-//! came. That is all as long as there are twelve at most. Of more, etcd's sort (Go's `sort.Sort`)
-//! exchanges some that have the same key, and then another one comes first, which is the one that
-//! the next grant may replace (`grants.rs`). So the order must be the same here.
+//! A port of Go's `sort.Sort` (pdqsort), to order a role's permissions exactly as etcd does. They
+//! are sorted by key. Up to twelve, the sort is stable. Beyond that it reorders equal keys, which
+//! changes the permission that the next grant may replace (`grants.rs`).
 //!
-//! It is a quicksort that looks for patterns: <https://arxiv.org/abs/2106.05123>. Each choice that
-//! it makes counts: where the pivot is taken, what is tried first, and which numbers break a
-//! pattern that has slowed it down.
+//! Pattern-defeating quicksort: <https://arxiv.org/abs/2106.05123>. Every detail matters: the
+//! choice of pivot, the order of steps, and the random numbers that break patterns.
 
 use crate::command::Permission;
 
-/// Lists no longer than this are sorted by insertion, which exchanges no equal ones.
+/// Lists up to this length use insertion sort, which is stable.
 const FEW: usize = 12;
-/// From here on the pivot is the median of three medians, and single ones that are out of
-/// order are moved.
+/// From this length on, the pivot is the median of three medians, and the partial insertion sort
+/// shifts elements.
 const MANY: usize = 50;
-/// How many of those are moved before it gives up.
+/// Number of elements that the partial insertion sort shifts before it gives up.
 const MOVED_MAX: usize = 5;
-/// As many exchanges on the way to the pivot mean that the order is the reverse one.
+/// This many swaps during pivot selection indicate descending order.
 const REVERSED: u32 = 12;
 
 /// Sorts by key.
@@ -32,7 +30,7 @@ impl Sorting<'_> {
         self.0[one].key < self.0[other].key
     }
 
-    /// Sorts from `begin` up to `end`. After `patience` bad pivots it takes a heap.
+    /// Sorts `begin..end`. Falls back to heapsort after `limit` bad pivots.
     fn sort(&mut self, mut begin: usize, mut end: usize, mut patience: u32) {
         let (mut was_balanced, mut was_parted) = (true, true);
         loop {
@@ -56,8 +54,8 @@ impl Sorting<'_> {
             if was_balanced && was_parted && seems_sorted && self.mend(begin, end) {
                 return;
             }
-            // Nothing here is less than what stands before it. If the pivot isn't more, all that
-            // equal it come first, and are done.
+            // No element here is less than the one before `begin`. If the pivot equals that one,
+            // all equal elements move to the front and are done.
             if begin > 0 && !self.less(begin - 1, pivot) {
                 begin = self.part_equal(begin, end, pivot);
                 continue;
@@ -86,7 +84,7 @@ impl Sorting<'_> {
         }
     }
 
-    /// Where the median of a few is, and how many exchanges it took to find it.
+    /// Returns the pivot's index, and the number of swaps needed to find it.
     fn pivot(&self, begin: usize, length: usize) -> (usize, u32) {
         let mut exchanges = 0;
         let mut places = [1, 2, 3].map(|part| begin + length / 4 * part);
@@ -107,7 +105,7 @@ impl Sorting<'_> {
         in_order(first, second).1
     }
 
-    /// Moves a few that are out of order. Returns whether all are in order then.
+    /// Shifts a few out-of-order elements. Returns whether the range is then sorted.
     fn mend(&mut self, begin: usize, end: usize) -> bool {
         let mut at = begin + 1;
         for _ in 0..MOVED_MAX {
@@ -128,7 +126,7 @@ impl Sorting<'_> {
         false
     }
 
-    /// Exchanges one with its left neighbour, if it is less.
+    /// Swaps an element with its left neighbour if it is less.
     fn swap_if_less(&mut self, at: usize) -> bool {
         let less = self.less(at, at - 1);
         if less {
@@ -137,8 +135,8 @@ impl Sorting<'_> {
         less
     }
 
-    /// Puts what is less than the pivot to its left. Returns where the pivot is then, and whether
-    /// all was so already.
+    /// Partitions around the pivot. Returns the pivot's new index, and whether the range was
+    /// already partitioned.
     fn part(&mut self, begin: usize, end: usize, pivot: usize) -> (usize, bool) {
         self.0.swap(begin, pivot);
         let (mut left, mut right, mut was_parted) = (begin + 1, end - 1, true);
@@ -158,7 +156,7 @@ impl Sorting<'_> {
         }
     }
 
-    /// Puts what equals the pivot to the left. Returns where the rest begins.
+    /// Moves the elements equal to the pivot to the left. Returns where the rest begins.
     fn part_equal(&mut self, begin: usize, end: usize, pivot: usize) -> usize {
         self.0.swap(begin, pivot);
         let (mut left, mut right) = (begin + 1, end - 1);
@@ -177,8 +175,8 @@ impl Sorting<'_> {
         }
     }
 
-    /// Exchanges three in the middle with others. The numbers are those of a generator that begins
-    /// with the length.
+    /// Swaps three middle elements with random ones, from an xorshift generator seeded with the
+    /// length.
     fn break_pattern(&mut self, begin: usize, length: usize) {
         let (mut random, mask) = (length as u64, (length + 1).next_power_of_two() - 1);
         let middle = begin + length / 4 * 2;
@@ -199,7 +197,7 @@ impl Sorting<'_> {
         }
     }
 
-    /// Lets one sink in a heap of `length` until none below it is greater.
+    /// Sifts an element down in a max-heap of `length` elements.
     fn sift(&mut self, begin: usize, mut root: usize, length: usize) {
         loop {
             let mut child = 2 * root + 1;

@@ -1,4 +1,4 @@
-//! What one user may do with keys: the permissions of all its roles, merged.
+//! A user's effective key permissions: the union over all its roles.
 
 use super::backwards::{Tree, is_backwards};
 use super::ranges::Ranges;
@@ -8,8 +8,8 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-/// What one user may do with keys. Ranges are as requests have them: an empty `range_end` is the
-/// one key, a zero byte all from it on.
+/// A user's effective key permissions. Ranges use etcd's encoding: an empty `range_end` is a single
+/// key, a zero byte means all keys from `key` on.
 #[derive(Debug, Default)]
 pub struct Permissions {
     everything: bool,
@@ -19,12 +19,11 @@ pub struct Permissions {
     granted: Box<[Arc<[Permission]>]>,
 }
 
-/// Where something is allowed.
+/// The key ranges of one kind of access.
 #[derive(Debug, Default)]
 struct Allowed {
     ranges: Ranges,
-    /// Answers for ranges that end before they begin. It is made when it is needed, because hardly
-    /// anybody asks for one.
+    /// Decides inverted ranges. Built lazily, because they are rare.
     tree: OnceLock<Tree>,
 }
 
@@ -33,7 +32,7 @@ impl Permissions {
         Self { everything: true, ..Self::default() }
     }
 
-    /// Joins the permissions of these roles, which must be in order.
+    /// Merges the permissions of these roles, which must be in order.
     pub(super) fn merged(granted: Box<[Arc<[Permission]>]>) -> Self {
         let allowed = |kind| {
             let of_kind = of_kind(&granted, kind).map(|permission| (&permission.key[..], &permission.range_end[..]));
@@ -42,17 +41,17 @@ impl Permissions {
         Self { everything: false, read: allowed(Kind::Read), write: allowed(Kind::Write), granted }
     }
 
-    /// Whether it may do everything, as the role `root`.
+    /// Whether the user has the role `root`.
     pub fn is_root(&self) -> bool {
         self.everything
     }
 
-    /// Whether it may ask for all keys of a range, and watch them.
+    /// Whether the user may read and watch all keys of a range.
     pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.everything || self.may_ask(&self.read, Kind::Read, key, range_end)
     }
 
-    /// Whether it may ask to put and delete all keys of a range.
+    /// Whether the user may put and delete all keys of a range.
     pub fn may_write(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.everything || self.may_ask(&self.write, Kind::Write, key, range_end)
     }
@@ -64,30 +63,30 @@ impl Permissions {
         }
     }
 
-    /// Whether an entry may read all keys of a range. It may read more than its user may ask for:
-    /// of a range that ends before it begins the first key counts. So all releases judge.
+    /// Whether a log entry may read all keys of a range. More permissive than `may_read`: of an
+    /// inverted range only the first key is checked, as in all releases.
     pub(crate) fn may_read_by_entry(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.everything || self.read.ranges.cover(key, range_end)
     }
 
-    /// Whether an entry may put and delete all keys of a range, judged in the same way.
+    /// Whether a log entry may put and delete all keys of a range, by the same rule.
     pub(crate) fn may_write_by_entry(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.everything || self.write.ranges.cover(key, range_end)
     }
 
-    /// Whether it may read each of `keys`. The cost grows with the ranges that the user has,
-    /// not with the keys.
+    /// Whether the user may read all of `keys`. The cost grows with the user's ranges, not with the
+    /// keys.
     pub(crate) fn may_read_all(&self, keys: &BTreeSet<Bytes>) -> bool {
         self.everything || self.read.ranges.cover_all(keys)
     }
 
-    /// Whether it may write each of `keys`, at the same cost.
+    /// Whether the user may write all of `keys`, at the same cost.
     pub(crate) fn may_write_all(&self, keys: &BTreeSet<Bytes>) -> bool {
         self.everything || self.write.ranges.cover_all(keys)
     }
 }
 
-/// The permissions that allow to read, or to write. One of an unknown kind allows nothing.
+/// Returns the permissions that allow reading, or writing. An unknown type allows nothing.
 fn of_kind(granted: &[Arc<[Permission]>], kind: Kind) -> impl Iterator<Item = &Permission> {
     let allows = move |permission: &&Permission| permission.kind == kind as i32 || permission.kind == Kind::Readwrite as i32;
     granted.iter().flat_map(|permissions| permissions.iter()).filter(allows)

@@ -1,11 +1,11 @@
-//! Keys as sorted ranges that neither overlap nor touch: one binary search tells whether all keys
-//! of a range are among them.
+//! Interval set of keys: sorted, disjoint, non-adjacent ranges, so one binary search decides
+//! whether a range is covered.
 
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-/// Keys from `start` on, up to `end`, which isn't one of them; without `end` all that follow.
+/// The half-open range `start..end`; unbounded without `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Span {
     start: Box<[u8]>,
@@ -13,8 +13,8 @@ struct Span {
 }
 
 impl Span {
-    /// Reads a range by etcd's conventions: without an end it is the one key, and a zero byte means
-    /// all keys from it on.
+    /// Decodes etcd's range encoding: an empty end is a single key, a zero byte means all keys from
+    /// `key` on.
     fn of(key: &[u8], range_end: &[u8]) -> Self {
         let end = match range_end {
             [] => Some([key, &[0]].concat().into()),
@@ -29,7 +29,7 @@ impl Span {
         self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 
-    /// Whether it holds all keys from its start up to `key`, that one not counted.
+    /// Whether it extends at least to `key`, exclusive.
     fn reaches(&self, key: &[u8]) -> bool {
         self.end.as_ref().is_none_or(|end| key <= &end[..])
     }
@@ -42,12 +42,12 @@ impl Span {
     }
 }
 
-/// See the module.
+/// A set of keys, as merged ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges(Box<[Span]>);
 
 impl Ranges {
-    /// Makes the set from pairs (`key`, `range_end`). What touches is joined, so that two of them
+    /// Builds the set from (`key`, `range_end`) pairs. Adjacent ranges are merged, so two of them
     /// can cover a range that neither does.
     pub fn merged<'r>(ranges: impl Iterator<Item = (&'r [u8], &'r [u8])>) -> Self {
         let mut spans: Vec<Span> = ranges.map(|(key, range_end)| Span::of(key, range_end)).collect();
@@ -62,14 +62,14 @@ impl Ranges {
         Self(merged.into())
     }
 
-    /// The only one that may hold `key`.
+    /// Returns the span that contains `key`.
     fn around(&self, key: &[u8]) -> Option<&Span> {
         let until = self.0.partition_point(|span| &span.start[..] <= key);
         self.0[..until].last().filter(|span| span.is_above(key))
     }
 
-    /// Whether all keys of a request's range are here. Of one that ends before it begins the first
-    /// key counts. The empty key, which is none, never is here.
+    /// Whether a request's range is fully covered. Of an inverted range only the first key is
+    /// checked. The empty key is never covered.
     pub fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.around(key).is_some_and(|span| match range_end {
             [] => true,
@@ -78,8 +78,8 @@ impl Ranges {
         })
     }
 
-    /// Whether all of `keys` are here. It takes as many searches as there are ranges around them,
-    /// however many the keys are.
+    /// Whether all of `keys` are covered. Takes one search per span that holds some, however many
+    /// keys there are.
     pub fn cover_all(&self, keys: &BTreeSet<Bytes>) -> bool {
         let mut next = keys.first();
         while let Some(key) = next {
@@ -96,8 +96,7 @@ mod tests {
     use proptest::collection::{btree_set, vec};
     use proptest::prelude::*;
 
-    /// All keys of up to three letters, in order; and one that lies behind them, for
-    /// what has no end.
+    /// All keys of up to three bytes, in order, plus a larger one for open-ended ranges.
     fn all_keys() -> Vec<Vec<u8>> {
         let letters = [0, b'a', b'b'];
         let one = || letters.into_iter().map(|letter| vec![letter]);
@@ -136,7 +135,7 @@ mod tests {
             prop_assert!(ranges.0.windows(2).all(|two| !two[0].reaches(&two[1].start)), "{ranges:?}");
             let allowed = |asked: &[u8]| granted.iter().any(|(key, end)| holds(key, end, asked));
             let mut asked: Vec<_> = all_keys().into_iter().filter(|key| holds(&first, &end, key)).collect();
-            // It may end before it begins.
+            // The range may be inverted.
             asked.push(first.clone());
             prop_assert_eq!(ranges.cover(&first, &end), asked.iter().all(|key| allowed(key)), "{:?}", &ranges);
             let all = leased.iter().all(|key| allowed(key));

@@ -1,18 +1,18 @@
-//! What may be changed: etcd's refusals, in etcd's order.
+//! Validation of auth changes, with etcd's errors in etcd's order.
 //!
-//! A rule looks at the state as it is and says what becomes of it, so a refused change has changed
-//! nothing. `None` means that all is so already; then the auth revision stays, too.
+//! A rule only computes the change from the current state, so a rejected change has no effect.
+//! `None` is a no-op, which leaves the auth revision unchanged.
 
 use super::{AuthView, ROOT, grants};
 use crate::command::state::{Role, User, auth_change::Change};
 use crate::command::{Permission, RoleGrantPermission, RoleRevokePermission, UserAdd, UserChangePassword};
 use crate::error::AuthRejection;
 
-/// What a rule says.
+/// The outcome of a rule: a change, a no-op or a rejection.
 pub(crate) type Ruled = Result<Option<Change>, AuthRejection>;
 
 impl AuthView {
-    /// Switches auth on. There must be somebody who can switch it off.
+    /// Enables auth. Requires a root user, who can disable it again.
     pub(crate) fn enable(&self) -> Ruled {
         if self.is_enabled() {
             return Ok(None);
@@ -21,13 +21,13 @@ impl AuthView {
         if root.has_role(ROOT) { Ok(Some(Change::Enabled(true))) } else { Err(AuthRejection::RootRoleNotExist) }
     }
 
-    /// Switches auth off.
+    /// Disables auth.
     pub(crate) fn disable(&self) -> Ruled {
         Ok(self.is_enabled().then_some(Change::Enabled(false)))
     }
 
-    /// Whether a user may log in whose password was found to fit at `auth_revision`. If something
-    /// has changed since, it must be compared again: it may have been the password.
+    /// Admits a login whose password was verified at `auth_revision`. After any auth change it must
+    /// be verified again, since the password may have changed.
     pub(crate) fn admit(&self, user: &str, auth_revision: u64) -> Result<(), AuthRejection> {
         if !self.is_enabled() {
             return Err(AuthRejection::AuthNotEnabled);
@@ -36,7 +36,7 @@ impl AuthView {
         if auth_revision == self.revision() { Ok(()) } else { Err(AuthRejection::AuthOldRevision) }
     }
 
-    /// While auth is on, the user `root` and its role must stay.
+    /// While auth is enabled, the user `root` and its role can't be removed.
     fn protect(&self, is_root: bool) -> Result<(), AuthRejection> {
         if self.is_enabled() && is_root { Err(AuthRejection::InvalidAuthManagement) } else { Ok(()) }
     }
@@ -67,7 +67,7 @@ impl AuthView {
         Ok(Some(Change::DeletedUser(name.into())))
     }
 
-    /// A user that was made to have no password gets none.
+    /// A user created with `no_password` keeps having none.
     pub(crate) fn change_password(&self, change: &UserChangePassword) -> Ruled {
         let mut user = self.known(&change.name)?.clone();
         if !user.no_password {
@@ -76,7 +76,7 @@ impl AuthView {
         Ok(Some(Change::User(user)))
     }
 
-    /// The role `root` may be given before it was added, or without it.
+    /// The role `root` may be granted even if it was never added.
     pub(crate) fn grant_role(&self, user: &str, role: &str) -> Ruled {
         let mut user = self.known(user)?.clone();
         if role != ROOT {
@@ -111,7 +111,7 @@ impl AuthView {
         Ok(Some(Change::DeletedRole(name.into())))
     }
 
-    /// Grants a permission by the rule of the first releases. `grants.rs` tells both rules.
+    /// Grants a permission by the rule of the first releases. `grants.rs` describes both rules.
     pub(crate) fn grant_permission(&self, grant: &RoleGrantPermission) -> Ruled {
         self.granting(grant, grants::replacing_any)
     }
@@ -121,7 +121,7 @@ impl AuthView {
         self.granting(grant, grants::replacing_first)
     }
 
-    /// Whether the two rules make different roles of a grant.
+    /// Whether the two rules give different results for a grant.
     pub fn depends_on_rule(&self, grant: &RoleGrantPermission) -> bool {
         let (Some(permission), Some(granted)) = (&grant.permission, self.permissions_of(&grant.name)) else { return false };
         grants::replacing_first(granted, permission) != grants::replacing_any(granted, permission)

@@ -1,4 +1,4 @@
-//! What readers see of changes.
+//! Tests how auth changes become visible to readers.
 
 use super::*;
 use crate::command::permission::Kind;
@@ -43,7 +43,7 @@ fn permissions_are_merged_once() {
     let merged = auth.view().permissions("alice").expect("a user");
     changed(&auth, |view| view.add_role("s"));
     changed(&auth, |view| view.grant_permission(&grant("s", Kind::Write, "l")));
-    assert!(Arc::ptr_eq(&merged, &auth.view().permissions("alice").expect("a user")), "nothing of hers has changed");
+    assert!(Arc::ptr_eq(&merged, &auth.view().permissions("alice").expect("a user")), "her roles are unchanged");
     changed(&auth, |view| view.grant_role("alice", "s"));
     assert!(auth.view().permissions("alice").expect("a user").may_write(b"l", b""));
     changed(&auth, |view| view.delete_role("r"));

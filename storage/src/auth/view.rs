@@ -1,5 +1,5 @@
-//! Users, roles and the switch as they are at one auth revision, and how a change from the state
-//! log is taken in: the same way when it happens and when a member starts.
+//! Immutable view of the auth state at one auth revision. Changes are applied by the same code live
+//! and during state log replay.
 
 use super::{Permissions, ROOT};
 use crate::command::Permission;
@@ -14,8 +14,8 @@ use std::sync::{Arc, OnceLock};
 #[derive(Clone, Debug)]
 pub struct User {
     stored: state::User,
-    /// Merged when somebody asks: a role may have ten thousand users, of whom few are there.
-    /// Emptied when a role of the user changes.
+    /// Merged lazily: a role may have ten thousand users, of whom few are active. Cleared when one
+    /// of the user's roles changes.
     merged: OnceLock<Arc<Permissions>>,
 }
 
@@ -28,11 +28,12 @@ impl User {
     pub fn has_role(&self, role: &str) -> bool {
         self.stored.roles.binary_search_by(|own| own[..].cmp(role)).is_ok()
     }
-    /// Whether it was made to have no password: it comes with a certificate, and can't log in.
+    /// Whether it was created with `no_password`: it authenticates by certificate, and can't log
+    /// in.
     pub fn has_no_password(&self) -> bool {
         self.stored.no_password
     }
-    /// The hash of its password, as it was proposed. If it is empty no password fits.
+    /// Its password hash, as proposed. If it is empty, no password matches.
     pub fn password_hash(&self) -> &[u8] {
         &self.stored.password_hash
     }
@@ -41,7 +42,7 @@ impl User {
     }
 }
 
-/// All of it at one auth revision.
+/// The auth state at one auth revision.
 #[derive(Clone, Debug)]
 pub struct AuthView {
     enabled: bool,
@@ -58,7 +59,7 @@ impl Default for AuthView {
 }
 
 impl AuthView {
-    /// Whether auth is on.
+    /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
@@ -83,9 +84,9 @@ impl AuthView {
         self.roles.iter().map(|(name, permissions)| (&name[..], &permissions[..]))
     }
 
-    /// A role's permissions by key, as a client sees them: those of `root` are one for all keys,
-    /// whatever was granted to it. Though users may have the role `root` in any case, it is here
-    /// only once it was added.
+    /// A role's permissions by key, as shown to clients: `root` always has a single one for all
+    /// keys. Users may hold the role `root` in any case, but it is found here only once it was
+    /// added.
     pub fn role(&self, name: &str) -> Option<&[Permission]> {
         static EVERYTHING: [Permission; 1] =
             [Permission { kind: Kind::Readwrite as i32, key: Bytes::new(), range_end: Bytes::from_static(&[0]) }];
@@ -98,12 +99,12 @@ impl AuthView {
         self.roles.get(role).map(|permissions| &permissions[..])
     }
 
-    /// Users and roles together.
+    /// The number of users and roles.
     pub(crate) fn len(&self) -> usize {
         self.users.len() + self.roles.len()
     }
 
-    /// What a user may do with keys; `None` if there is no such user.
+    /// A user's key permissions; `None` if there is no such user.
     pub fn permissions(&self, user: &str) -> Option<Arc<Permissions>> {
         let user = self.users.get(user)?;
         Some(Arc::clone(user.merged.get_or_init(|| Arc::new(self.merged(user)))))
@@ -121,12 +122,11 @@ impl AuthView {
         self.user(user).is_some_and(|user| user.has_role(ROOT))
     }
 
-    /// What the caller may do with keys that says to be `user` since `auth_revision`. Everything
-    /// while auth is off.
+    /// Returns the key permissions of `user`, authenticated at `auth_revision`. Everything is
+    /// allowed while auth is disabled.
     ///
     /// # Errors
-    /// In etcd's order: nobody is named (then the revision is 0), something has changed since, or
-    /// the user is unknown.
+    /// In etcd's order: no user (the revision is 0), a stale auth revision, or an unknown user.
     pub fn authorize(&self, user: &str, auth_revision: u64) -> Result<Arc<Permissions>, AuthRejection> {
         if !self.enabled {
             return Ok(Arc::new(Permissions::everything()));
@@ -140,11 +140,11 @@ impl AuthView {
         self.permissions(user).ok_or(AuthRejection::PermissionDenied)
     }
 
-    /// Allows what only the role `root` may do. While auth is off everybody may. At any auth
-    /// revision, as with etcd: only what users may do with keys is bound to one.
+    /// Requires the role `root`, unless auth is disabled. As in etcd, the auth revision is not
+    /// checked: only key permissions depend on it.
     ///
     /// # Errors
-    /// Nobody is named, or somebody unknown, or without that role.
+    /// The user is empty, unknown, or lacks that role.
     pub fn must_be_root(&self, user: &str) -> Result<(), AuthRejection> {
         if !self.enabled {
             return Ok(());
@@ -158,7 +158,7 @@ impl AuthView {
 
     // ---- the state log
 
-    /// All of it, for an image; `None` if nothing was ever changed.
+    /// Returns the state for an image; `None` if it was never modified.
     pub(crate) fn image(&self) -> Option<state::Auth> {
         let role = |(name, permissions): (&Arc<str>, &Arc<[Permission]>)| state::Role {
             name: name.to_string(),
@@ -180,7 +180,7 @@ impl AuthView {
         view
     }
 
-    /// Takes in a change that the rules have let pass.
+    /// Applies a validated change.
     pub(crate) fn apply(&mut self, change: AuthChange) {
         self.revision = change.revision;
         match change.change {
@@ -193,7 +193,7 @@ impl AuthView {
         }
     }
 
-    /// What is kept is copied: `Bytes` of a message keep all of the entry or frame that it came in.
+    /// Copies the bytes: a decoded `Bytes` keeps its whole entry or frame alive.
     fn put_user(&mut self, mut user: state::User) {
         user.password_hash = Bytes::copy_from_slice(&user.password_hash);
         self.users.insert(user.name[..].into(), Arc::new(User { stored: user, merged: OnceLock::new() }));
@@ -209,7 +209,7 @@ impl AuthView {
         self.roles.insert(role.name.into(), role.permissions.into_iter().map(copied).collect());
     }
 
-    /// Its users lose it.
+    /// Removes a role, and revokes it from its users.
     fn remove_role(&mut self, name: &str) {
         for user in self.users_of(name) {
             user.stored.roles.retain(|role| role != name);

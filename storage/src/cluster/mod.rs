@@ -1,8 +1,8 @@
-//! The records of all members, the ids of removed members, the cluster version, and which one
-//! it is to sink to.
+//! Cluster membership state: member records, removed ids, the cluster version and the downgrade
+//! target.
 //!
-//! openraft's membership decides who votes. A log entry that changes it carries the change of the
-//! member record too, so the two agree.
+//! openraft's membership decides who votes. A log entry that changes it also carries the change of
+//! the member record, so the two agree.
 
 mod origin;
 
@@ -34,7 +34,7 @@ pub enum Changed {
 }
 
 impl Cluster {
-    /// Applies a membership change to the records. It refuses what etcd refuses.
+    /// Applies a membership change to the records. Rejects what etcd rejects.
     pub fn change(&mut self, change: &ChangeMember) -> Result<Vec<Changed>, Rejection> {
         match &change.change {
             None => Ok(Vec::new()),
@@ -94,8 +94,8 @@ impl Cluster {
     }
 
     /// Stores what a member publishes about itself: its name, client URLs, and protocol version.
-    /// The first data dir that it names is bound to the member for ever, so that a member whose
-    /// data was wiped is noticed.
+    /// The first data dir id is bound to the member permanently, so that a wiped data dir is
+    /// detected.
     pub fn publish(&mut self, publish: &PublishMember) -> Result<MemberRecord, Rejection> {
         let mut record = self.members.get(&publish.id).ok_or(Rejection::MemberNotFound)?.clone();
         if record.data_dir_id != 0 && record.data_dir_id != publish.data_dir_id {
@@ -110,7 +110,7 @@ impl Cluster {
     }
 
     /// Adds a record for a member that is in openraft's membership but has no record yet. These are
-    /// the founding members, from entry (0,0); they publish their names later.
+    /// the bootstrap members, from entry (0,0); they publish their names later.
     pub fn found(&mut self, id: u64, peer_urls: &[String], is_learner: bool) -> Option<MemberRecord> {
         if self.members.contains_key(&id) || self.removed.contains(&id) {
             return None;
@@ -136,19 +136,19 @@ impl Cluster {
     pub fn set_version(&mut self, version: String) {
         self.version = version;
     }
-    /// Sets the version to which the cluster is to be downgraded; empty ends that.
+    /// Sets the downgrade target version; empty ends the downgrade.
     pub fn set_downgrade(&mut self, target: String) {
         self.downgrade = Some(target);
     }
-    /// Sets what the history began with.
+    /// Sets the origin.
     pub fn set_origin(&mut self, origin: Origin) {
         self.origin = origin;
     }
-    /// What the history began with, if whoever began it has written it down.
+    /// The origin, if it was recorded.
     pub fn origin(&self) -> Origin {
         self.origin
     }
-    /// Sets the id of this incarnation, as an image has it.
+    /// Sets the incarnation id from an image.
     pub fn set_incarnation(&mut self, incarnation: u64) {
         self.incarnation = incarnation;
     }
@@ -158,13 +158,13 @@ impl Cluster {
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
-    /// Notes that the log can't be read with older peer protocols. Returns whether that is new.
+    /// Raises the minimum peer protocol needed to read the log. Returns whether it changed.
     pub fn raise_oldest_reader(&mut self, protocol: u32) -> bool {
         let is_new = protocol > self.oldest_reader;
         self.oldest_reader = self.oldest_reader.max(protocol);
         is_new
     }
-    /// The oldest peer protocol noted by [`Self::raise_oldest_reader`], or 0.
+    /// The minimum peer protocol set by [`Self::raise_oldest_reader`], or 0.
     pub fn oldest_reader(&self) -> u32 {
         self.oldest_reader
     }
@@ -184,8 +184,8 @@ impl Cluster {
     pub fn version(&self) -> &str {
         &self.version
     }
-    /// The version to which the cluster is to be downgraded: empty once that has ended, `None` if
-    /// it was never asked for.
+    /// The downgrade target version: empty once the downgrade has ended, `None` if none was ever
+    /// requested.
     pub fn downgrade(&self) -> Option<&str> {
         self.downgrade.as_deref()
     }

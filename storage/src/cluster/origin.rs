@@ -1,25 +1,25 @@
-//! What the history of a cluster began with.
+//! Origin: how a cluster incarnation began (bootstrapped, restored, or imported from etcd).
 //!
-//! It is known before the first entry, and so tells incarnations apart that have no id yet
+//! It is known before the first entry, and so distinguishes incarnations that have no id yet
 //! (`rusd_network::membership`).
 
 /// The log index at which imported states begin. Every revision counts as an entry, and an imported
 /// state may have millions of revisions but hardly any entries.
 pub const IMPORTS_BEGIN: u64 = 1 << 32;
 
-/// The origin of a state. All members of one history have the same, or can't tell.
+/// The origin of a state. All members of one incarnation have the same, or don't know it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin(u64);
 
 impl Origin {
-    /// There is no state yet. Such a member takes up whatever its cluster has.
+    /// There is no state yet. Such a member adopts its cluster's origin.
     pub const NONE: Self = Self(0);
-    /// Empty members founded the cluster.
+    /// The cluster was bootstrapped by empty members.
     pub const FOUNDED: Self = Self(1);
-    /// The state was taken over from an etcd that was in use, or restored by a release that didn't
-    /// write down from what.
+    /// The state was taken over from an etcd in use, or restored by a release that recorded no
+    /// fingerprint.
     pub const IMPORTED: Self = Self(2);
-    /// Numbers below this one are kept for origins with a meaning of their own.
+    /// Numbers below this one are reserved for special origins.
     const FIRST_SNAPSHOT: u64 = 16;
 
     /// The state was restored from a snapshot with this fingerprint.
@@ -27,18 +27,18 @@ impl Origin {
         Self(if fingerprint < Self::FIRST_SNAPSHOT { fingerprint + Self::FIRST_SNAPSHOT } else { fingerprint })
     }
 
-    /// The origin that this number stands for, as [`Self::number`] gave it.
+    /// The inverse of [`Self::number`].
     pub const fn from_number(number: u64) -> Self {
         Self(number)
     }
 
-    /// The number that stands for this origin in messages and on disk.
+    /// The encoding of this origin in messages and on disk.
     pub const fn number(self) -> u64 {
         self.0
     }
 
-    /// Whether a state is there that neither this cluster's log nor its founders have made. An
-    /// empty member that finds one must not found a cluster beside it.
+    /// Whether the state came from outside this cluster's log and bootstrap. An empty member that
+    /// sees such a peer must not bootstrap a second cluster.
     pub const fn is_imported(self) -> bool {
         self.0 >= Self::IMPORTED.0
     }

@@ -1,5 +1,5 @@
-//! Leases and the keys attached to them, without any notion of time: the leader decides which
-//! leases have expired, and revokes them through the log.
+//! The lessor: leases and their attached keys. It has no clock: the leader decides which leases
+//! have expired, and revokes them through the log.
 //!
 //! Attachments are not stored. They are rebuilt from the `lease` field of every live key.
 
@@ -24,8 +24,8 @@ pub struct Lessor {
 }
 
 impl Lessor {
-    /// Creates a lease, by the entry with the index `granted`. The proposer has chosen the id, and
-    /// has raised the TTL to its lower bound.
+    /// Creates a lease; `granted` is the index of the granting entry. The proposer has chosen the
+    /// id, and has raised the TTL to the minimum.
     pub fn grant(&mut self, id: i64, ttl_secs: i64, granted: u64) -> Result<Lease, Rejection> {
         if ttl_secs > TTL_SECS_MAX {
             return Err(Rejection::LeaseTtlTooLarge);
@@ -51,11 +51,12 @@ impl Lessor {
         self.leases.remove(&id).map(|held| held.keys)
     }
 
-    /// Stores the remaining time of a lease; 0 clears it. An unknown lease is ignored, as in etcd.
+    /// Stores a lease's remaining TTL; 0 clears it. An unknown lease is ignored, as in etcd.
     ///
-    /// If the lease was granted after the log index `granted`, the time belongs to an earlier lease
-    /// with its id. The full TTL is stored then. That shortens nothing, and makes every leader
-    /// clear the checkpoint before a renewal: members of older releases have stored the wrong time.
+    /// If the lease was granted after the log index `granted`, the checkpoint is for an earlier
+    /// lease with the same id, and the full TTL is stored instead. That shortens nothing, and makes
+    /// every leader clear the checkpoint before a renewal: members of older releases have stored
+    /// the wrong TTL.
     pub fn checkpoint(&mut self, id: i64, granted: u64, remaining_ttl_secs: i64) -> Option<Lease> {
         let held = self.leases.get_mut(&id)?;
         let is_stale = granted != 0 && held.lease.granted > granted;
@@ -87,7 +88,7 @@ impl Lessor {
         self.leases.get(&id).map(|held| &held.keys)
     }
 
-    /// Whether `look` says so of the keys of each lease.
+    /// Whether `predicate` holds for the keys of every lease.
     pub fn all_keys(&self, look: impl Fn(&BTreeSet<Bytes>) -> bool) -> bool {
         self.leases.values().all(|held| look(&held.keys))
     }

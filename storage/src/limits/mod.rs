@@ -1,14 +1,13 @@
-//! What somebody may use of the cluster: limits that an operator sets, so that nobody starves the
+//! Resource limits (quotas and rate limits) that an operator sets, so that no client starves the
 //! others.
 //!
-//! | kind | for | kept by |
+//! | kind | scope | enforced by |
 //! |---|---|---|
-//! | size | keys that begin alike | all members alike, as they apply entries (`apply/size.rs`) |
-//! | writes in a second | the same | each member for its own clients (`src/server/limits`) |
-//! | calls in flight | a user, or the address of a client | the same |
+//! | size | a key prefix | all members, at apply time (`apply/size.rs`) |
+//! | writes per second | a key prefix | each member for its own clients (`src/server/limits`) |
+//! | requests in flight | a user, or a client address | the same |
 //!
-//! All kinds are changed by one command of the log. As long as there are no limits, whoever asks
-//! pays for one relaxed load.
+//! One log command changes all kinds. Without any limits, a check costs one relaxed load.
 
 mod prefixes;
 
@@ -23,12 +22,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How many limits there may be. Each costs memory on every member, and a series of metrics.
+/// Maximum number of limits. Each costs memory on every member, and a metric series.
 pub const LIMITS_MAX: usize = 1000;
-/// How long a prefix, the name of a user, or an address may be.
+/// Maximum length of a prefix, user name or address.
 pub const NAME_BYTES_MAX: usize = 1024;
 
-/// All limits at one time.
+/// An immutable view of all limits.
 #[derive(Clone, Debug, Default)]
 pub struct LimitsView {
     all: BTreeMap<(i32, Bytes), u64>,
@@ -36,22 +35,22 @@ pub struct LimitsView {
 }
 
 impl LimitsView {
-    /// All of one kind, by name.
+    /// All limits of one kind, by name.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = (&Bytes, u64)> {
         self.all.iter().filter(move |((its, _), _)| *its == kind as i32).map(|((_, name), most)| (name, *most))
     }
 
-    /// How many bytes keys may hold that begin with some prefixes.
+    /// The size limits in bytes, by prefix.
     pub(crate) fn sizes(&self) -> &Prefixes<u64> {
         &self.sizes
     }
 
-    /// All of them, for an image.
+    /// All limits, for an image.
     pub(crate) fn all(&self) -> Vec<Limit> {
         self.all.iter().map(|((kind, name), most)| Limit { kind: *kind, name: name.clone(), most: *most }).collect()
     }
 
-    /// Whether a change may be made.
+    /// Validates a change.
     fn check(&self, change: &ChangeLimits) -> Result<(), LimitRejection> {
         let is_there = |limit: &Limit| self.all.contains_key(&(limit.kind, limit.name.clone()));
         if !change.removed.is_empty() && !change.removed.iter().any(is_there) {
@@ -65,8 +64,8 @@ impl LimitsView {
         if after.all.len() > LIMITS_MAX.max(self.all.len()) { Err(LimitRejection::TooMany) } else { Ok(()) }
     }
 
-    /// Takes in a change that may be made. Names are copied: `Bytes` of a message keep all of the
-    /// entry or frame that it came in.
+    /// Applies a validated change. Names are copied: a decoded `Bytes` keeps its whole entry or
+    /// frame alive.
     pub(crate) fn take(&mut self, change: &ChangeLimits) {
         for limit in &change.removed {
             self.all.remove(&(limit.kind, limit.name.clone()));
@@ -76,11 +75,11 @@ impl LimitsView {
     }
 }
 
-/// The limits that hold now. They outlive a snapshot install, which puts others into them.
+/// The current limits. This survives a snapshot install, which replaces its content.
 #[derive(Debug)]
 pub struct Limits {
     view: RwLock<Arc<LimitsView>>,
-    /// How often they have changed; only grows.
+    /// Number of changes; monotonic.
     changes: AtomicU64,
     edition: AtomicU64,
 }
@@ -92,17 +91,17 @@ impl Limits {
         limits
     }
 
-    /// All of them as they are now.
+    /// Returns a view of the current limits.
     pub fn view(&self) -> Arc<LimitsView> {
         Arc::clone(&self.view.read())
     }
 
-    /// 0 while there are none, and else another number after each change.
+    /// 0 while there are no limits; otherwise a number that differs after each change.
     pub fn edition(&self) -> u64 {
         self.edition.load(Ordering::Relaxed)
     }
 
-    /// Changes them. Apply thread only.
+    /// Validates and applies a change. Apply thread only.
     pub(crate) fn change(&self, change: &ChangeLimits) -> Result<(), LimitRejection> {
         let mut view = LimitsView::clone(&self.view());
         view.check(change)?;
@@ -111,7 +110,7 @@ impl Limits {
         Ok(())
     }
 
-    /// Puts others in their place.
+    /// Replaces all limits.
     pub(crate) fn replace(&self, view: &Arc<LimitsView>) {
         let mut current = self.view.write();
         *current = Arc::clone(view);
@@ -140,7 +139,7 @@ mod tests {
         assert_eq!(limits.change(&set(many)), Ok(()));
         let edition = limits.edition();
         assert_eq!(limits.change(&set(vec![limit(Kind::Writes, "/1/", 1)])), Err(LimitRejection::TooMany));
-        assert_eq!(limits.change(&set(vec![limit(Kind::Size, "/1/", 2)])), Ok(()), "it takes the place of another");
+        assert_eq!(limits.change(&set(vec![limit(Kind::Size, "/1/", 2)])), Ok(()), "it replaces an existing limit");
         assert_ne!(limits.edition(), edition);
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         assert_eq!(limits.change(&set(vec![limit(Kind::User, &long, 2)])), Err(LimitRejection::NameTooLong));
