@@ -131,7 +131,7 @@ fn watches(page: &mut Page, sources: &Sources<'_>) {
     page.gauge("etcd_debugging_mvcc_slow_watcher_total", "Total number of unsynced slow watchers.", counts.lagging as f64);
     page.gauge("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.", counts.pending_events as f64);
     page.counter("etcd_debugging_mvcc_events_total", "Total number of events sent by this member.", &sources.hub.sent);
-    let (help, delays) = ("Time from the publication of an event until the stream of its watch takes it.", &sources.hub.delays);
+    let (help, delays) = ("Latency from the publication of an event until its watch stream takes it.", &sources.hub.delays);
     let mut family = page.histograms("rusd_watch_delay_seconds", help);
     family.add(&[("watch", "kept_up")], &delays.kept_up.observed());
     family.add(&[("watch", "caught_up")], &delays.caught_up.observed());

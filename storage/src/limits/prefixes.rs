@@ -1,16 +1,16 @@
-//! Finds out with which of some prefixes a key begins, however many there are.
+//! Prefix matching: finds all configured prefixes of a key with one binary search.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Prefixes of keys, each with something that belongs to it. Some may begin with others.
+/// A map from key prefixes to values. Prefixes may be nested.
 #[derive(Clone, Debug)]
 pub struct Prefixes<T>(Vec<Place<T>>);
 
 #[derive(Clone, Debug)]
 struct Place<T> {
     prefix: Bytes,
-    /// The longest other one with which this one begins.
+    /// Index of the longest other prefix that this one starts with.
     outer: Option<usize>,
     its: T,
 }
@@ -22,11 +22,11 @@ impl<T> Default for Prefixes<T> {
 }
 
 impl<T> FromIterator<(Bytes, T)> for Prefixes<T> {
-    /// The last one of equal prefixes counts.
+    /// Of equal prefixes the last one wins.
     fn from_iter<I: IntoIterator<Item = (Bytes, T)>>(all: I) -> Self {
         let mut places: Vec<Place<T>> = Vec::new();
         for (prefix, its) in all.into_iter().collect::<BTreeMap<_, _>>() {
-            // Whoever begins with a prefix follows it at once in the order of names.
+            // In sorted order, a prefix is directly followed by its extensions.
             let mut outer = places.len().checked_sub(1);
             while let Some(at) = outer.filter(|at| !prefix.starts_with(&places[*at].prefix)) {
                 outer = places[at].outer;
@@ -43,18 +43,18 @@ impl<T> Prefixes<T> {
         self.0.is_empty()
     }
 
-    /// The places of all with which a key begins, the longest first.
+    /// Returns the indexes of all prefixes of `key`, longest first.
     ///
-    /// The last one that isn't greater than the key begins with all of them, or is the longest:
-    /// what stands between a prefix and a key that begins with it begins with it, too.
+    /// They are all in the parent chain of the last entry that is not greater than the key:
+    /// anything that sorts between a prefix and a key with that prefix has the prefix, too.
     pub fn of(&self, key: &[u8]) -> impl Iterator<Item = usize> {
         let upto = self.0.partition_point(|place| place.prefix[..] <= *key);
         let chain = std::iter::successors(upto.checked_sub(1), move |at| self.0[*at].outer);
         chain.filter(move |at| key.starts_with(&self.0[*at].prefix))
     }
 
-    /// The places of all that share a key with the range from `start` to `end`, with etcd's
-    /// conventions for `end`.
+    /// Returns the indexes of all prefixes that overlap the range from `start` to `end`, with
+    /// etcd's conventions for `end`.
     pub fn meeting(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = usize> {
         let from = self.0.partition_point(|place| place.prefix[..] <= *start);
         let upto = match end {
@@ -65,12 +65,12 @@ impl<T> Prefixes<T> {
         self.of(start).chain(from..upto)
     }
 
-    /// The prefix at a place, and what belongs to it.
+    /// Returns the prefix and value at an index.
     pub fn at(&self, place: usize) -> (&Bytes, &T) {
         (&self.0[place].prefix, &self.0[place].its)
     }
 
-    /// All in the order of their names.
+    /// Iterates in prefix order.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &T)> {
         self.0.iter().map(|place| (&place.prefix, &place.its))
     }
@@ -92,7 +92,7 @@ mod tests {
             let named = |places: Vec<usize>| places.into_iter().map(|place| prefixes.at(place).0.to_vec()).collect::<Vec<_>>();
             let expected: Vec<_> = names.iter().rev().filter(|name| key.starts_with(name)).cloned().collect();
             prop_assert_eq!(named(prefixes.of(&key).collect()), expected);
-            // A prefix ends where the next greater name begins that doesn't begin with it.
+            // A prefix's range ends at the first greater key without that prefix.
             let reaches = |name: &[u8]| match &end[..] {
                 [] => key.starts_with(name),
                 [0] => name > &key[..] || key.starts_with(name),

@@ -1,6 +1,6 @@
-//! Tests of the store at a size where it reads, caches and evicts in pieces: thousands of keys are
-//! written in random order, so that neighbouring keys lie in frames far apart. The tests count how
-//! many frames are read, and measure no time.
+//! Scale tests: the store is large enough to read, cache and evict in batches. Thousands of keys
+//! are written in random order, so that adjacent keys are in distant frames. The tests count frame
+//! reads, not time.
 
 use super::*;
 use crate::command::{DeleteRange, Put, Range, SortOrder, SortTarget};
@@ -41,8 +41,8 @@ struct Bench {
 }
 
 impl Bench {
-    /// A store after this many rounds of puts to all keys. As after a start, only as many values
-    /// are in memory as the budget allows.
+    /// A store after this many rounds of puts to all keys. As after a restart, only as many values
+    /// are cached as the budget allows.
     fn filled(memory: u64, rounds: usize) -> Self {
         let mut bench = Self::new(memory);
         for round in 0..rounds {
@@ -80,7 +80,7 @@ impl Bench {
     }
 }
 
-/// All keys with the values of a round.
+/// Checks that the keys have the values of a round.
 fn check(kvs: &[KeyValue], from: usize, round: usize) {
     for (number, kv) in (from..).zip(kvs) {
         assert_eq!((&kv.key[..], &kv.value), (key(number).as_bytes(), &value(number, round)));
@@ -126,11 +126,11 @@ fn a_listing_reads_each_frame_once_for_a_large_piece() {
             assert!(kvs.iter().map(|kv| kv.value.len()).sum::<usize>() < 51_000);
         }
         assert_eq!(from, KEYS);
-        // Old values must also be read to be measured, in two parts.
+        // Old values must also be read to be measured, in two batches.
         let (reads, parts) = (bench.frames.reads(), if round == 0 { pieces + 2 } else { pieces });
         assert!(reads <= (frames / 2 + 1) * parts, "{reads} reads of {frames} frames in {parts} parts");
     }
-    assert_eq!(bench.store.held.load(Ordering::Relaxed), 0);
+    assert_eq!(bench.store.reserved_bytes.load(Ordering::Relaxed), 0);
 }
 
 /// Reads in pages as Kubernetes does: each page is a request of its own, at the revision of
@@ -168,8 +168,8 @@ fn what_is_read_keeps_no_frames() {
     assert!(records.iter().all(|record| !bench.frames.hold(&record.kv.value)));
 }
 
-/// The thread that applies entries reads nothing from disk. The previous values are read later, and
-/// are those of that moment, whatever was written since.
+/// The apply thread reads nothing from disk. Previous values are read later, as of the time of the
+/// write.
 #[test]
 fn what_was_there_before_a_write_is_read_later() {
     let mut bench = Bench::filled(LITTLE, 1);
@@ -217,8 +217,8 @@ fn the_last_of_many_is_read_alone() {
     }
 }
 
-/// Values that were only written leave memory, and those that readers asked for stay. A read of
-/// everything, for which there is no room, evicts nothing.
+/// Values that were only written are evicted, and those that were read stay cached. A full scan
+/// that doesn't fit evicts nothing.
 #[test]
 fn what_is_asked_for_stays_in_memory() {
     let bench = Bench::filled(6 << 20, 1);
@@ -226,13 +226,13 @@ fn what_is_asked_for_stays_in_memory() {
     let part = Range { range_end: key(5000).into(), ..all() };
     assert_eq!(bench.store.range(&part).expect("readable").kvs.len(), 5000);
     assert!(bench.frames.reads() > 0);
-    assert_eq!(bench.store.held.load(Ordering::Relaxed), 0, "what it has reserved meanwhile is given back");
+    assert_eq!(bench.store.reserved_bytes.load(Ordering::Relaxed), 0, "its reservation is released");
     let resident = bench.store.resident_bytes();
     assert!(resident > 5000 * VALUE_BYTES as u64);
     assert_eq!(bench.store.range(&part).expect("readable").kvs.len(), 5000);
     assert_eq!(bench.frames.reads(), 0, "it is in memory");
     assert_eq!(bench.store.range(&all()).expect("readable").kvs.len(), KEYS);
-    assert_eq!(bench.store.resident_bytes(), resident, "what there is no room for is not kept");
+    assert_eq!(bench.store.resident_bytes(), resident, "a read that doesn't fit is not cached");
 }
 
 /// With a small budget a batch of values ends by its bytes, with a large one by their number.
@@ -248,7 +248,7 @@ fn a_listing_that_fits_admits_its_values_batch_by_batch() {
             assert_eq!(kvs.len(), KEYS);
             let (reads, frames) = (bench.frames.reads(), bench.frame_count());
             assert!(if is_first { (1..=frames).contains(&reads) } else { reads == 0 }, "{reads} reads of {frames} frames");
-            assert_eq!(bench.store.held.load(Ordering::Relaxed), 0);
+            assert_eq!(bench.store.reserved_bytes.load(Ordering::Relaxed), 0);
         }
         assert_eq!(bench.store.resident_bytes(), (0..KEYS).map(|number| value(number, 0).len() as u64).sum::<u64>());
     }
@@ -261,7 +261,7 @@ fn a_read_that_fails_among_admissions_is_told_and_leaves_nothing_wrong() {
     bench.frames.fail_after(bench.frame_count() / 2);
     let failed = bench.store.listing(&all(), &mut |_| {}).expect("the index alone is read").next(50_000);
     assert!(matches!(failed, Err(ReadError::Storage(_))), "{failed:?}");
-    assert_eq!(bench.store.held.load(Ordering::Relaxed), 0);
+    assert_eq!(bench.store.reserved_bytes.load(Ordering::Relaxed), 0);
     let whole: u64 = (0..KEYS).map(|number| value(number, 0).len() as u64).sum();
     assert!((before + 1..whole).contains(&bench.store.resident_bytes()), "it failed in the middle");
     let kvs = bench.store.range(&all()).expect("readable again").kvs;
@@ -282,8 +282,8 @@ fn no_more_is_in_use_than_there_is_while_the_store_grows() {
     assert!(log.sizes().live > (KEYS * VALUE_BYTES) as u64);
 }
 
-/// The changes of a key are put in order once, at the end. Frames may be shown newest first, and
-/// each may hold changes of the same key.
+/// A key's changes are sorted once, at the end. Frames may be replayed newest first, and each may
+/// hold changes of the same key.
 #[test]
 fn a_key_with_very_many_changes_is_put_together_at_once() {
     let changes = 600_000i64;
@@ -310,7 +310,7 @@ fn a_key_with_very_many_changes_is_put_together_at_once() {
     assert!(entry.knows(Revision::new(changes, 0)) && !entry.knows(Revision::new(changes - 1, 0)));
 }
 
-/// A start at this size finds the same keys and values as before.
+/// A restart at this size recovers the same keys and values.
 #[test]
 fn all_is_there_after_a_start() {
     let bench = Bench::filled(1 << 30, 2);
@@ -329,7 +329,8 @@ fn all_is_there_after_a_start() {
     }
 }
 
-/// Looks through all of a search, and returns the keys whose values hold `part`, by their places.
+/// Runs a search to its end, and returns the keys whose values contain `part`, with their
+/// positions.
 fn seek(search: &mut Search, part: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut see = |sight: &Sight<'_>| {
@@ -353,7 +354,7 @@ fn a_search_reads_each_frame_once_and_keeps_nothing() {
     let mut now = bench.store.search(&all()).expect("readable");
     let mut then = bench.store.search(&Range { revision: 1 + KEYS as i64, ..all() }).expect("readable");
     assert_eq!((now.revision(), then.revision()), (1 + 2 * KEYS as i64, 1 + KEYS as i64));
-    // What is written, deleted and compacted meanwhile changes nothing.
+    // Concurrent writes, deletes and compactions don't affect the search.
     bench.put(&key(7), "in round 3".into());
     let delete = DeleteRange { key: key(17).into(), ..DeleteRange::default() };
     assert_eq!(bench.write(|txn| txn.delete_range(&delete).expect("storage").count), 1);

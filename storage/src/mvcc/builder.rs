@@ -1,4 +1,4 @@
-//! Builds the store at a start, from records in any order.
+//! Index bulk load: builds the store at startup from records in any order.
 
 use super::Store;
 use super::entry::{Entry, Older, Pruned};
@@ -14,24 +14,23 @@ use std::sync::Arc;
 /// How many keys are pruned at a time.
 const CHUNK_KEYS: usize = 1000;
 
-/// How many changes, and how many bytes of keys and values, are gathered before they go into the
-/// tree in key order. Each way down the tree waits for memory a dozen times, and neighbouring keys
-/// share that wait.
+/// Batch limits, in changes and in bytes of keys and values. Batches are inserted in key order:
+/// each tree descent costs a dozen CPU cache misses, which adjacent keys share.
 const GATHERED: usize = if cfg!(test) { 20 } else { 128 << 10 };
 const GATHERED_BYTES: usize = 32 << 20;
-/// With each new change this many of the previously gathered ones go into the tree. If all went at
-/// once, the threads that read the next frames would have to wait.
+/// Number of changes of the previous batch that are inserted per added change. Inserting all at
+/// once would stall the threads that read the next frames.
 const SETTLED_MEANWHILE: usize = 2;
 
 /// Collects records in any order while the store is opened.
 pub struct Builder {
     tree: Tree,
-    /// Changes that were gathered and are not sorted yet.
+    /// The current batch, unsorted.
     gathered: Vec<Headed>,
-    /// The previously gathered changes, in key order, on their way into the tree.
+    /// The rest of the previous batch, in key order, still to be inserted.
     settling: std::vec::IntoIter<Headed>,
     gathered_bytes: usize,
-    /// The values in memory, whether in the tree or only gathered.
+    /// The cached values, in the tree or in a batch.
     resident: Resident,
     budget: Budget,
     last: i64,
@@ -39,7 +38,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// A builder without records; `memory_bytes` is the budget for values in memory.
+    /// Creates an empty builder; `memory_bytes` is the value cache budget.
     pub fn new(memory_bytes: u64) -> Self {
         Self {
             tree: Tree::default(),
@@ -53,7 +52,7 @@ impl Builder {
         }
     }
 
-    /// Takes one record, and keeps no part of the frame it comes from. A record may come twice.
+    /// Adds a record, without keeping its frame alive. Duplicates are allowed.
     pub fn add(&mut self, record: &Record) {
         let kv = &record.kv;
         self.last = self.last.max(record.revision.main);
@@ -68,7 +67,7 @@ impl Builder {
         }
     }
 
-    /// Sorts the gathered changes, which are then on their way into the tree.
+    /// Sorts the current batch and queues it for insertion.
     fn sort(&mut self) {
         self.settle(usize::MAX);
         let mut gathered = std::mem::replace(&mut self.gathered, Vec::with_capacity(GATHERED));
@@ -77,7 +76,7 @@ impl Builder {
         self.settling = gathered.into_iter();
     }
 
-    /// Puts up to `count` of the sorted changes into the tree.
+    /// Inserts up to `count` sorted changes into the tree.
     fn settle(&mut self, count: usize) {
         for (_, item) in self.settling.by_ref().take(count) {
             let hidden = self.tree.upsert(item.key(), |entry| match entry {
@@ -93,7 +92,7 @@ impl Builder {
         self.leased
     }
 
-    /// Prunes what `compact_revision` hides, and tells `log` which records are dead. The store's
+    /// Prunes what `compact_revision` hides, and reports the dead records to `log`. The store's
     /// revision is the highest of the last record, the compact revision, and 1. `compact_revision`
     /// is -1 if the store was never compacted.
     pub fn finish(mut self, log: Arc<StateLog>, compact_revision: i64) -> Store {

@@ -1,20 +1,20 @@
-//! The store checks itself in small steps: it compares the index of keys with the records on disk.
+//! Background scrubbing (the self-check): incrementally verifies the key index against the records
+//! on disk.
 //!
-//! | what is checked | what is found out |
+//! | checked | invariant |
 //! |---|---|
-//! | a leaf of the index (`tree/self_check.rs`) | whether each key is found, and counted right |
-//! | a frame on disk | whether it can be read, and the index knows its live records |
-//! | the counts | whether the index has as many changes as there are live records |
-//! | the table of frames (`statelog/frame_table/self_check.rs`) | whether each frame is found |
+//! | an index leaf (`tree/self_check.rs`) | each key can be found, and the counts are right |
+//! | a frame on disk | it is readable, and its live records are indexed |
+//! | the totals | the index has as many changes as there are live records |
+//! | the frame table (`statelog/frame_table/self_check.rs`) | each frame can be found |
 //!
-//! Index and frames must also agree on the newest change of a key.
+//! The index and the frames must also agree on each key's newest change.
 //!
-//! If all of this holds, no key is lost and none is made up: the index knows every live record, and
-//! it has no more changes than there are live records.
+//! Together these prove that no key is lost or invented: every live record is indexed, and the
+//! index has no more changes than there are live records.
 //!
-//! Only compaction makes the index forget a change or a frame lose its records, and no
-//! compaction runs during a step; writes only add. So whatever a step finds is a real fault, and
-//! needs no second look.
+//! Only compaction removes changes from the index or records from frames, and it is paused during a
+//! step; writes only add. So a mismatch is a real fault, and needs no recheck.
 
 #[cfg(test)]
 mod tests;
@@ -24,22 +24,21 @@ use super::entry::Entry;
 use crate::error::StorageError;
 use crate::types::Record;
 
-/// How many leaves are checked per step, each under a lock hold of its own.
+/// Leaves checked per step. The lock is released between them.
 const LEAVES: usize = 16;
-/// How many records are looked up in the index per lock hold.
+/// Records looked up per index lock acquisition.
 const RECORDS: usize = 64;
 
-/// How far the store is with checking itself.
+/// The progress of a self-check pass.
 #[derive(Debug, Default)]
 pub struct Check {
     /// The key at which the next leaf is looked up.
     leaf: Vec<u8>,
-    /// Whether every leaf was checked since the pass began. While frames are left to check, the
-    /// leaves are checked again, which costs little.
+    /// Whether every leaf was checked in this pass. While frames remain, the leaves are rechecked,
+    /// which is cheap.
     leaves: bool,
-    /// Two log indexes: where the next frame to check is looked up, and where the last frame began
-    /// when the pass began. Frames that are written meanwhile are left to the next pass, for
-    /// otherwise a pass might never end.
+    /// Two log indexes: that of the next frame to check, and that of the last frame at the start of
+    /// the pass. Newer frames are left to the next pass, so that a pass always terminates.
     frames: Option<(u64, u64)>,
 }
 
@@ -48,17 +47,16 @@ fn contradiction(what: String) -> StorageError {
 }
 
 impl Store {
-    /// Does one step, which takes a fraction of a millisecond and one read of the disk. Returns
-    /// true when it has completed a pass over everything. A store that was replaced by a snapshot
-    /// has nothing to check.
+    /// Runs one step, which takes a fraction of a millisecond and one disk read. Returns true when
+    /// a full pass is complete. A store replaced by a snapshot has nothing to check.
     ///
     /// # Errors
-    /// The store is damaged or contradicts itself, so it must not go on serving.
+    /// The store is corrupt or inconsistent, and must stop serving.
     pub fn check_step(&self, check: &mut Check) -> Result<bool, StorageError> {
         let round = self.work.lock().round.clone();
         let _compaction_rests = round.lock();
         let found = if self.log.retired() { Ok(false) } else { self.check(check) };
-        // When a snapshot replaces the state, the frames of this one disappear, which is no fault.
+        // A snapshot install removes this store's frames, which is not a fault.
         found.or_else(|error| if self.log.retired() { Ok(false) } else { Err(error) })
     }
 
@@ -80,7 +78,7 @@ impl Store {
         // The counts can't be compared while an entry is being applied; the next step tries again.
         let Some((alive, known)) = self.log.count_alive(known).map_err(contradiction)? else { return Ok(false) };
         if alive != known {
-            return Err(contradiction(format!("{alive} records are alive, the index knows {known} changes")));
+            return Err(contradiction(format!("{alive} live records on disk, but {known} changes in the index")));
         }
         *check = Check::default();
         self.log.measures().checks.passed();
@@ -98,7 +96,7 @@ impl Store {
         Ok(leaf.next.is_some())
     }
 
-    /// Checks the first frame at or after a log index, and returns the index to go on from.
+    /// Checks the first frame at or after a log index, and returns the index to continue from.
     fn look_at_frame(&self, from: u64) -> Result<u64, StorageError> {
         let Some((info, records)) = self.log.frame_from(from)? else { return Ok(u64::MAX) };
         let mut unknown = 0;
@@ -110,7 +108,7 @@ impl Store {
                     Some(entry) if describes(entry, record) => {}
                     Some(_) => {
                         let revision = record.revision;
-                        return Err(contradiction(format!("the key changed at {}.{} is another one on disk", revision.main, revision.sub)));
+                        return Err(contradiction(format!("the index entry for revision {}.{} differs from the record on disk", revision.main, revision.sub)));
                     }
                 }
             }
@@ -121,7 +119,7 @@ impl Store {
         }
         let (first, last) = (info.span.first_revision, info.span.last_revision);
         let what = format!(
-            "of {} records from revision {first} to {last} the index doesn't know {unknown}, dead are {}",
+            "of {} records from revision {first} to {last}, {unknown} are not indexed, but {} are counted as dead",
             records.len(),
             info.dead
         );
@@ -129,15 +127,15 @@ impl Store {
     }
 }
 
-/// Whether the index says the same as the disk about the newest change of a key. Of older changes
-/// the index only knows the revision.
+/// Whether the index entry matches the record on disk. Only a key's newest change can be compared:
+/// of older ones the index has just the revision.
 fn describes(entry: &Entry, record: &Record) -> bool {
     let (item, kv) = (&entry.item, &record.kv);
     let meta = item.meta();
     if meta.revision != record.revision {
         return true;
     }
-    // If the value is in memory, the item ends with it.
+    // A cached value is the item's suffix.
     let value = item.value_len() == kv.value.len() && (item.resident().is_none() || item.as_ref().ends_with(&kv.value));
     let same = (meta.create_revision, meta.version, meta.lease) == (kv.create_revision, kv.version, kv.lease);
     value && same && item.tombstone() == record.tombstone

@@ -1,6 +1,6 @@
-//! Compaction takes effect at once (logically), and is done on memory and disk in paced steps
-//! (physically). A physical round first hashes the history, then prunes the index, makes sure that
-//! the changes that killed records are on their way to disk, and finally sweeps the frames.
+//! MVCC compaction. Logical compaction takes effect at once; physical compaction frees memory and
+//! disk in throttled steps. A physical round hashes the history, prunes the index, flushes the
+//! changes that superseded records, and finally garbage-collects the frames.
 
 use super::Store;
 use super::entry::{Older, Pruned};
@@ -13,12 +13,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// How many keys a pruning step looks at, unless the caller says it, and how many bytes of prunable
-/// keys it collects; a key may be as long as a request.
+/// Default number of keys that a prune step scans, and the bytes of prunable keys that it collects;
+/// a key may be as long as a request.
 const PRUNE_KEYS: usize = 1000;
 const PRUNE_BYTES: usize = 1 << 20;
-/// How many changes a step drops at most for each key that it may look at, because one key
-/// may have millions.
+/// Maximum changes dropped per key of a step's budget, because one key may have millions.
 const PRUNE_CHANGES: usize = 10;
 
 /// The pinned compact revisions, with the number of pins on each.
@@ -41,7 +40,8 @@ enum Phase {
     Sweep,
 }
 
-/// The physical compaction. One background thread works on `round`; `compact` only adds to `queue`.
+/// The physical compaction state. One background thread works on `round`; `compact` only adds to
+/// `queue`.
 pub(super) struct Work {
     queue: VecDeque<Pending>,
     pub(super) round: Arc<Mutex<Round>>,
@@ -49,19 +49,18 @@ pub(super) struct Work {
 
 pub(super) struct Round {
     phase: Phase,
-    /// The compact revision up to which this round compacts; -1 if it only sweeps what
-    /// leases have left.
+    /// The compact revision of this round; -1 if it only collects obsolete lease deltas.
     target: i64,
-    /// Compactions that this round does together. Each is hashed before anything is pruned, so that
-    /// its hash is the same on all members, however far they are with their physical compaction.
+    /// The compactions merged into this round. Each is hashed before anything is pruned, so that
+    /// its hash is the same on all members regardless of their progress.
     hashes: VecDeque<Pending>,
-    /// Runs since the round began; `None` for a sweep of what an earlier process has left.
+    /// Times the round; `None` for the GC of an earlier process's leftovers.
     watch: Option<Stopwatch>,
 }
 
 impl Work {
-    /// The work after a start. The index is pruned up to `compact_revision` already, and the first
-    /// round sweeps the dead frames.
+    /// The state after startup. The index is already pruned up to `compact_revision`, and the first
+    /// round collects the dead frames.
     pub(super) fn new(compact_revision: i64) -> Self {
         let phase = if compact_revision < 0 { Phase::Idle } else { Phase::Settle };
         let round = Round { phase, target: compact_revision, hashes: VecDeque::new(), watch: None };
@@ -76,8 +75,8 @@ impl Work {
 
 impl Store {
     /// Compacts logically; the caller writes the delta to the state log. As in etcd, a revision at
-    /// or below the compact revision is refused as `Compacted`, and one above the current revision
-    /// as `FutureRevision`.
+    /// or below the compact revision fails with `Compacted`, and one above the current revision
+    /// with `FutureRevision`.
     pub fn compact(&self, revision: i64) -> Result<(), Rejection> {
         let before = self.compact_revision();
         if revision <= before {
@@ -93,14 +92,14 @@ impl Store {
         Ok(())
     }
 
-    /// Does one step of physical compaction, like [`Self::compact_some`], of the usual size.
+    /// Runs [`Self::compact_some`] with the default step size.
     pub fn compact_step(&self) -> Result<bool, StorageError> {
         self.compact_some(PRUNE_KEYS)
     }
 
-    /// Does one paced step of physical compaction, first on the index and then on the frames.
-    /// Returns false when everything is done. Called by a background thread. On the index, where
-    /// writers wait for it, a step looks at no more than `keys` keys.
+    /// Runs one step of physical compaction, first on the index and then on the frames. Returns
+    /// false when everything is done. Called by a background thread. An index step blocks writers,
+    /// so it scans at most `keys` keys.
     pub fn compact_some(&self, keys: usize) -> Result<bool, StorageError> {
         let round = self.work.lock().round.clone();
         let mut round = round.lock();
@@ -124,8 +123,8 @@ impl Store {
                         (round.target, round.watch) = (revision, Some(step));
                         Phase::NextHash
                     }
-                    // There is nothing to prune, but void deltas of leases may justify a
-                    // sweep of their own.
+                    // Nothing to prune, but obsolete lease deltas may justify a GC pass of their
+                    // own.
                     None if self.log.wants_sweep() => {
                         round.target = -1;
                         Phase::Settle
@@ -156,7 +155,7 @@ impl Store {
                 compactions.done(watch);
             }
         }
-        // A sweep that somebody wants while one is under way comes after it.
+        // A GC pass requested during another runs after it.
         Ok(!matches!(round.phase, Phase::Idle) || !self.work.lock().queue.is_empty() || self.log.wants_thorough_sweep())
     }
 
@@ -167,14 +166,14 @@ impl Store {
         Ok(Phase::Idle)
     }
 
-    /// Takes the logical compactions that neither a pin nor the watch hub holds back. If there are
-    /// more than hashes are remembered, only the newest ones are done; they include the older ones.
+    /// Dequeues the logical compactions that neither a pin nor the watch dispatcher holds back. If
+    /// there are more than the hash cache holds, only the newest run; they subsume the older ones.
     fn next_targets(&self) -> VecDeque<Pending> {
         let mut work = self.work.lock();
         let pins = self.pins.lock();
         let pinned = pins.first_key_value().map_or(i64::MAX, |(compact_revision, _)| *compact_revision);
-        // A compaction also erases changes of its own revision, those that the same entry has
-        // changed again. So it must stay below the hub's next revision.
+        // A compaction also removes changes of its own revision that the same entry overwrote. So
+        // it must stay below the dispatcher's next revision.
         let limit = pinned.min(self.retained.wanted() - 1);
         let ready = work.queue.partition_point(|pending| pending.revision <= limit);
         let mut targets: VecDeque<Pending> = work.queue.drain(..ready).collect();
@@ -194,7 +193,7 @@ impl Store {
         Ok(Phase::NextHash)
     }
 
-    /// Prunes some keys from `from` on, and returns the key to go on from.
+    /// Prunes some keys from `from` on, and returns the key to continue from.
     fn prune(&self, from: &[u8], target: i64, looks: usize) -> Option<Vec<u8>> {
         let changes = if cfg!(test) { 3 } else { looks.saturating_mul(PRUNE_CHANGES) };
         let (mut keys, mut bytes): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
@@ -226,8 +225,7 @@ impl Store {
                     Some(Pruned::Done) | None => {}
                 }
             }
-            // If this count were wrong, the store would find that by checking
-            // itself, and report it.
+            // A wrong count would be reported by the self-check.
             index.changes = index.changes.wrapping_sub(dead.len());
         }
         self.log.measures().compactions.keys.add(dead.len() as u64);
@@ -235,7 +233,7 @@ impl Store {
         last
     }
 
-    /// Whether a record must stay on disk. The sweep of the frames asks this.
+    /// Whether a record must stay on disk. Called by the frame GC.
     pub fn alive(&self, record: &Record) -> bool {
         self.index.read().tree.get(&record.kv.key).is_some_and(|entry| entry.knows(record.revision))
     }
@@ -254,7 +252,7 @@ impl Store {
     }
 }
 
-/// While this lives, it holds physical compaction back.
+/// A history pin: holds back physical compaction until it is dropped.
 #[derive(Debug)]
 pub struct Pin {
     pins: Arc<Mutex<Pins>>,

@@ -1,4 +1,4 @@
-//! What the index knows of one key: an entry of 24 bytes in its leaf, and one allocated item.
+//! The index entry of one key (etcd's `keyIndex`): 24 bytes in its leaf, plus one allocated item.
 
 use super::item::Item;
 use super::sum::Sum;
@@ -6,17 +6,17 @@ use crate::types::{Revision, SUB_MAX};
 use std::collections::VecDeque;
 use std::ops::Deref;
 
-/// A change of a key, in 16 bytes. The index keeps older changes in this form.
+/// A reference to one change of a key, in 16 bytes. The index keeps older changes in this form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Older {
     main: i64,
-    /// Holds, from the highest bit down: the sub revision, the length of the value, and whether the
-    /// key was deleted.
+    /// Packed, from the highest bit down: the sub revision, the value length, and the tombstone
+    /// flag.
     rest: u64,
 }
 
-/// Bits for the length of a value, which is enough because a log entry is shorter than 128 MiB. The
-/// other 36 bits count the changes of one entry.
+/// Bits for the value length; enough because a log entry is shorter than 128 MiB. The other 36 bits
+/// hold the sub revision.
 const LENGTH_BITS: u32 = 27;
 const LENGTH_MAX: usize = (1 << LENGTH_BITS) - 1;
 const _: () = assert!(SUB_MAX.leading_zeros() == LENGTH_BITS + 1, "sub revision, length and kind fill 64 bits");
@@ -54,17 +54,17 @@ impl Older {
 pub struct Entry {
     /// The newest change.
     pub item: Item,
-    /// The changes before the newest one, in 8 bytes for a key that has none.
+    /// The earlier changes; takes 8 bytes if there are none.
     older: Option<Box<Past>>,
 }
 
-/// The changes of a key before the newest one, in ascending order; while the store is built, in any
-/// order. A deque, because compaction removes changes from the front, and a key may have millions.
+/// A key's earlier changes in ascending order (unsorted during the bulk load). A deque, because
+/// compaction removes from the front, and a key may have millions.
 #[derive(Clone, Debug, Default)]
 struct Past {
     changes: VecDeque<Older>,
-    /// How long all their values are together, so that nobody must go through them. Only people
-    /// read this, so it wraps around: no write may fail for it.
+    /// Total length of their values, cached to avoid a scan. Used only for statistics, so it wraps
+    /// rather than failing a write.
     value_bytes: u64,
 }
 
@@ -85,7 +85,7 @@ impl Deref for Past {
 
 const _: () = assert!(size_of::<Entry>() == 24, "a million keys have a million of these");
 
-/// A key as of some revision: either its item, or the revision at which it must be read.
+/// A key as of some revision: its item, or the change that must be read from disk.
 pub enum Seen<'a> {
     /// The newest change, possibly without its value.
     Current(&'a Item),
@@ -115,12 +115,12 @@ impl Entry {
         self.item.key()
     }
 
-    /// Whether the key exists, which means that the newest change is a put.
+    /// Whether the key is live: its newest change is a put.
     pub fn live(&self) -> bool {
         !self.item.tombstone()
     }
 
-    /// What the key holds.
+    /// The key's count and size statistics.
     pub fn sum(&self) -> Sum {
         let (key, value) = (self.item.key().len() as u64, self.item.value_len() as u64);
         let (older, older_bytes) = self.older.as_ref().map_or((0, 0), |past| (past.len() as u64, past.value_bytes));
@@ -140,7 +140,7 @@ impl Entry {
         }
     }
 
-    /// Whether the index knows anything beyond a single put.
+    /// Whether the entry holds more than a single put.
     pub fn has_past(&self) -> bool {
         self.older.is_some() || self.item.tombstone()
     }
@@ -185,7 +185,7 @@ impl Entry {
         self.change(at).filter(|change| !change.tombstone()).map(Seen::Older)
     }
 
-    /// Whether the index knows the change with this revision.
+    /// Whether the entry has the change with this revision.
     pub fn knows(&self, revision: Revision) -> bool {
         let older = || self.older.as_ref().is_some_and(|older| older.binary_search_by_key(&revision, Older::revision).is_ok());
         self.item.revision() == revision || older()
@@ -198,14 +198,14 @@ impl Entry {
         std::mem::replace(&mut self.item, item)
     }
 
-    /// Drops the value from memory, and returns the item that still has it.
+    /// Evicts the value from the cache, and returns the item that still has it.
     pub fn evict(&mut self) -> Item {
         let bare = self.item.without_value();
         std::mem::replace(&mut self.item, bare)
     }
 
-    /// Takes a value back into memory. Returns false if `item` isn't the newest change any more, or
-    /// if its value is in memory already.
+    /// Caches a value again. Returns false if `item` is no longer the newest change, or if the
+    /// value is already cached.
     pub fn admit(&mut self, item: &Item) -> bool {
         let admitted = self.live() && self.item.resident().is_none() && self.item.revision() == item.revision();
         if admitted {
@@ -214,28 +214,28 @@ impl Entry {
         admitted
     }
 
-    /// Adds a change while the store is built. Changes may come in any order and more than once;
-    /// [`Self::settle`] must be called after the last. Returns the item that isn't the newest.
+    /// Adds a change during the bulk load. Changes may come in any order and more than once; call
+    /// [`Self::sort_history`] after the last. Returns the item that isn't the newest.
     pub fn join(&mut self, item: Item) -> Item {
         let (newest, revision) = (self.item.revision(), item.revision());
         if newest < revision {
             return self.supersede(item);
         }
         if newest > revision {
-            // `settle` sorts all changes at once. A key may have hundreds of thousands, and the
-            // newest may come first, so inserting each in its place would take too long.
+            // `sort_history` sorts once at the end. A key may have hundreds of thousands of
+            // changes, possibly newest first, so sorted insertion would be too slow.
             self.older.get_or_insert_default().push(Older::of(&item));
         }
         item
     }
 
-    /// Sorts the changes that [`Self::join`] has gathered.
+    /// Sorts and deduplicates the changes added by [`Self::join`].
     pub fn settle(&mut self) {
         let Some(older) = self.older.as_deref_mut() else { return };
         let ascending = |(left, right): (&Older, &Older)| left.revision() < right.revision();
         if !older.iter().zip(older.iter().skip(1)).all(ascending) {
             let mut changes = Vec::from(std::mem::take(&mut older.changes));
-            // Frames come in ascending stretches, which this sort takes advantage of.
+            // Frames yield ascending sequences, which this sort exploits.
             changes.sort_by_key(Older::revision);
             changes.dedup_by_key(|older| older.revision());
             older.value_bytes = changes.iter().map(|older| older.value_len() as u64).sum();
@@ -243,16 +243,16 @@ impl Entry {
         }
     }
 
-    /// Whether the existing change `revision` survives a compaction at `compact`. It gives the same
-    /// answer whether or not the key is pruned already.
+    /// Whether the existing change `revision` survives a compaction at `compact`. The result is the
+    /// same before and after pruning.
     pub fn outlives(&self, revision: Revision, compact: i64) -> bool {
         let is_base = |base: Older| base.revision() == revision && !(base.tombstone() && base.main < compact);
         revision.main > compact || self.change_at(compact).is_some_and(is_base)
     }
 
     /// Removes what compaction at `compact` hides: all changes below the newest one at or below
-    /// `compact`, and that one too if it is a tombstone below `compact`. It removes at most `most`
-    /// changes at once, since the index is locked meanwhile.
+    /// `compact`, and that one too if it is a tombstone below `compact`. Removes at most
+    /// `max_changes` per call, since the index is locked.
     pub fn prune(&mut self, compact: i64, most: usize, mut died: impl FnMut(Older)) -> Pruned {
         let Some(base) = self.change_at(compact) else { return Pruned::Done };
         let base_dies = base.tombstone() && base.main < compact;

@@ -1,11 +1,11 @@
-//! A record as etcd's bucket `key` holds it: its hashes are made of these bytes, and its snapshot
-//! files contain them.
+//! Encodes a record as in etcd's `key` bucket. etcd's hashes and snapshot files consist of these
+//! bytes.
 
 use crate::types::Record;
 use bytes::{BufMut, Bytes};
 use prost::encoding::{bytes as pb_bytes, int64};
 
-/// Writes the key of the bucket: `main _ sub`, and `t` behind it for a tombstone.
+/// Writes the bucket key: `main _ sub`, followed by `t` for a tombstone.
 pub fn put_key(record: &Record, out: &mut Vec<u8>) {
     out.put_i64(record.revision.main);
     out.put_u8(b'_');
@@ -15,9 +15,9 @@ pub fn put_key(record: &Record, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes the value of the bucket: an `mvccpb.KeyValue` without its empty fields. That of a
-/// tombstone has only the key. A record without a key only holds a revision after
-/// `snapshot restore --bump-revision`, and its value is empty.
+/// Writes the bucket value: an `mvccpb.KeyValue` without its empty fields. A tombstone has only the
+/// key. A record without a key is the placeholder of `snapshot restore --bump-revision`, and its
+/// value is empty.
 pub fn put_value(record: &Record, out: &mut Vec<u8>) {
     let kv = &record.kv;
     if kv.key.is_empty() {

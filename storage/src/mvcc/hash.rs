@@ -1,19 +1,19 @@
-//! etcd's HashKV: the crc32c of the history, in the form in which etcd's key bucket would hold it.
+//! etcd's HashKV: the CRC-32C of the history, encoded as in etcd's `key` bucket.
 
 use super::{CHUNK_RECORDS, ReadError, Store, etcd_form};
 use crate::error::{Rejection, StorageError};
 use crate::measure::{Histogram, Stopwatch};
 use crate::types::Record;
 
-/// How many compactions have their hash remembered.
+/// Number of compaction hashes that are cached.
 pub(super) const CACHED_MAX: usize = 10;
 /// Bytes of history that are read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
-/// How many keys are looked at per lock hold.
+/// Keys scanned per lock acquisition.
 const CHUNK_KEYS: usize = 1000;
 
-/// A hash that is being computed, or the finished hash of a compaction. The latter follows the
-/// compact revision before that compaction.
+/// A hash in progress, or the finished hash of a compaction. The latter is based on the previous
+/// compact revision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hashing {
     /// The last revision that is hashed. For a compaction this is its compact revision.
@@ -21,10 +21,10 @@ pub(super) struct Hashing {
     /// The compact revision that decides which records count. For a compaction this is
     /// the previous one.
     compact_revision: i64,
-    /// Of the records at or below the compact revision only some count: the newest change of each
-    /// key that exists at this revision.
+    /// At or below the compact revision, only the newest change of each key that is live at this
+    /// revision is hashed.
     kept_at: i64,
-    /// The main revision to go on from.
+    /// The main revision to continue from.
     next: i64,
     /// The crc32c so far.
     hash: u32,
@@ -34,8 +34,8 @@ impl Store {
     /// etcd's HashKV: (hash, compact revision, hash revision). Revision 0 stands for
     /// the current one.
     pub fn hash_kv(&self, revision: i64) -> Result<(u32, i64, i64), ReadError> {
-        // Revision 0 asks for the current revision, but there may also be the remembered hash of a
-        // compaction at 0.
+        // Revision 0 means the current revision, so a cached hash of a compaction at 0 must not be
+        // used.
         match self.compaction_hash(revision).filter(|_| revision != 0) {
             Some((hash, compact_revision)) => Ok((hash, compact_revision, revision)),
             None => self.measured(&self.log.measures().compactions.hash_revision, revision),
@@ -55,19 +55,19 @@ impl Store {
         Ok(answer)
     }
 
-    /// The newest compaction whose hash is remembered.
+    /// The newest compaction whose hash is cached.
     pub fn newest_compaction_hash(&self) -> Option<i64> {
         self.hashes.lock().back().map(|done| done.revision)
     }
 
-    /// The remembered hash of the compaction at `revision`, and the compact revision before it.
+    /// The cached hash of the compaction at `revision`, and the compact revision before it.
     pub fn compaction_hash(&self, revision: i64) -> Option<(u32, i64)> {
         self.hashes.lock().iter().find(|done| done.revision == revision).map(|done| (done.hash, done.compact_revision))
     }
 
-    /// Computes the hash, and never returns the one remembered from a compaction, which follows
-    /// other rules for tombstones. `between` is called after each part of about 1 MiB. History is
-    /// pinned meanwhile.
+    /// Computes the hash, bypassing the cached compaction hashes, which treat tombstones
+    /// differently. `between` is called after each chunk of about 1 MiB. History is pinned
+    /// meanwhile.
     ///
     /// # Errors
     /// See [`Self::hash_kv`].
@@ -99,19 +99,20 @@ impl Store {
         }
     }
 
-    /// Begins the hash at `revision`, as if `compact_revision` were the compact revision. The
-    /// caller must keep the history until the hash is done. With `compacting` it is the hash that a
-    /// compaction at `revision` computes. As in etcd, the records at or below the compact revision
-    /// that count are the newest ones of keys that exist at `revision`. If no key exists then, etcd
-    /// hides nothing; after a compaction that leaves the newest of each key that exists at the
-    /// compact revision. A compaction also keeps tombstones of its own revision, so a single one of
-    /// them is enough for it to hide the rest.
+    /// Starts the hash at `revision`, with `compact_revision` as the compact revision. The caller
+    /// must keep the history until it is done. With `compacting` it is the hash that a compaction
+    /// at `revision` computes.
+    ///
+    /// As in etcd, at or below the compact revision only the newest records of keys live at
+    /// `revision` are hashed. If no key is live then, etcd skips nothing; after a compaction that
+    /// leaves the newest record of each key live at the compact revision. A compaction also keeps
+    /// tombstones of its own revision, so one of those suffices for it to skip the rest.
     pub(super) fn begin_hash(&self, revision: i64, compact_revision: i64, compacting: bool) -> Hashing {
         let kept_at = if self.keeps_any(revision, compacting) { revision } else { compact_revision };
         Hashing { revision, compact_revision, kept_at, next: 1, hash: crc32c::crc32c(b"key") }
     }
 
-    /// Hashes the next part; returns true when everything is hashed.
+    /// Hashes the next chunk; returns true when done.
     pub(super) fn hash_some(&self, hashing: &mut Hashing) -> Result<bool, StorageError> {
         if hashing.next > hashing.revision {
             return Ok(true);

@@ -1,5 +1,5 @@
-//! The data behind the index lock: the tree of keys, the turns of created and deleted keys, and
-//! the budget for values in memory.
+//! The in-memory key index, behind the index lock: the B+tree, the count deltas, and the value
+//! cache with its clock eviction.
 
 use super::entry::Entry;
 use super::item::Item;
@@ -9,18 +9,17 @@ use super::turns::Turns;
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 
-/// How many leaves the eviction clock passes per change: about 4,000 keys, which takes a quarter
-/// of a millisecond.
+/// Maximum leaves that the eviction clock scans per change: about 4,000 keys, which takes 0.25 ms.
 const CLOCK_LEAVES: usize = 64;
 
-/// The index. The module's comment lists its parts.
+/// The key index and its value cache.
 pub struct Index {
     pub tree: Tree,
-    /// Number of changes that it knows, of all keys together.
+    /// Total number of indexed changes.
     pub changes: usize,
     pub resident: Resident,
     pub budget: Budget,
-    /// The last key that the eviction clock has passed; it goes on after it.
+    /// The clock hand: the last key that eviction has scanned.
     clock: Option<Item>,
     turns: Turns,
 }
@@ -38,8 +37,7 @@ impl Index {
         let resident = &mut self.resident;
         let was = self.tree.upsert(key, |entry| match entry {
             Some(entry) => {
-                // A value that readers have asked for will probably be asked for again after
-                // it has changed.
+                // A value that was read will probably be read again after an update.
                 let item = if entry.item.is_asked_for() { item.asked_for() } else { item };
                 resident.add(&item);
                 let was = entry.live();
@@ -53,7 +51,7 @@ impl Index {
         });
         self.changes += 1;
         if was == record.tombstone {
-            self.turns.turn(record.revision.main, key, !record.tombstone);
+            self.turns.record(record.revision.main, key, !record.tombstone);
         }
         self.evict();
     }
@@ -76,8 +74,7 @@ impl Index {
         (record, before)
     }
 
-    /// Takes a value into memory that a reader has read from disk, if it is the newest of its key.
-    /// It will probably be asked for again.
+    /// Caches a value that a reader has loaded from disk, if it is its key's newest.
     pub fn admit(&mut self, item: &Item) {
         let resident = &mut self.resident;
         self.tree.update(item.key(), |entry| {
@@ -88,8 +85,8 @@ impl Index {
         self.evict();
     }
 
-    /// Evicts values until the budget is kept. Usually this takes a few keys per change, and more
-    /// after the clock has met a stretch of keys without values.
+    /// Evicts values until the budget is met. Usually this scans a few keys per change, and more
+    /// after a stretch of keys without cached values.
     fn evict(&mut self) {
         for passed in 0..CLOCK_LEAVES {
             if !self.resident.exceeds(self.budget, passed > 0) {
@@ -99,8 +96,7 @@ impl Index {
         }
     }
 
-    /// Moves the eviction clock through the rest of one leaf, and drops values until
-    /// enough are gone.
+    /// Advances the clock through the rest of one leaf, evicting until the budget is met.
     fn evict_some(&mut self) {
         let after = self.clock.take();
         let after = after.as_ref().map_or(&[][..], Item::key);
@@ -116,7 +112,8 @@ impl Index {
         });
     }
 
-    /// Number of keys in a range at revision `at`; `None` if the turns don't go back that far.
+    /// Number of keys in a range at revision `at`; `None` if the count deltas don't go back that
+    /// far.
     pub fn count(&self, start: &[u8], end: &[u8], at: i64) -> Option<i64> {
         if end.is_empty() {
             return Some(i64::from(self.tree.get(start).is_some_and(|entry| entry.seen_at(at).is_some())));

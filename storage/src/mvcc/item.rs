@@ -1,17 +1,16 @@
-//! An item is the newest change of a key, with key and value in one shared allocation. Items take
-//! most of the memory of a store.
+//! Packed in-memory encoding of a key's newest change (an item): key and value in one shared
+//! allocation. Items take most of a store's memory.
 //!
 //! | bytes | what |
 //! |---|---|
 //! | 0..4 | length of the key |
 //! | 4..12 | main revision |
-//! | 12 | flags: tombstone, value is in memory, a reader has asked for it |
+//! | 12 | flags: tombstone, value is cached, value was read |
 //! | 13.. | key; varints: sub revision, main - create revision, version, lease; then the value |
 //!
-//! If a value is only on disk, its length stands in its place.
+//! A value that is only on disk is replaced by its length.
 //!
-//! Most of these numbers are small, so a key that was put once takes 17 to 20 bytes besides the
-//! key and the value.
+//! Most of these numbers are small, so a key that was put once has 17 to 20 bytes of overhead.
 
 use crate::types::{KeyValue, Record, Revision};
 use bytes::{Buf, Bytes};
@@ -30,7 +29,7 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// An item is never changed, only replaced, and readers share it.
+/// An item: immutable, and shared with readers.
 #[derive(Clone, Debug)]
 pub struct Item(Arc<[u8]>);
 
@@ -71,8 +70,8 @@ impl<'a> Value<'a> {
 }
 
 impl Item {
-    /// The item of a record. The value is left out if it isn't to be `resident`, which means in
-    /// memory. A tombstone has none.
+    /// Encodes a record. The value is included only if it is to be `resident` (cached). A tombstone
+    /// has none.
     pub fn new(record: &Record, resident: bool) -> Self {
         let kv = &record.kv;
         let value = if record.tombstone { Value::None } else { Value::of(&kv.value, resident) };
@@ -127,7 +126,7 @@ impl Item {
         self.0[12] & TOMBSTONE != 0
     }
 
-    /// Marks a new item as asked for by a reader, which keeps its value in memory longer.
+    /// Marks a new item as read, which keeps its value cached longer.
     pub fn asked_for(mut self) -> Self {
         if let Some(bytes) = Arc::get_mut(&mut self.0) {
             bytes[12] |= ASKED;
@@ -135,7 +134,7 @@ impl Item {
         self
     }
 
-    /// Whether a reader has asked for the value while it was in memory.
+    /// Whether the value was read while it was cached.
     pub fn is_asked_for(&self) -> bool {
         self.0[12] & ASKED != 0
     }
@@ -202,8 +201,8 @@ impl Item {
         }
     }
 
-    /// Like `kv`, but always without the value, and with a key of its own: who waits for a slow
-    /// client must not keep values in memory.
+    /// Like `kv`, but without the value and with a copied key, so that a response waiting for a
+    /// slow client keeps no values alive.
     pub fn kv_without_value(&self) -> KeyValue {
         let meta = self.meta();
         KeyValue {

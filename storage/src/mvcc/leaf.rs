@@ -1,10 +1,9 @@
-//! A leaf of the key index.
+//! B+tree leaf with abbreviated keys.
 //!
-//! Each key has an allocation of its own, so a binary search over the keys would wait for memory at
-//! every step. Therefore the leaf also stores the heads of the keys: the eight bytes that follow
-//! the prefix shared by all of them. A search goes through the heads, which lie side by side, and
-//! then compares one or two keys to see whether the place is right. Heads only say where to look
-//! first; the keys decide.
+//! Each key is a separate allocation, so a binary search over the keys would miss the CPU cache at
+//! every step. The leaf therefore also stores each key's *head*: the eight bytes after the prefix
+//! shared by all keys. A search runs over the contiguous heads, then compares one or two full keys
+//! to confirm. Heads are only a hint; the keys decide.
 
 use super::entry::Entry;
 
@@ -17,12 +16,11 @@ pub struct Leaf {
     entries: Vec<Entry>,
     /// The head of each entry's key.
     heads: Vec<u64>,
-    /// Length of the prefix that all keys share, or less.
+    /// A lower bound on the length of the keys' common prefix.
     shared: usize,
 }
 
-/// The eight bytes of a key from `at` on, as a number that sorts in the same way. Bytes beyond the
-/// end of the key count as zeros.
+/// The eight bytes of a key from `at` on, as an order-preserving integer, padded with zeros.
 pub fn head(key: &[u8], at: usize) -> u64 {
     let rest = key.get(at..).unwrap_or_default();
     match rest.first_chunk() {
@@ -48,7 +46,7 @@ impl Leaf {
         &self.entries
     }
 
-    /// An entry to be changed. Its key must stay the same.
+    /// Mutable access to an entry. Its key must not change.
     pub fn entry(&mut self, at: usize) -> &mut Entry {
         &mut self.entries[at]
     }
@@ -66,14 +64,14 @@ impl Leaf {
         }
     }
 
-    /// Finds the shared prefix and all heads anew.
+    /// Recomputes the shared prefix and all heads.
     fn survey(&mut self) {
         self.shared = self.common();
         self.heads.clear();
         self.heads.extend(self.entries.iter().map(|entry| head(entry.key(), self.shared)));
     }
 
-    /// The place of the key, or the place where it would have to be inserted.
+    /// Returns the key's position, or its insertion point.
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let wanted = head(key, self.shared);
         let first = self.heads.partition_point(|head| *head < wanted);
@@ -88,14 +86,14 @@ impl Leaf {
         if after && before { place } else { self.entries.binary_search_by(by_key) }
     }
 
-    /// Inserts an entry at the place that [`Leaf::find`] returned. If the leaf had to split, its
-    /// right half is returned.
+    /// Inserts an entry at the position that [`Leaf::find`] returned. If the leaf splits, returns
+    /// its right half.
     pub fn insert(&mut self, at: usize, entry: Entry) -> Option<Leaf> {
         if self.entries.len() < LEAF_ENTRIES {
             self.put(at, entry);
             return None;
         }
-        // Keys that are inserted in ascending order leave full leaves behind them.
+        // Ascending inserts leave full leaves behind.
         if at == LEAF_ENTRIES {
             return Some(Self::of(vec![entry]));
         }
@@ -155,7 +153,7 @@ mod tests {
         assert_eq!((head(b"abc", 3), head(b"abc", 9)), (0, 0));
     }
 
-    /// Keys of few letters with shared prefixes, and with zeros that look like the end of a key.
+    /// Keys over a small alphabet with shared prefixes, and with zeros that look like padding.
     fn keys() -> impl Strategy<Value = Vec<Vec<u8>>> {
         let beginning = prop::sample::select(vec![&b""[..], b"/registry/pods/", b"/registry/p", b"\0\0\0\0\0\0\0\0\0"]);
         let key = (beginning, prop::collection::vec(prop::sample::select(vec![0u8, 1, b'a', 255]), 0..12));
@@ -175,7 +173,7 @@ mod tests {
                 if let Some(right) = leaf.insert(at, entry(&key)) {
                     prop_assert!(right.find(&sorted[sorted.len() - 1]).is_ok());
                     leaf.append(right);
-                    // Half of the entries are removed, so that there is room for more.
+                    // Remove half of the entries, so that more fit.
                     while leaf.entries().len() > LEAF_ENTRIES / 2 {
                         leaf.remove(7);
                         sorted.remove(7);

@@ -1,5 +1,5 @@
-//! A listing is a large range that is measured before it is read. Since its size is known, it can
-//! be sent while it is still being read.
+//! Streaming range read (a listing): a large range is measured first, so that the response can be
+//! sent while it is still being read.
 
 use super::entry::Seen;
 use super::read::Question;
@@ -9,10 +9,11 @@ use crate::command::Range;
 use crate::types::{KeyValue, Revision};
 use std::sync::Arc;
 
-/// How many keys with an older change are read at once to be measured. Nothing of them is kept.
+/// Number of keys with a newer change that are read per batch for measuring. Nothing of them is
+/// kept.
 const MEASURED_KEYS: usize = if cfg!(test) { 12_000 } else { 256 << 10 };
 
-/// Everything that determines the size of a key in an answer.
+/// Everything that determines a key's size in a response.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     /// Length of the key.
@@ -45,27 +46,27 @@ impl Shape {
 
 /// A range in key order at one revision. Its history is pinned while the listing lives.
 ///
-/// What isn't in memory is read in large pieces, because nearly every frame holds a few keys of
-/// each piece. A piece is kept until it was taken.
+/// Uncached values are read in large batches, because nearly every frame holds a few keys of each
+/// batch. A batch is buffered until it is consumed.
 pub struct Listing {
     store: Arc<Store>,
     question: Question,
     count: i64,
     walk: Walk,
     left: usize,
-    /// Keys that were read and not taken yet.
+    /// Keys that were read but not yet consumed.
     ahead: std::vec::IntoIter<KeyValue>,
-    /// Bytes that are reserved for them.
+    /// Bytes reserved for them.
     held: usize,
-    /// Whether all values are to be taken into memory first. This is done if there is room for
-    /// them, and then each frame is read only once.
+    /// Whether to load all values into the cache first. Done if they fit; each frame is then read
+    /// only once.
     warms: bool,
 }
 
 impl Store {
-    /// Measures a range, and passes the shape of each key that it will return to `show`, in
-    /// any order. Keys come in key order; sort order and filters are ignored, and `keys_only`
-    /// is up to the caller.
+    /// Measures a range, and passes the shape of each result key to `on_shape`, in any order. The
+    /// listing yields keys in key order; sort order and filters are ignored, and `keys_only` is up
+    /// to the caller.
     ///
     /// # Errors
     /// The same as for a range.
@@ -79,9 +80,8 @@ impl Store {
         Ok(Listing { store: Arc::clone(self), question, count, walk, left, ahead: Vec::new().into_iter(), held: 0, warms })
     }
 
-    /// Measures the range. It reads only keys that were changed since the revision, because the
-    /// index doesn't have all of their old numbers. Returns the bytes of the newest values that
-    /// aren't in memory.
+    /// Measures the range. Only keys changed since the revision are read from disk, because the
+    /// index lacks their old metadata. Returns the bytes of the newest values that aren't cached.
     fn measure(&self, mut walk: Walk, mut left: usize, show: &mut dyn FnMut(Shape)) -> Result<usize, ReadError> {
         let mut evicted = 0;
         while walk.next.is_some() && left > 0 {
@@ -126,16 +126,16 @@ impl Listing {
         self.question.revision
     }
 
-    /// Number of keys in the range, whatever the limit.
+    /// Number of keys in the range, regardless of the limit.
     pub fn count(&self) -> i64 {
         self.count
     }
 
-    /// The next keys, with about `bytes_max` bytes of keys and values but at least one key;
-    /// empty at the end.
+    /// The next keys, with about `bytes_max` bytes of keys and values but at least one key; empty
+    /// at the end.
     ///
     /// # Errors
-    /// The disk fails, or another state has replaced this one.
+    /// The disk fails, or a snapshot has replaced this state.
     pub fn next(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
         if self.ahead.len() == 0 {
             self.ahead = Vec::new().into_iter();
@@ -151,7 +151,7 @@ impl Listing {
         Ok(taken)
     }
 
-    /// Reads the next piece: a large one if anything must be read from disk, else `bytes_max`.
+    /// Reads the next batch: a large one if anything must be read from disk, else `bytes_max`.
     fn read(&mut self, bytes_max: usize) -> Result<(), ReadError> {
         self.give_back();
         if std::mem::take(&mut self.warms) {

@@ -1,20 +1,19 @@
-//! The multi-version key-value store. All keys are in memory, and so are their current values as
-//! far as the memory budget allows. History is in frames on disk.
+//! The MVCC key-value store. All keys are in memory, and current values are cached within a memory
+//! budget. History is in frames on disk.
 //!
-//! A reader takes a revision, the published one or an older one, and looks at the index in short
-//! lock holds, ignoring anything newer. The only writer changes the index at once; its changes
-//! are newer than the published revision, and so invisible until `publish`. A reader that must
-//! come back to the index or read frames pins history first, so that compaction removes nothing
-//! that it may see.
+//! A reader picks a revision, the published one or an older one, and scans the index under short
+//! read locks, ignoring anything newer. The single writer updates the index in place; its changes
+//! are above the published revision, and so invisible until `publish`. A reader that relocks the
+//! index or reads frames pins history first, so that compaction removes nothing that it may see.
 //!
-//! The life of one key, as records:
+//! Example: the records of one key.
 //!
-//! | revision | call | create revision | version | after a compaction at 4 |
+//! | revision | request | create revision | version | after a compaction at 4 |
 //! |---|---|---|---|---|
-//! | 2 | put | 2 | 1 | gone: a later change at or before 4 replaces it |
-//! | 3 | delete | a tombstone | | gone, but never before the put, which would rise again |
-//! | 4 | put | 4 | 1 | stays: it is what the key was at 4 |
-//! | 5 | put | 4 | 2 | stays: it is newer |
+//! | 2 | put | 2 | 1 | removed: superseded at or before 4 |
+//! | 3 | delete | a tombstone | | removed, but never before the put, which would resurrect it |
+//! | 4 | put | 4 | 1 | kept: it is the key's state at 4 |
+//! | 5 | put | 4 | 2 | kept: it is newer |
 
 #[cfg(test)]
 mod at_size;
@@ -74,22 +73,22 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-/// How many records have their keys looked up per lock hold.
+/// Records looked up per index lock acquisition.
 const CHUNK_RECORDS: usize = 256;
 
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The request is refused.
+    /// The request is rejected.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// This node is broken.
+    /// This member's storage has failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// The store, with many readers and one writer, the thread that applies entries. No thread may wait
-/// for a lock of the state log while it holds the index lock.
+/// The MVCC store: many readers and one writer, the apply thread. Lock order: never wait for a
+/// state log lock while holding the index lock.
 pub struct Store {
     log: Arc<StateLog>,
     index: RwLock<Index>,
@@ -101,9 +100,9 @@ pub struct Store {
     retained: Retained,
     work: Mutex<Work>,
     hashes: Mutex<VecDeque<Hashing>>,
-    pages: Mutex<Pages>,
-    /// Bytes that large reads have reserved (`held.rs`).
-    held: AtomicUsize,
+    readahead: Mutex<Pages>,
+    /// Bytes that large reads have reserved (`read_budget.rs`).
+    reserved_bytes: AtomicUsize,
 }
 
 impl Store {
@@ -118,8 +117,8 @@ impl Store {
             retained: Retained::new(compact_revision),
             work: Mutex::new(Work::new(compact_revision)),
             hashes: Mutex::default(),
-            pages: Mutex::default(),
-            held: AtomicUsize::new(0),
+            readahead: Mutex::default(),
+            reserved_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -133,9 +132,9 @@ impl Store {
         self.compacted.load(Ordering::Acquire)
     }
 
-    /// The records of [from, to] in revision order, as tests compare them; watchers catch up with
-    /// [`Self::remaining_history`]. It returns nothing beyond the published revision. If `from` is
-    /// below the compact revision, it is refused as `Compacted`.
+    /// The records of [from, to] in revision order, for tests; unsynced watchers use
+    /// [`Self::remaining_history`]. Returns nothing beyond the published revision. Fails with
+    /// `Compacted` if `from` is below the compact revision.
     pub fn history(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), ReadError> {
         let pin = self.pin();
         if from < pin.compact_revision() {
@@ -144,9 +143,9 @@ impl Store {
         Ok(self.log.history_apart(from, to.min(pin.revision()), bytes_max)?)
     }
 
-    /// The records from `from` up to the pinned revision that belong into a snapshot, and the
-    /// revision to go on from. These are the records that the pinned compact revision leaves,
-    /// however much is pruned or erased here already.
+    /// The records from `from` up to the pinned revision that belong in a snapshot, and the
+    /// revision to continue from. These are the records that survive the pinned compact revision,
+    /// regardless of local compaction progress.
     pub fn pinned_history(&self, pin: &Pin, from: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
         let (mut records, next) = self.log.history(from, pin.revision(), bytes_max)?;
         let compacted = records.partition_point(|record| record.revision.main <= pin.compact_revision());
@@ -164,22 +163,22 @@ impl Store {
         Ok((left, next))
     }
 
-    /// Counters of the state.
+    /// The state machine's metrics.
     pub fn measures(&self) -> &Measures {
         self.log.measures()
     }
 
-    /// Number of reads and transfers that pin history.
+    /// Number of reads and snapshot transfers that pin history.
     pub fn pin_count(&self) -> usize {
         self.pins.lock().values().sum()
     }
 
-    /// Number of keys that exist.
+    /// Number of live keys.
     pub fn key_count(&self) -> usize {
         self.index.read().tree.live()
     }
 
-    /// Bytes of values in memory.
+    /// Bytes of cached values.
     pub fn resident_bytes(&self) -> u64 {
         self.index.read().resident.all
     }

@@ -1,19 +1,17 @@
-//! Sorts changes by key without reading the whole keys at every comparison, because each key
-//! has an allocation of its own and many begin alike. It compares *heads* instead: eight
-//! bytes of each key.
+//! Multi-level sort by abbreviated keys. Keys are separate allocations and share long prefixes, so
+//! it compares *heads* (eight bytes of each key) instead of whole keys.
 
 use super::item::Item;
 use super::leaf::{common, head};
 
 /// Fewer changes than this are sorted by their whole keys.
 const FEW: usize = 8;
-/// The largest number of levels of heads. Keys may be chosen such that each needs a
-/// level of its own.
+/// Maximum recursion depth. Adversarial keys could need one level each.
 const LEVELS: usize = 32;
 /// Bytes of a key in its head.
 const HEAD_BYTES: usize = 8;
 
-/// A change, with the head of its key before it.
+/// A change, paired with its key's head.
 pub type Headed = (u64, Item);
 
 /// Sorts by key, and then by revision.
@@ -21,8 +19,8 @@ pub fn sort(changes: &mut [Headed]) {
     level(changes, 0, LEVELS);
 }
 
-/// Sorts changes whose keys share a prefix of `shared` bytes. It takes the heads where the keys
-/// begin to differ, and sorts changes with the same head by their next heads.
+/// Sorts changes whose keys share a prefix of `shared` bytes. Takes the heads where the keys start
+/// to differ, and recurses into groups with equal heads.
 fn level(changes: &mut [Headed], shared: usize, levels: usize) {
     let differs = match changes.split_first() {
         Some(((_, first), rest)) if rest.len() >= FEW && levels > 0 => {
@@ -33,7 +31,7 @@ fn level(changes: &mut [Headed], shared: usize, levels: usize) {
         _ => return by_key(changes),
     };
     // If this level gets no further than the previous one, some keys end here, and further heads
-    // would tell nothing new.
+    // would not separate them.
     if levels < LEVELS && differs < shared + HEAD_BYTES {
         return by_key(changes);
     }

@@ -1,44 +1,43 @@
-//! Recognizes clients that read a range page by page, by where their next page begins, and says how
-//! much should be read ahead for them.
+//! Adaptive readahead for paginated ranges: detects a sequential reader by where its next page
+//! starts.
 //!
-//! Each page is a request of its own, but the keys of one page may lie in as many frames as those
-//! of hundreds of pages. So from the second page on, whenever something must be read from disk, the
-//! following keys are read with it: first 1 MiB, then four times as much, and so on. Each frame is
-//! thus read only a few times in all, and a client that wants a single page doesn't pay for others.
+//! Each page is a separate request, but the keys of one page may be spread over as many frames as
+//! those of hundreds of pages. So from the second page on, each disk read also prefetches the
+//! following keys: first 1 MiB, then four times as much, and so on. Each frame is thus read only a
+//! few times in all, and a single-page read pays nothing.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// How many readers are remembered.
+/// Number of readers tracked.
 const READERS: usize = 16;
-/// Readers whose page ended at a longer key than this aren't remembered.
+/// Readers whose page ended at a longer key aren't tracked.
 const KEY_BYTES_MAX: usize = 4 << 10;
-/// How much is read ahead the first time, and by how much this grows each time.
+/// The initial readahead window, and its growth factor.
 const FIRST_BYTES: usize = 1 << 20;
 const GROWTH: usize = 4;
-/// The most that is read ahead.
+/// The maximum readahead window.
 const MOST_BYTES: usize = 32 << 20;
 
-/// Where a reader's last page has ended.
+/// Where a reader's last page ended.
 #[derive(Debug)]
 struct End {
     /// The last key of the page, and the first key after it.
     last: Bytes,
     next: Bytes,
-    /// How many bytes were last read ahead.
+    /// The last readahead window, in bytes.
     ahead: usize,
 }
 
-/// The ends of the last pages, the newest first.
+/// The ends of recent pages, newest first.
 #[derive(Debug, Default)]
 pub struct Pages {
     ends: VecDeque<End>,
 }
 
 impl Pages {
-    /// Records a page that began at `start` and ended with `last`; `next` is the key after it.
-    /// Returns how many bytes should be read ahead, which is 0 unless something must be `read`
-    /// from disk anyway.
+    /// Records a page from `start` to `last`; `next` is the key after it. Returns the bytes to read
+    /// ahead, which is 0 unless the page needs a disk `read` anyway.
     pub fn turn(&mut self, start: &[u8], last: &[u8], next: &[u8], read: bool) -> usize {
         let before = self.ends.iter().position(|end| end.last < start && start <= end.next).and_then(|at| self.ends.remove(at));
         let ahead = match &before {
@@ -61,11 +60,11 @@ mod tests {
     #[test]
     fn who_goes_on_gets_more_and_more_ahead() {
         let mut pages = Pages::default();
-        assert_eq!(pages.turn(b"a", b"c", b"e", true), 0, "nobody knows yet whether there will be another");
-        assert_eq!(pages.turn(b"c\0", b"e", b"f", true), FIRST_BYTES, "a key behind the last one");
-        assert_eq!(pages.turn(b"x", b"y", b"z", true), 0, "somebody else");
+        assert_eq!(pages.turn(b"a", b"c", b"e", true), 0, "the first page has no readahead");
+        assert_eq!(pages.turn(b"c\0", b"e", b"f", true), FIRST_BYTES, "a key after the last one");
+        assert_eq!(pages.turn(b"x", b"y", b"z", true), 0, "another reader");
         assert_eq!(pages.turn(b"f", b"g", b"h", true), FIRST_BYTES * GROWTH, "the next key itself");
-        assert_eq!(pages.turn(b"g\0", b"i", b"j", false), 0, "all is there");
+        assert_eq!(pages.turn(b"g\0", b"i", b"j", false), 0, "everything is cached");
         assert_eq!(pages.turn(b"j", b"k", b"l", true), FIRST_BYTES * GROWTH * GROWTH);
         assert_eq!(pages.turn(b"j", b"k", b"l", true), 0, "the same page again");
         for _ in 0..READERS {

@@ -1,59 +1,58 @@
-//! Divides the keys into parts that begin alike, and tells how much each part holds, from the sums
-//! of the index. Nothing is kept for it, and nobody pays while nobody asks.
+//! Prefix statistics: partitions the key space by prefix, using the B+tree's subtree sums. Computed
+//! on demand, with no extra state.
 //!
-//! A part costs two searches in the tree, some microseconds, however many keys are in it. Writers
-//! wait for a few parts at most.
+//! A partition costs two tree searches, a few microseconds, however many keys it has. Writers are
+//! blocked for a few partitions at most.
 
 use super::Store;
 use super::sum::Sum;
 use super::txn::successor;
 
-/// How many parts are summed up while the index is locked.
+/// Partitions summed per index lock acquisition.
 const PARTS_AT_ONCE: usize = 16;
 
-/// Keys that begin alike, or a single key.
+/// The keys with one prefix, or a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// How they begin, or the name of the key.
+    /// The prefix, or the key.
     pub name: Vec<u8>,
-    /// Whether it is a single key. There may be others that begin with its name.
+    /// Whether it is a single key. Other keys may have it as their prefix.
     pub is_key: bool,
-    /// What they hold.
+    /// Their counts and sizes.
     pub sum: Sum,
 }
 
-/// The first key after all that begin with `prefix`; `None` if nothing follows them.
+/// The exclusive range end for `prefix`; `None` if it is unbounded.
 pub fn behind(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte < 0xff)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
 impl Store {
-    /// All keys that begin with `prefix`, as one part.
+    /// All keys with `prefix`, as one partition.
     pub fn whole(&self, prefix: &[u8]) -> Part {
         let index = self.index.read();
         let upto = behind(prefix).map_or_else(|| index.tree.sum(), |end| index.tree.sum_below(&end));
         Part { name: prefix.to_vec(), is_key: false, sum: upto - index.tree.sum_below(prefix) }
     }
 
-    /// How many bytes the keys from `from` up to `to` have, with their values; `None` stands for
-    /// the end of all keys. Changes count that aren't published yet.
+    /// Bytes of the keys and values from `from` up to `to` (`None` is unbounded). Includes
+    /// unpublished changes.
     pub fn bytes_between(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
         let index = self.index.read();
         let upto = to.map_or_else(|| index.tree.sum(), |to| index.tree.sum_below(to));
         (upto - index.tree.sum_below(from)).bytes
     }
 
-    /// How many bytes a key has, with its value; `None` if it doesn't exist. Changes count that
-    /// aren't published yet.
+    /// Bytes of a key and its value; `None` if it doesn't exist. Includes unpublished changes.
     pub fn bytes_of(&self, key: &[u8]) -> Option<u64> {
         let index = self.index.read();
         index.tree.get(key).filter(|entry| entry.live()).map(|entry| entry.sum().bytes)
     }
 
-    /// Divides the keys that begin with `prefix`, in their order. `length` says how many bytes of a
-    /// key name its part; if these are all, the key is one by itself. Returns nothing if there are
-    /// more than `most` parts. Writes may go on between two parts.
+    /// Partitions the keys with `prefix`, in key order. `length` returns the length of a key's
+    /// partition name; if that is the whole key, the key is its own partition. Returns `None` for
+    /// more than `max_parts` partitions. Writes may happen between two partitions.
     pub fn parts(&self, prefix: &[u8], length: &dyn Fn(&[u8]) -> usize, most: usize) -> Option<Vec<Part>> {
         let (mut parts, mut from) = (Vec::new(), prefix.to_vec());
         loop {
@@ -77,7 +76,7 @@ impl Store {
         }
     }
 
-    /// How many bytes all keys have in common that begin with `prefix`; `None` if there are none.
+    /// Length of the common prefix of all keys with `prefix`; `None` if there are none.
     pub fn common(&self, prefix: &[u8]) -> Option<usize> {
         let index = self.index.read();
         let first = index.tree.iter_from(prefix).next()?.key();
@@ -113,7 +112,7 @@ mod tests {
         (builder.finish(log, -1), records)
     }
 
-    /// Adds up the records of keys that are among some.
+    /// Sums the records of the selected keys.
     fn expected(records: &[Record], is_among: impl Fn(&[u8]) -> bool) -> Sum {
         let mut sum = Sum::default();
         for (place, record) in records.iter().enumerate().filter(|(_, record)| is_among(&record.kv.key)) {

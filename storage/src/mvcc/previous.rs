@@ -1,11 +1,11 @@
-//! Looks up many keys, each at a revision of its own. Watchers get these as previous values.
+//! Batch lookup of keys, each at its own revision, for the `prev_kv` of watch events.
 
 use super::entry::Seen;
 use super::{ReadError, Store};
 use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
 
-/// How many keys are looked up per lock hold.
+/// Keys looked up per lock acquisition.
 const LOOKED_UP_AT_ONCE: usize = 256;
 
 /// Where a key can be read as of the wanted revision.
@@ -16,8 +16,8 @@ enum Place {
 
 impl Store {
     /// The keys at these revisions, in the same order; `None` if a key didn't exist then, or if the
-    /// revision is compacted. Each frame is read once for all of them, and nothing of it is kept
-    /// except these keys.
+    /// revision is compacted. Each frame is read once for the whole batch, and only these keys are
+    /// kept from it.
     pub fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError> {
         let pin = self.pin();
         let mut places = Vec::with_capacity(wanted.len());

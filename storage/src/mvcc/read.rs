@@ -1,4 +1,4 @@
-//! Reads ranges as etcd does.
+//! Range reads, with etcd's semantics.
 
 use super::compact::Pin;
 use super::walk::{Portion, RangeKey, Walk, kvs};
@@ -9,8 +9,7 @@ use crate::error::{Rejection, StorageError};
 use crate::types::{KeyValue, RangeResult, Revision};
 use bytes::Bytes;
 
-/// A range with up to this many keys is read while its entry is applied, if
-/// everything is in memory.
+/// A range of up to this many keys is read inline at apply time, if all of it is cached.
 pub(super) const KEYS_AT_ONCE: usize = 512;
 
 /// A range whose revision is fixed but whose keys may be read later. Its history is
@@ -22,18 +21,18 @@ pub struct Question {
     at: Revision,
     /// The revision for the header of the response.
     pub(super) revision: i64,
-    /// Number of keys in the range; `None` if only a walk over all of them can tell.
+    /// Number of keys in the range; `None` if that takes a full scan.
     count: Option<i64>,
     _pin: Pin,
 }
 
-/// The result of an operation inside an entry: the data itself if there is little of it and all is
-/// in memory, else a question that is read later if anybody needs the answer.
+/// The result of an operation in an entry: the data itself if it is small and cached, else a pinned
+/// range that is read later, and only if a client needs it.
 #[derive(Debug)]
 pub enum Finding<T> {
     /// The result itself.
     Here(T),
-    /// The question to be passed to [`Store::answer`].
+    /// The range to pass to [`Store::read_pinned`].
     Later(Question),
 }
 
@@ -42,7 +41,7 @@ impl Question {
         usize::try_from(self.range.limit).unwrap_or(0)
     }
 
-    /// How many keys must be looked at to answer.
+    /// Number of keys that must be scanned.
     fn keys_max(&self) -> usize {
         let pushed_down = self.limit() > 0 && self.range.stops_at_limit();
         if pushed_down { self.limit().saturating_add(1) } else { usize::MAX }
@@ -54,8 +53,7 @@ impl Question {
 }
 
 impl Store {
-    /// The question for the keys of a range as they were after change `at`; `count`
-    /// of them existed.
+    /// Pins a range as of change `at`, when it had `count` keys.
     pub(super) fn question(&self, key: &Bytes, range_end: &Bytes, at: Revision, count: usize) -> Question {
         let range = Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() };
         let count = Some(i64::try_from(count).unwrap_or(i64::MAX));
@@ -78,9 +76,8 @@ impl Store {
         count
     }
 
-    /// Pins history, and finds out at which revision a range is read. `now` is the last change
-    /// that the range sees if it names no revision. Inside an entry, that is a change that
-    /// nobody else sees yet.
+    /// Pins history, and resolves the revision at which a range is read. `now` is the last change
+    /// visible to a range without a revision; within an entry, it is unpublished.
     pub(super) fn ask(&self, range: &Range, now: Option<Revision>) -> Result<Question, Rejection> {
         let pin = self.pin();
         let revision = now.map_or(pin.revision(), |now| if now.sub < 0 { now.main - 1 } else { now.main });
@@ -94,13 +91,13 @@ impl Store {
         Ok(Question { range: range.clone(), at, revision, count, _pin: pin })
     }
 
-    /// Number of keys in the range, whatever the limit. It may take a walk over all of them, for
-    /// which there is no time while entries are applied.
+    /// Number of keys in the range, regardless of the limit. May need a full scan, which is too
+    /// slow for the apply thread.
     pub(super) fn count_of(&self, question: &Question) -> i64 {
         question.count.unwrap_or_else(|| self.count(&question.range.key, &question.range.range_end, counted_at(question.at)))
     }
 
-    /// Reads a range as etcd does, in short lock holds at a pinned revision.
+    /// Reads a range at a pinned revision, under short read locks.
     pub fn range(&self, range: &Range) -> Result<RangeResult, ReadError> {
         if let Some(result) = self.point(range) {
             return Ok(result);
@@ -108,8 +105,8 @@ impl Store {
         Ok(self.answer(&self.ask(range, None)?)?)
     }
 
-    /// A fast path for the current state of a single key, which takes one lock hold and no pin.
-    /// `None` if the range isn't that simple, or if the value isn't in memory.
+    /// Fast path for the current value of a single key: one lock acquisition and no pin. `None` for
+    /// other ranges, or if the value isn't cached.
     fn point(&self, range: &Range) -> Option<RangeResult> {
         if !range.range_end.is_empty() || range.revision > 0 || range.is_filtered() {
             return None;
@@ -131,7 +128,7 @@ impl Store {
         Some(RangeResult { revision, kvs, more: false, count })
     }
 
-    /// Answers a question at once, if that takes few keys and all of them are in memory.
+    /// Reads a pinned range inline if it has few keys and all are cached; otherwise defers it.
     pub(super) fn answer_quickly(&self, question: Question) -> Result<Finding<RangeResult>, StorageError> {
         let Some(count) = question.count else { return Ok(Finding::Later(question)) };
         if question.range.count_only {
@@ -145,8 +142,7 @@ impl Store {
         if found.iter().any(RangeKey::is_partial) { Ok(Finding::Later(question)) } else { self.finish(&question, found).map(Finding::Here) }
     }
 
-    /// Reads what a question asks for. If this is a page of a longer read, it also takes what will
-    /// probably be asked for next into memory.
+    /// Reads a pinned range. For a page of a paginated read, also prefetches the following values.
     pub fn answer(&self, question: &Question) -> Result<RangeResult, StorageError> {
         let Question { range, revision, .. } = question;
         if range.count_only {
@@ -162,7 +158,7 @@ impl Store {
         self.finish(question, found)
     }
 
-    /// How many bytes to read ahead, if these are the keys of a page.
+    /// Returns the bytes to read ahead, if these keys are a page.
     fn turn_page(&self, question: &Question, walk: &Walk, found: &[RangeKey]) -> usize {
         let limit = question.limit();
         let (Some(last), Some(next)) = (limit.checked_sub(1).and_then(|last| found.get(last)), found.get(limit)) else { return 0 };
@@ -173,12 +169,12 @@ impl Store {
     }
 
     fn turn(&self, start: &[u8], last: &[u8], next: &[u8], found: &[RangeKey]) -> usize {
-        let ahead = self.pages.lock().turn(start, last, next, found.iter().any(RangeKey::is_evicted));
+        let ahead = self.readahead.lock().turn(start, last, next, found.iter().any(RangeKey::is_evicted));
         ahead.min(self.index.read().budget.part())
     }
 
-    /// Makes the answer from the keys that were found. Filters, sort order and limit are evaluated
-    /// before any value is read.
+    /// Builds the result from the keys found. Filters, sort order and limit are evaluated before
+    /// any value is read.
     fn finish(&self, question: &Question, mut found: Vec<RangeKey>) -> Result<RangeResult, StorageError> {
         let (range, limit) = (&question.range, question.limit());
         if range.sort_target() == SortTarget::Value {
@@ -249,8 +245,8 @@ fn sort<T>(range: &Range, found: &mut [T], kv: impl Fn(&T) -> &KeyValue) {
     });
 }
 
-/// Removes what a keys-only answer leaves out: the values, and the leases unless the keys are
-/// sorted by value.
+/// Removes what a keys-only response omits: the values, and the leases unless the keys are sorted
+/// by value.
 fn strip(range: &Range, kvs: &mut [KeyValue]) {
     if range.keys_only {
         for kv in kvs {
@@ -281,14 +277,13 @@ impl RangeCursor<'_> {
         self.count
     }
 
-    /// The next `keys_max` keys, sorted as the range says; empty at the end.
+    /// The next `keys_max` keys, in the range's sort order; empty at the end.
     pub fn next(&mut self, keys_max: usize) -> Result<Vec<KeyValue>, ReadError> {
         let (range, mut begin) = (&self.question.range, self.walk.clone());
         let (portion, values) = (Portion::of_keys(keys_max), wants_values(range));
         let mut found = self.store.gather(&mut self.walk, portion, values);
         if let (Some(start), Some(last), Some(next)) = (&begin.next, found.last(), &self.walk.next) {
-            // Each message of a stream is read with a cursor of its own, so it is
-            // treated like a page.
+            // Each message of a stream is read with its own cursor, so it is treated like a page.
             let ahead = self.store.turn(start, &last.kv.key, next, &found);
             if ahead > 0 {
                 self.store.warm(begin.clone(), usize::MAX, ahead)?;

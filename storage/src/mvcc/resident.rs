@@ -1,29 +1,28 @@
-//! Decides which values are in memory (resident).
+//! Value cache policy: decides which values are resident in memory.
 //!
-//! | a value | stays in memory |
+//! | a value | stays cached |
 //! |---|---|
-//! | that was only written | while it is among the last ones, since most are never asked for |
-//! | that a reader has asked for | until others that readers asked for need the whole budget |
+//! | that was only written | while it is among the most recent, since most are never read |
+//! | that was read | until other read values need the whole budget |
 //!
-//! So a store that is only written to needs little memory, and one that is read answers quickly. A
-//! read that returns more than there is room for leaves nothing in memory, because it would evict
-//! what others ask for.
+//! So a write-only store needs little memory, and reads are fast. The cache is scan-resistant: a
+//! read that doesn't fit is not cached, because it would evict the working set.
 
 use super::item::Item;
 
-/// Limit in bytes for values that no reader has asked for.
+/// Limit in bytes for values that were never read.
 const UNASKED_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 8 << 20 };
 
-/// How many bytes of values are in memory.
+/// Bytes of cached values.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Resident {
-    /// All values in memory.
+    /// All cached values.
     pub all: u64,
-    /// The values that no reader has asked for.
+    /// The values that were never read.
     unasked: u64,
 }
 
-/// How many bytes of values may be in memory.
+/// The cache capacity in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget(u64);
 
@@ -42,12 +41,12 @@ impl Resident {
         self.unasked -= if item.is_asked_for() { 0 } else { bytes };
     }
 
-    /// Whether there is room for another value of this length that no reader has asked for.
+    /// Whether another unread value of this length fits.
     pub fn fits(&self, bytes: usize, budget: Budget) -> bool {
         bytes == 0 || self.unasked + bytes as u64 <= budget.0.min(UNASKED_BYTES_MAX)
     }
 
-    /// Whether the value of this item must go, because there are too many bytes of its kind.
+    /// Whether this item's value must be evicted, because its class is over its limit.
     pub fn should_evict(&self, item: &Item, budget: Budget) -> bool {
         item.resident().is_some_and(|bytes| bytes > 0)
             && (self.all > budget.0 || (self.unasked > UNASKED_BYTES_MAX && !item.is_asked_for()))
@@ -66,14 +65,14 @@ impl Budget {
         Self(bytes)
     }
 
-    /// How much may be read ahead at once. It is an eighth of the budget, so that what was read
-    /// ahead doesn't evict itself.
+    /// The maximum readahead: an eighth of the budget, so that prefetched values don't evict each
+    /// other.
     pub fn part(self) -> usize {
         usize::try_from(self.0 / 8).unwrap_or(usize::MAX)
     }
 
-    /// How much one reader may leave in memory: as much as is free, but at least an
-    /// eighth of the budget.
+    /// How much one reader may add to the cache: the free capacity, but at least an eighth of the
+    /// budget.
     pub fn keepable_bytes(self, resident: Resident) -> usize {
         usize::try_from(self.0.saturating_sub(resident.all)).unwrap_or(usize::MAX).max(self.part())
     }

@@ -1,73 +1,73 @@
-//! Keeps history for the watch hub, which reads every change as it comes.
+//! History retention for the watch dispatcher, which reads every change after it is published.
 //!
-//! A compaction hides changes at once, and erases them a moment later. etcd sends events to its
-//! watchers as they are written, so no compaction ever overtakes a watcher that keeps up. To be as
-//! good, the hub must still get the changes that were hidden since it last read. So it names the
-//! revision that it goes on from, and nothing from there on is erased until it names a later one.
+//! A compaction hides changes at once, and removes them shortly after. etcd sends events as they
+//! are written, so a compaction never overtakes a synced watcher. To match that, the dispatcher
+//! must still get the changes hidden since its last read. So it registers its next revision, and
+//! nothing from there on is removed until it advances.
 
 use super::{Pin, ReadError, Store};
 use crate::error::Rejection;
 use crate::types::Record;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// What is kept for the hub, and up to where compactions have erased changes.
+/// The dispatcher's position, and how far compaction has removed changes.
 pub(super) struct Retained {
-    /// The revision that the hub goes on from; `i64::MAX` if there is no hub.
+    /// The dispatcher's next revision; `i64::MAX` if there is no dispatcher.
     wanted: AtomicI64,
-    /// The newest compaction that has begun to erase changes. It is only written while the
-    /// pins are locked.
+    /// The newest compaction that has started to remove changes. Written only while the pins are
+    /// locked.
     erased: AtomicI64,
 }
 
 impl Retained {
-    /// There is no hub yet, and what `compact_revision` hides may be gone.
+    /// Starts without a dispatcher; what `compact_revision` hides may be gone.
     pub(super) fn new(compact_revision: i64) -> Self {
         Self { wanted: AtomicI64::new(i64::MAX), erased: AtomicI64::new(compact_revision) }
     }
 
-    /// The revision that the hub goes on from; `i64::MAX` if there is no hub.
+    /// The dispatcher's next revision; `i64::MAX` if there is no dispatcher.
     pub(super) fn wanted(&self) -> i64 {
         self.wanted.load(Ordering::Acquire)
     }
 
-    /// A compaction begins to erase changes. The pins must be locked.
+    /// Records that a compaction starts to remove changes. The pins must be locked.
     pub(super) fn erasing(&self, revision: i64) {
         self.erased.store(revision, Ordering::Release);
     }
 }
 
 impl Store {
-    /// The hub goes on from `revision`: older changes may be erased, and the others are kept for
-    /// it. `i64::MAX` ends this. There is only one hub, and it must not stand still for long, since
-    /// compaction waits for it.
+    /// Retains history from `revision` on for the dispatcher; `i64::MAX` releases it. There is only
+    /// one dispatcher, and it must not stall for long, since compaction waits for it.
     pub fn keep_from(&self, revision: i64) {
         self.retained.wanted.store(revision, Ordering::Release);
     }
 
-    /// This store replaces `old`, and keeps the same history for the hub.
+    /// Takes over the dispatcher's position from `old`, the store that this one replaces.
     pub(crate) fn succeed(&self, old: &Self) {
         self.keep_from(old.retained.wanted());
     }
 
-    /// The lowest revision from which on every change is still there, hidden or not.
+    /// The lowest revision from which all changes are still stored, hidden or not.
     pub fn oldest(&self) -> i64 {
         self.retained.erased.load(Ordering::Acquire)
     }
 
-    /// Whether a compaction waits for the hub.
+    /// Whether a compaction is waiting for the dispatcher.
     pub fn waits_for_hub(&self) -> bool {
         !self.log.retired() && self.work.lock().next().is_some_and(|revision| revision >= self.retained.wanted())
     }
 
-    /// Like [`Store::history`], but with the changes that compactions have hidden, as long as all
-    /// of them are still there. If `from` is below [`Store::oldest`], it is refused as `Compacted`.
+    /// Like [`Store::history`], but includes logically compacted changes while all of them are
+    /// still stored. Fails with `Compacted` if `from` is below [`Store::oldest`].
     pub fn remaining_history(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), ReadError> {
         let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
         Ok(self.log.history_apart(from, to.min(pin.revision()), bytes_max)?)
     }
 
-    /// Passes main revision, key and bytes of the same changes to `see` and keeps nothing, until it
-    /// returns false. Returns the revision to go on from. `see` must be quick: writes may wait.
+    /// Passes the main revision, key and size of the same changes to `visit`, without buffering,
+    /// until it returns false. Returns the revision to continue from. `visit` must be quick: it may
+    /// block writes.
     pub fn visit_history(&self, from: i64, to: i64, see: &mut dyn FnMut(i64, &[u8], usize) -> bool) -> Result<i64, ReadError> {
         let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
         Ok(self.log.walk(from, to.min(pin.revision()), |_, record| see(record.revision.main, record.key, record.bytes()))?)

@@ -1,8 +1,8 @@
-//! Looks through keys and their values at one revision, for whoever seeks something in them.
+//! Full scan of keys and values at one revision, for searches.
 //!
-//! The caller sets the pace. It asks for some hundred keys at a time, for which the index is locked
-//! a moment, and then for the values among them that aren't in memory. Their frames are each read
-//! once, and nothing is kept: a search mustn't push out what others read.
+//! The caller sets the pace. It scans a few hundred keys at a time under a short index lock, and
+//! then reads their uncached values. Each frame is read once, and nothing is cached: a search must
+//! not evict the working set.
 
 use super::entry::Seen;
 use super::item::Item;
@@ -14,13 +14,13 @@ use crate::types::Revision;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// A look at the index ends after so many bytes of keys, for a key may be as long as a request.
+/// A scan step ends after this many bytes of keys, since a key may be as long as a request.
 const LOOK_BYTES: usize = 64 << 10;
 
-/// A key with its value, where they lie.
+/// A borrowed key and value.
 #[derive(Clone, Copy, Debug)]
 pub struct Sight<'a> {
-    /// Its place among all keys that the search has looked at.
+    /// Its position among all scanned keys.
     pub place: usize,
     /// The key.
     pub key: &'a [u8],
@@ -44,16 +44,16 @@ pub struct Search {
     walk: Walk,
     keys: usize,
     last: Vec<u8>,
-    /// Wanted keys whose values must be read from disk, with their places.
+    /// Selected keys whose values must be read from disk, with their positions.
     elsewhere: Vec<(Revision, usize)>,
     elsewhere_bytes: usize,
 }
 
 impl Store {
-    /// Begins to search a range in key order. Its limit, order and filters are ignored.
+    /// Starts a search of a range in key order. Its limit, order and filters are ignored.
     ///
     /// # Errors
-    /// The revision is compacted, or there is none yet.
+    /// The revision is compacted, or in the future.
     pub fn search(self: &Arc<Self>, range: &Range) -> Result<Search, ReadError> {
         let question = self.ask(range, None)?;
         let walk = question.walk();
@@ -68,33 +68,33 @@ impl Search {
         self.walk.at.main
     }
 
-    /// How many keys were looked at.
+    /// Number of keys scanned.
     pub fn keys(&self) -> usize {
         self.keys
     }
 
-    /// The last key that was looked at; empty if there was none.
+    /// The last key scanned; empty if there was none.
     pub fn last(&self) -> &[u8] {
         &self.last
     }
 
-    /// From which key on it hasn't looked yet; `None` at the end of the range.
+    /// The key at which the scan continues; `None` at the end of the range.
     pub fn rest(&self) -> Option<&Bytes> {
         self.walk.next.as_ref()
     }
 
-    /// How many wanted keys wait for [`Self::read`].
+    /// Number of selected keys queued for [`Self::read`].
     pub fn waiting(&self) -> usize {
         self.elsewhere.len()
     }
 
-    /// How many bytes their values have.
+    /// Total size of their values.
     pub fn waiting_bytes(&self) -> usize {
         self.elsewhere_bytes
     }
 
-    /// Looks at the next keys. `wants` must be quick, because writers wait meanwhile. The wanted
-    /// keys are passed to `see` if their values are in memory, and wait for [`Self::read`] if not.
+    /// Scans the next keys. `filter` must be quick, because it blocks writers. Selected keys are
+    /// passed to `visit` if their values are cached, and queued for [`Self::read`] if not.
     pub fn look(&mut self, wants: &mut dyn FnMut(&[u8]) -> bool, see: &mut dyn FnMut(&Sight<'_>)) {
         let Self { store, walk, keys, last, elsewhere, elsewhere_bytes, .. } = self;
         let (mut here, mut bytes): (Vec<(usize, Item)>, usize) = (Vec::new(), 0);
@@ -128,11 +128,11 @@ impl Search {
         }
     }
 
-    /// Passes the keys that wait to `see`, in any order. Before each frame it asks whether to go
-    /// on, while nothing is locked. Returns false if it has broken off.
+    /// Passes the queued keys to `visit`, in any order. Calls `should_continue` before each frame,
+    /// with no lock held. Returns false if cancelled.
     ///
     /// # Errors
-    /// The disk fails, or another state has replaced this one.
+    /// The disk fails, or a snapshot has replaced this state.
     pub fn read(&mut self, see: &mut dyn FnMut(&Sight<'_>), goes_on: &mut dyn FnMut() -> bool) -> Result<bool, ReadError> {
         let wanted = std::mem::take(&mut self.elsewhere);
         self.elsewhere_bytes = 0;
@@ -145,7 +145,7 @@ impl Search {
             },
             goes_on,
         )?;
-        // Nothing that a pin keeps can be compacted.
+        // Pinned records can't be compacted, so a missing one is corruption.
         visited.lost.map_or(Ok(visited.is_whole), |revision| Err(missing(revision).into()))
     }
 }

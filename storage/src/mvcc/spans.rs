@@ -1,11 +1,11 @@
-//! Sets of keys that are given as ranges: the keys that the deletes of a transaction reach. A
-//! transaction may have a hundred thousand deletes, and as many puts to compare with them.
+//! Interval set of the key ranges that a transaction deletes. A transaction may have a hundred
+//! thousand deletes, and as many puts to check against them.
 
 use super::txn::successor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Where a range ends. Ends are ordered, and the greater one reaches further.
+/// The end of a range. A greater end reaches further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct End<'a> {
     /// The range has no upper bound.
@@ -21,7 +21,7 @@ impl End<'_> {
     }
 }
 
-/// Ranges that don't overlap, by their first keys.
+/// Disjoint ranges, by start key.
 #[derive(Debug, Default)]
 pub struct Spans<'a>(BTreeMap<&'a [u8], End<'a>>);
 
@@ -59,8 +59,8 @@ impl<'a> Spans<'a> {
         self.last_from(key).is_some_and(|(_, end)| end.is_above(key))
     }
 
-    /// The parts of the ranges that lie between `start` and `end`, as the first key of each and the
-    /// first one behind it; `None` stands for the end of all keys.
+    /// The intersection with the range from `start` to `end`, as half-open ranges; `None` is
+    /// unbounded.
     pub fn within(&self, start: &[u8], end: Option<&[u8]>) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let first = self.last_from(start).filter(|(_, its)| its.is_above(start)).map(|(_, its)| (start, its));
         let others = self.0.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded)).map(|(from, its)| (*from, *its));
@@ -80,8 +80,8 @@ impl<'a> Spans<'a> {
         parts
     }
 
-    /// Whether any of `keys` is in one of the ranges. It takes as many searches as the smaller of
-    /// the two sets has members.
+    /// Whether any of `keys` is in one of the ranges. Takes one search per element of the smaller
+    /// set.
     pub fn meet(&self, keys: &BTreeSet<&'a [u8]>) -> bool {
         if keys.len() <= self.0.len() {
             return keys.iter().any(|key| self.contains(key));
@@ -89,8 +89,7 @@ impl<'a> Spans<'a> {
         self.0.iter().any(|(start, end)| keys.range::<&[u8], _>(*start..).next().is_some_and(|key| end.is_above(key)))
     }
 
-    /// Adds the ranges of `other`. It takes as many steps as the smaller of the two
-    /// sets has members.
+    /// Adds the ranges of `other`. Takes one step per element of the smaller set.
     pub fn absorb(&mut self, mut other: Self) {
         if other.0.len() > self.0.len() {
             std::mem::swap(self, &mut other);
@@ -105,7 +104,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Short keys of few letters, so that ranges often overlap or touch, and keys are
+    /// Short keys over a small alphabet, so that ranges often overlap or touch, and keys are
     /// prefixes of each other.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(prop::sample::select(vec![0u8, b'a', b'b', 255]), 0..4)

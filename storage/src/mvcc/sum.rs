@@ -1,19 +1,18 @@
-//! How much keys hold together. Each node of the index knows the sum of every child, so any range
-//! of keys is summed up in O(log n). A change pays for it by looking at the sizes of one key
-//! before and after, which takes some tens of nanoseconds, and by a few additions on its way down
-//! the tree.
+//! Subtree aggregates: key counts and sizes. Each index node stores the totals of every child, so
+//! any key range is summed in O(log n). An update pays for comparing one key's sizes before and
+//! after, some tens of nanoseconds, and for a few additions on its path through the tree.
 
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 
-/// What some keys hold. Differences are sums, too: they wrap around, and come out right when they
-/// are added.
+/// Counts and sizes of a set of keys. Also used for differences: arithmetic wraps, so adding them
+/// gives the right result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
-    /// Keys that exist.
+    /// Number of live keys.
     pub keys: usize,
     /// Bytes of these keys and their values.
     pub bytes: u64,
-    /// Changes that compaction has left, deletions too.
+    /// Number of uncompacted changes, including tombstones.
     pub revisions: u64,
     /// Bytes of keys and values in all these changes.
     pub history: u64,

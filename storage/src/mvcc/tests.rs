@@ -1,4 +1,4 @@
-//! Tests of the store on frames in memory, against a model that keeps every record ever written.
+//! Model-based tests of the store on in-memory frames. The model keeps every record ever written.
 
 mod compaction;
 
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Barrier;
 
-/// A store with its log and frames, and every record that it should know.
+/// A store with its log and frames, and every record that it should have.
 struct Bench {
     frames: Arc<FakeFrames>,
     log: Arc<StateLog>,
@@ -47,7 +47,7 @@ fn range(key: &str, end: &str) -> Range {
     Range { key: key.to_string().into(), range_end: end.to_string().into(), ..Range::default() }
 }
 
-/// The keys of a finding, read now if they weren't read yet.
+/// Returns the keys of a result, reading them if it was deferred.
 fn resolved(store: &Store, found: Finding<Vec<KeyValue>>) -> Vec<KeyValue> {
     match found {
         Finding::Here(kvs) => kvs,
@@ -138,7 +138,7 @@ impl Bench {
         assert_eq!(txn.publish(), self.revision);
         self.store = store;
         self.log.end();
-        // Each answer shows the state at its own change, whenever it is read.
+        // Each result shows the state at its own change, whenever it is read.
         for (got, expected) in answers {
             assert_eq!(resolved(&self.store, got), expected);
         }
@@ -168,7 +168,7 @@ impl Bench {
         while self.store.compact_step().expect("storage") {}
     }
 
-    /// Stops the store in an orderly way, and opens it again.
+    /// Shuts the store down cleanly, and reopens it.
     fn restart(&mut self) {
         self.log.hand_over();
         let applied = self.recover();
@@ -208,7 +208,7 @@ impl Bench {
         applied
     }
 
-    /// Compares the answers to every kind of read with the model.
+    /// Compares the results of every kind of read with the model.
     fn check(&self) {
         for at in self.compacted.max(1)..=self.revision {
             let expected: Vec<KeyValue> = self.at(at).into_values().collect();

@@ -1,5 +1,5 @@
-//! The key index: a B+tree in key order whose inner nodes know how many existing keys each child
-//! has, and how much they hold, so that counting and summing up a range takes O(log n).
+//! The key index: an augmented B+tree (order-statistic tree). Inner nodes store each child's live
+//! key count and sizes, so that counting and summing a range takes O(log n).
 
 mod iter;
 mod self_check;
@@ -10,14 +10,14 @@ use super::entry::Entry;
 use super::leaf::{LEAF_ENTRIES, Leaf};
 use super::sum::Sum;
 
-/// The most entries of a leaf, and the most children of an inner node.
+/// Maximum entries of a leaf, and maximum children of an inner node.
 const FANOUT: usize = LEAF_ENTRIES;
-/// A node smaller than this is joined with a neighbour, if they fit together.
+/// A smaller node is merged with a sibling, if they fit together.
 const SPARSE: usize = FANOUT / 4;
 
 struct Child {
-    /// A lower bound: no key below this child is smaller. The bound of the first
-    /// child is never read.
+    /// The separator: a lower bound for the keys in this child. That of the first child is never
+    /// read.
     low: Box<[u8]>,
     sum: Sum,
     node: Node,
@@ -60,12 +60,12 @@ impl Tree {
         self.len
     }
 
-    /// Number of keys that exist.
+    /// Number of live keys.
     pub fn live(&self) -> usize {
         self.sum.keys
     }
 
-    /// What all keys hold.
+    /// The totals of all keys.
     pub fn sum(&self) -> Sum {
         self.sum
     }
@@ -81,16 +81,16 @@ impl Tree {
         }
     }
 
-    /// Changes the entry of a key and keeps the sums right; `None` if there is no such entry. The
-    /// key itself must stay the same.
+    /// Updates a key's entry and the totals; `None` if there is no such entry. The key itself must
+    /// not change.
     pub fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Entry) -> R) -> Option<R> {
         let (result, delta) = self.root.update(key, change)?;
         self.sum += delta;
         Some(result)
     }
 
-    /// Passes the entries of one leaf to `change`, from that of `key` on, until it returns false.
-    /// It must change neither the keys nor whether they exist, nor how long their values are.
+    /// Passes the entries of one leaf to `change`, from `key` on, until it returns false. It must
+    /// not change keys, liveness or value lengths.
     pub fn pass(&mut self, key: &[u8], mut change: impl FnMut(&mut Entry) -> bool) {
         let mut node = &mut self.root;
         loop {
@@ -112,11 +112,11 @@ impl Tree {
         }
     }
 
-    /// Changes the entry of a key, or adds the entry that `change` returns if there is none. This
-    /// takes a single way down the tree.
+    /// Updates a key's entry, or inserts the entry that `change` returns if there is none, in a
+    /// single descent.
     ///
     /// # Panics
-    /// If `change` returns an entry although there is one, or returns none although there is none.
+    /// If `change` returns an entry for an existing key, or none for a new key.
     pub fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&mut Entry>) -> (R, Option<Entry>)) -> R {
         let done = self.root.upsert(key, change);
         self.sum += done.delta;
@@ -164,10 +164,10 @@ impl Tree {
         }
     }
 
-    /// The last entry below `key`; `None` stands for the end of all keys.
+    /// The last entry below `key`; `None` is unbounded.
     pub fn last_below(&self, key: Option<&[u8]>) -> Option<&Entry> {
         let mut node = &self.root;
-        // The end of the neighbour on the left, if the way leads to the beginning of a node.
+        // The nearest subtree to the left, in case the descent ends at the start of a leaf.
         let mut left = None;
         loop {
             match node {
@@ -184,17 +184,18 @@ impl Tree {
         }
     }
 
-    /// Number of existing keys below `key`.
+    /// Number of live keys below `key`.
     pub fn rank(&self, key: &[u8]) -> usize {
         self.below(key, |entry| usize::from(entry.live()), |sum| sum.keys)
     }
 
-    /// What the keys below `key` hold.
+    /// The totals of the keys below `key`.
     pub fn sum_below(&self, key: &[u8]) -> Sum {
         self.below(key, Entry::sum, |sum| sum)
     }
 
-    /// Adds up something of the entries below `key`, given how to get it of an entry and of a sum.
+    /// Sums a quantity over the entries below `key`. `one` gets it from an entry, `all` from a
+    /// subtree's totals.
     fn below<T: std::iter::Sum + std::ops::AddAssign>(&self, key: &[u8], one: impl Fn(&Entry) -> T, all: impl Fn(Sum) -> T) -> T {
         let mut below = std::iter::empty::<T>().sum::<T>();
         let mut node = &self.root;
@@ -306,8 +307,8 @@ impl Node {
     }
 }
 
-/// The result of an upsert: by how much the sums have grown, whether the key is new, and the right
-/// neighbour if the node had to split.
+/// The result of an upsert: the change of the totals, whether the key is new, and the right sibling
+/// if the node split.
 struct Upserted<R> {
     result: R,
     delta: Sum,
@@ -315,7 +316,7 @@ struct Upserted<R> {
     split: Option<Child>,
 }
 
-/// Inserts an entry into a leaf. Returns the new right neighbour if the leaf had to split.
+/// Inserts an entry into a leaf. Returns the new right sibling if the leaf splits.
 fn insert(leaf: &mut Leaf, at: usize, entry: Entry) -> Option<Child> {
     let right = leaf.insert(at, entry)?;
     let low = separator(leaf.entries(), right.entries());
@@ -323,7 +324,7 @@ fn insert(leaf: &mut Leaf, at: usize, entry: Entry) -> Option<Child> {
     Some(Child { low, sum: node.sum(), node })
 }
 
-/// Inserts the new right neighbour of child `at` into their parent, which may have to split, too.
+/// Inserts the new right sibling of child `at` into their parent, which may split, too.
 fn take_in(children: &mut Vec<Child>, at: usize, split: Child) -> Option<Child> {
     children[at].sum -= split.sum;
     children.insert(at + 1, split);
@@ -337,7 +338,7 @@ fn take_in(children: &mut Vec<Child>, at: usize, split: Child) -> Option<Child> 
     Some(Child { low, sum: node.sum(), node })
 }
 
-/// Joins child `at` with its left or right neighbour, if both fit into three quarters of a node.
+/// Merges child `at` with its left or right sibling, if both fit into three quarters of a node.
 fn join_neighbour(children: &mut Vec<Child>, at: usize) {
     let fits = |left: usize| children.len() > left + 1 && children[left].node.size() + children[left + 1].node.size() <= FANOUT / 4 * 3;
     let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(|left| fits(*left)) else { return };
@@ -347,11 +348,11 @@ fn join_neighbour(children: &mut Vec<Child>, at: usize) {
     match (&mut left.node, right.node) {
         (Node::Leaf(left), Node::Leaf(right)) => left.append(right),
         (Node::Inner(left), Node::Inner(mut children)) => {
-            // This child is no longer the first one of its node, so its bound matters now.
+            // This child ceases to be the first of its node, so it needs a valid separator.
             children[0].low = right.low;
             left.append(&mut children);
         }
-        _ => unreachable!("neighbours are of one level"),
+        _ => unreachable!("siblings are at the same level"),
     }
 }
 
@@ -368,8 +369,8 @@ mod tests {
         Entry::new(Item::new(&Record { revision: Revision::new(2, 0), tombstone, kv }, true))
     }
 
-    /// Most keys are removed in the order in which compaction does it, and others are added. Inner
-    /// nodes join, which takes a tree of three levels.
+    /// Removes most keys in compaction order, and adds others. Inner nodes merge, which takes a
+    /// tree of three levels.
     #[test]
     fn what_is_left_of_a_deep_tree_is_found() {
         for (keys, left) in [(6000u16, 40), (12_000, 40), (40_000, 97), (60_000, 5000)] {
@@ -400,8 +401,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
-        /// Long stretches of keys are added and removed in either order, so that inner nodes of
-        /// trees with three levels split and join.
+        /// Adds and removes long key sequences in either order, so that inner nodes of three-level
+        /// trees split and merge.
         #[test]
         fn behaves_like_a_map_when_deep(
             steps in prop::collection::vec((any::<bool>(), any::<bool>(), 0u16..12_000, 1u16..5000, 1u16..40), 1..24),

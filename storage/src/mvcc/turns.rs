@@ -1,34 +1,31 @@
-//! Remembers which keys were created and deleted, the newest last. This makes it
-//! cheap to count keys at an older revision: it is the count now, less the keys created since,
-//! plus those deleted since. A LIST in pages needs this count for every page, at the revision of
-//! its first page.
+//! Key count deltas: a log of key creations and deletions, for cheap counts at an older revision.
+//! That count is the current one, minus the keys created since, plus those deleted since. A
+//! paginated LIST needs it for every page, at the revision of its first page.
 //!
-//! Each creation or deletion is a *turn*. Turns gather in an open block. A full block is sorted by
-//! key and gets running sums, so that the change within a range of keys takes two searches. When
-//! there are too many bytes the oldest blocks are dropped, and keys can no longer be counted in
-//! this way at the revisions before them.
+//! Deltas accumulate in an open block. A full block is sorted by key and gets prefix sums, so that
+//! the change within a key range takes two binary searches. Above the memory limit the oldest
+//! blocks are dropped, and their revisions can't be counted this way.
 
 use super::in_range;
 use std::collections::VecDeque;
 
-/// Approximate limit of the memory for turns.
+/// Approximate memory limit for all deltas.
 const BYTES_MAX: usize = 16 << 20;
-/// Limits of a block: the number of turns, and the bytes of their keys, since a key may be as
-/// long as a request.
+/// Limits of a block: the number of deltas, and the bytes of their keys, since a key may be as long
+/// as a request.
 const BLOCK_TURNS: usize = 1024;
 const BLOCK_BYTES: usize = 256 << 10;
-/// Bytes of a turn without its key.
+/// Bytes of a delta without its key.
 const TURN_BYTES: usize = size_of::<Turn>();
 
 /// The creation or deletion of a key.
 #[derive(Clone, Copy, Debug)]
 struct Turn {
     main: i64,
-    /// Where the key lies in the block's `keys`.
+    /// The key's offsets in the block's `keys`.
     begin: u32,
     end: u32,
-    /// The change of the number of keys: 1 or -1. In a sorted block it includes all turns
-    /// before this one.
+    /// The change of the key count: 1 or -1. In a sorted block, the prefix sum.
     sum: i32,
 }
 
@@ -40,13 +37,13 @@ struct Block {
     last: i64,
 }
 
-/// The newest turns.
+/// The most recent count deltas.
 #[derive(Debug)]
 pub struct Turns {
     sorted: VecDeque<Block>,
     open: Block,
     bytes: usize,
-    /// All turns above this main revision are known.
+    /// All deltas above this main revision are retained.
     floor: i64,
 }
 
@@ -70,14 +67,14 @@ impl Block {
         self.keys.len() + self.turns.len() * TURN_BYTES
     }
 
-    /// Sums up what the turns in [`start`, `end`) above `at` have added. It looks at every turn, so
-    /// their order doesn't matter; `added` says what one of them has added.
+    /// Sums the deltas in [`start`, `end`) above `at` by a linear scan, so their order doesn't
+    /// matter. `added` returns one delta's value.
     fn scan(&self, start: &[u8], end: &[u8], at: i64, mut added: impl FnMut(usize) -> i64) -> i64 {
         let turns = self.turns.iter().enumerate().filter(|(_, turn)| turn.main > at && in_range(self.key(turn), start, end));
         turns.map(|(place, _)| added(place)).sum()
     }
 
-    /// Sorts the turns by key, and turns their values into running sums.
+    /// Sorts the deltas by key, and converts their values to prefix sums.
     fn sort(&mut self) {
         let mut turns = std::mem::take(&mut self.turns);
         turns.sort_by(|a, b| self.key(a).cmp(self.key(b)));
@@ -91,19 +88,19 @@ impl Block {
         self.keys.shrink_to_fit();
     }
 
-    /// What all turns with keys below `key` have added. The block must be sorted.
+    /// The sum of all deltas with keys below `key`. The block must be sorted.
     fn sum_below(&self, key: &[u8]) -> i64 {
         let upto = self.turns.partition_point(|turn| self.key(turn) < key);
         upto.checked_sub(1).map_or(0, |last| i64::from(self.turns[last].sum))
     }
 
-    /// What a single turn has added. The block must be sorted.
+    /// The value of a single delta. The block must be sorted.
     fn added(&self, place: usize) -> i64 {
         let before = place.checked_sub(1).map_or(0, |before| self.turns[before].sum);
         i64::from(self.turns[place].sum - before)
     }
 
-    /// What the turns in [`start`, `end`) above `at` have added. The block must be sorted.
+    /// The sum of the deltas in [`start`, `end`) above `at`. The block must be sorted.
     fn since(&self, start: &[u8], end: &[u8], at: i64) -> i64 {
         if self.first <= at {
             return self.scan(start, end, at, |place| self.added(place));
@@ -114,13 +111,13 @@ impl Block {
 }
 
 impl Turns {
-    /// Begins to remember everything after `revision`.
+    /// Starts recording after `revision`.
     pub fn new(revision: i64) -> Self {
         Self { sorted: VecDeque::new(), open: Block::default(), bytes: 0, floor: revision }
     }
 
-    /// Records that a key was created (`birth`) or deleted.
-    pub fn turn(&mut self, main: i64, key: &[u8], birth: bool) {
+    /// Records that a key was `created` or deleted.
+    pub fn record(&mut self, main: i64, key: &[u8], birth: bool) {
         self.open.push(main, key, birth);
         if self.open.turns.len() < BLOCK_TURNS && self.open.keys.len() < BLOCK_BYTES {
             return;
@@ -137,8 +134,8 @@ impl Turns {
         }
     }
 
-    /// By how many keys the range with `start` < `end` has grown since revision `at`; `None` if the
-    /// turns don't go back that far.
+    /// The net growth in keys of the range with `start` < `end` since revision `at`; `None` if the
+    /// deltas don't go back that far.
     pub fn since(&self, start: &[u8], end: &[u8], at: i64) -> Option<i64> {
         if at < self.floor {
             return None;
@@ -162,7 +159,7 @@ mod tests {
         };
         for round in 0..5000 {
             let (main, key, birth) = (6 + round / 3, format!("k{:03}", next(700)), next(2) == 0);
-            turns.turn(main, key.as_bytes(), birth);
+            turns.record(main, key.as_bytes(), birth);
             all.push((main, key, birth));
         }
         for _ in 0..300 {
@@ -183,7 +180,7 @@ mod tests {
         let mut turns = Turns::new(0);
         let long = "k".repeat(10_000);
         for main in 1..=5000 {
-            turns.turn(main, long.as_bytes(), main % 2 == 1);
+            turns.record(main, long.as_bytes(), main % 2 == 1);
         }
         assert!(turns.bytes <= BYTES_MAX);
         assert_eq!(turns.since(b"a", b"z", 0), None);
@@ -197,9 +194,9 @@ mod tests {
         let mut turns = Turns::new(0);
         let long = vec![b'k'; 1_400_000];
         for main in 1..=300 {
-            turns.turn(main, &long, main % 2 == 1);
+            turns.record(main, &long, main % 2 == 1);
             let held: usize = turns.sorted.iter().chain([&turns.open]).map(|block| block.keys.capacity()).sum();
-            assert!(held <= BYTES_MAX + 2 * long.len(), "{held} bytes after {main} turns");
+            assert!(held <= BYTES_MAX + 2 * long.len(), "{held} bytes after {main} deltas");
         }
         assert_eq!(turns.since(b"a", b"z", 299), Some(-1));
     }

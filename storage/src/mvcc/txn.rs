@@ -1,5 +1,5 @@
-//! The changes of one log entry. Only the thread that applies entries makes them, one
-//! entry at a time.
+//! The write transaction: the changes of one log entry. Only the apply thread writes, one entry at
+//! a time.
 
 use super::entry::Entry;
 use super::item::Item;
@@ -13,12 +13,11 @@ use crate::types::{KeyValue, RangeResult, Record, Revision};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 
-/// How many keys are deleted or compared per lock hold.
+/// Keys deleted or compared per lock acquisition.
 const DELETE_KEYS: usize = 512;
 
-/// How much a compare over a range takes at once: the first limit is for what must be read
-/// from disk, the second for keys that are in memory. Little is enough there, because the
-/// first key may decide.
+/// Batch limits of a compare over a range: the first for disk reads, the second for cached keys.
+/// The latter is small, because the first key may decide.
 const COMPARED: Portion = Portion { keys: usize::MAX, read: 8 << 20, there: 64 << 10 };
 
 /// What a put has replaced.
@@ -26,7 +25,7 @@ const COMPARED: Portion = Portion { keys: usize::MAX, read: 8 << 20, there: 64 <
 pub struct Replaced {
     /// The lease that was attached; 0 = none.
     pub lease: i64,
-    /// The previous key and value, if they were asked for.
+    /// The previous key and value, if requested.
     pub kv: Option<Finding<KeyValue>>,
 }
 
@@ -35,7 +34,7 @@ pub struct Replaced {
 pub struct Deleted {
     /// Number of deleted keys.
     pub count: usize,
-    /// The previous keys and values, if they were asked for.
+    /// The previous keys and values, if requested.
     pub kvs: Finding<Vec<KeyValue>>,
     /// The deleted keys that had a lease, as (lease, key).
     pub leased: Vec<(i64, Bytes)>,
@@ -61,20 +60,19 @@ pub struct WriteTxn<'a> {
     main: i64,
     /// The next sub revision, which is also the number of changes so far.
     sub: i64,
-    /// The operations so far. They are added to the counters when the entry is over,
-    /// published or not.
+    /// The operations so far. They are added to the metrics on drop, published or not.
     tally: Tally,
 }
 
 impl Store {
-    // ---- only for the thread that applies entries
+    // ---- apply thread only
 
     /// Starts the changes of one entry. To be called between `StateLog::begin` and `StateLog::end`.
     pub fn write(&self) -> WriteTxn<'_> {
         WriteTxn { store: self, main: self.revision() + 1, sub: 0, tally: Tally::default() }
     }
 
-    // ---- for every thread
+    // ---- any thread
 
     /// Like [`WriteTxn::all`], but at a past revision.
     ///
@@ -95,7 +93,7 @@ impl Store {
         Ok(self.all(key, range_end, Revision::new(revision, i64::MAX), values, test)?)
     }
 
-    /// Reads the range in portions, since it may be as large as the store.
+    /// Reads the range in batches, since it may be as large as the store.
     fn all(
         &self,
         key: &[u8],
@@ -148,7 +146,7 @@ impl WriteTxn<'_> {
         self.store.index.read().tree.get(key).is_some_and(Entry::live)
     }
 
-    /// The key and value of an item. The value is read from disk if it isn't in memory.
+    /// The key and value of an item. The value is read from disk if it isn't cached.
     fn load(&self, item: &Item) -> Result<KeyValue, StorageError> {
         if item.resident().is_some() {
             return Ok(item.kv());
@@ -242,8 +240,8 @@ impl WriteTxn<'_> {
                 }
             };
             self.delete(&items, &mut deleted);
-            // Previous values aren't read from disk here, since every request waits for this
-            // thread, and only one member has a client that wants them.
+            // Previous values aren't read from disk here: that would block the apply thread, and
+            // only one member has a client that wants them.
             kvs = kvs.filter(|kvs| kvs.len() + items.len() <= KEYS_AT_ONCE && items.iter().all(|item| item.resident().is_some()));
             if let Some(kvs) = &mut kvs {
                 kvs.extend(items.iter().map(Item::kv));
@@ -272,8 +270,8 @@ impl WriteTxn<'_> {
         Ok(deleted)
     }
 
-    /// Writes the tombstones of existing keys, under one lock hold for all of them instead of one
-    /// for each. They are few enough that no reader waits long.
+    /// Writes the tombstones of live keys under a single lock acquisition. The batch is small
+    /// enough not to block readers for long.
     fn delete(&mut self, items: &[Item], deleted: &mut Deleted) {
         let mut records = Vec::with_capacity(items.len());
         for item in items {
@@ -297,7 +295,7 @@ impl WriteTxn<'_> {
     /// anything was changed.
     pub fn publish(self) -> i64 {
         if self.changed() {
-            // The state log must hold the changes before anybody is told of their revision.
+            // The state log must hold the changes before their revision becomes visible.
             self.store.log.end();
             self.store.revision.store(self.main, Ordering::Release);
         }

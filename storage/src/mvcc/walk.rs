@@ -1,9 +1,8 @@
-//! Reads a range in portions: first what the index knows of the keys, then what must be
-//! read from disk.
+//! Batched range scan: first the index, then the values that must be read from disk.
 //!
-//! Neighbouring keys lie in frames far apart, unless they were written in order. A read of a few
-//! keys at a time would therefore read nearly every frame each time. So keys are gathered first, in
-//! many short lock holds, and then each frame is read once for all of them.
+//! Adjacent keys are in distant frames unless they were written in order, so reading a few keys at
+//! a time would read nearly every frame each time. Keys are therefore collected first, under many
+//! short read locks, and then each frame is read once for the whole batch.
 
 use super::Store;
 use super::entry::Seen;
@@ -15,22 +14,21 @@ use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 use std::path::PathBuf;
 
-/// How many keys are looked at per lock hold.
+/// Keys scanned per lock acquisition.
 const CHUNK_KEYS: usize = 512;
-/// How many values are taken into memory per lock hold.
+/// Values admitted to the cache per lock acquisition.
 const ADMITTED_AT_ONCE: usize = 64;
-/// How many values are gathered before they are taken into memory. The more they are, the more of
-/// them share a leaf of the index.
+/// Values buffered before they are admitted. In a larger batch more of them share an index leaf.
 const ADMITTED_KEYS: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
-/// Who wants no more values than this reserves no memory for them, and gathers the least there is.
-/// Many small reads would otherwise leave nothing for the pieces of listings.
+/// Reads of up to this many values reserve no memory, and use the minimum batch size. Many small
+/// reads would otherwise starve the listings.
 const FEW_KEYS: usize = 1 << 10;
-/// How many values are looked up on disk at once in order to take them into memory.
+/// Values per disk read batch when prefetching.
 const WARMED_KEYS: usize = 1 << 20;
-/// Approximate overhead of a key that is held for an answer, besides key and value.
+/// Approximate overhead of a key buffered for a response, besides key and value.
 const HELD_BYTES: usize = 128;
 
-/// The position of a read within its range, at one revision.
+/// The position of a scan within its range, at one revision.
 #[derive(Clone, Debug)]
 pub(super) struct Walk {
     /// The keys are read as they were after this change.
@@ -46,14 +44,14 @@ impl Walk {
     }
 }
 
-/// How much is gathered at once. The key that reaches a limit is included.
+/// The limits of one batch. The key that reaches a limit is included.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Portion {
     /// Number of keys.
     pub(super) keys: usize,
     /// Bytes, if anything must be read from disk.
     pub(super) read: usize,
-    /// Bytes, if everything is in memory.
+    /// Bytes, if everything is cached.
     pub(super) there: usize,
 }
 
@@ -64,13 +62,13 @@ impl Portion {
     }
 }
 
-/// Which part of a key isn't in memory.
+/// Which part of a key must still be read from disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Missing {
     Nothing,
     /// The value at this revision, with its length.
     Value(Revision, usize),
-    /// Everything except the key and this revision, because the key was changed since.
+    /// The whole record at this revision, because the key was changed since.
     Most(Revision),
 }
 
@@ -100,15 +98,15 @@ impl RangeKey {
         self.missing != Missing::Nothing
     }
 
-    /// Whether the value is the newest of its key but not in memory.
+    /// Whether the value is its key's newest but not cached.
     pub(super) fn is_evicted(&self) -> bool {
         matches!(self.missing, Missing::Value(..))
     }
 }
 
 impl Store {
-    /// Passes the next keys to `see` under one short lock hold, until `see` returns false. The key
-    /// that it returned false for comes again next time.
+    /// Passes the next keys to `visitor` under one short read lock, until it returns false. The
+    /// scan resumes at the key that it returned false for.
     pub(super) fn visit(&self, walk: &mut Walk, see: &mut dyn FnMut(&[u8], Seen<'_>) -> bool) {
         let Some(next) = walk.next.take() else { return };
         let index = self.index.read();
@@ -132,8 +130,8 @@ impl Store {
         }
     }
 
-    /// The next keys of a range, as far as the index knows them. At the end of the range
-    /// `walk.next` is `None`. Without `values` the values may be missing.
+    /// Collects the next keys of a range from the index alone. At the end of the range `walk.next`
+    /// is `None`. Without `values` the values may be missing.
     pub(super) fn gather(&self, walk: &mut Walk, portion: Portion, values: bool) -> Vec<RangeKey> {
         let (mut found, mut bytes, mut bytes_max) = (Vec::new(), 0usize, portion.there);
         while walk.next.is_some() && found.len() < portion.keys && bytes < bytes_max {
@@ -177,8 +175,8 @@ impl Store {
         lost.map_or(Ok(()), |revision| Err(missing(revision)))
     }
 
-    /// Reads everything that isn't in memory, each frame once. The caller has pinned history, or
-    /// wants the newest records of the keys.
+    /// Reads everything that isn't cached, each frame once. The caller has pinned history, or wants
+    /// the newest records of the keys.
     pub(super) fn load(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
         let wanted: Vec<Revision> = found
             .iter()
@@ -198,8 +196,7 @@ impl Store {
         Ok(())
     }
 
-    /// Reads everything that isn't in memory. The newest values of their keys stay in memory, if
-    /// there is room for them.
+    /// Reads everything that isn't cached, and caches the keys' newest values if they fit.
     pub(super) fn fetch(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
         let (mut places, mut wanted, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (place, one) in found.iter().enumerate() {
@@ -215,14 +212,14 @@ impl Store {
         self.load(found)
     }
 
-    /// How many bytes one reader may leave in memory.
+    /// Bytes that one reader may add to the cache.
     pub(super) fn keepable_bytes(&self) -> usize {
         let index = self.index.read();
         index.budget.keepable_bytes(index.resident)
     }
 
-    /// Takes values into memory from the position of `walk` on, until `keys_max` keys were passed
-    /// or about `bytes_max` bytes were read.
+    /// Prefetches values into the cache from the position of `walk` on, until `keys_max` keys were
+    /// scanned or about `bytes_max` bytes were read.
     pub(super) fn warm(&self, mut walk: Walk, keys_max: usize, bytes_max: usize) -> Result<(), StorageError> {
         let (mut keys, mut bytes) = (0, 0);
         while walk.next.is_some() && keys < keys_max && bytes < bytes_max {
@@ -247,7 +244,7 @@ impl Store {
         Ok(())
     }
 
-    /// Reads the newest values of their keys into memory, each frame once. `see` gets each with its
+    /// Reads these newest values into the cache, each frame once. `visitor` gets each with its
     /// index in `wanted`.
     fn take_in(&self, wanted: &[Revision], see: &mut dyn FnMut(usize, &Item)) -> Result<(), StorageError> {
         let (mut batch, mut bytes): (Vec<(usize, Item)>, usize) = (Vec::new(), 0);
@@ -270,8 +267,7 @@ impl Store {
         visited
     }
 
-    /// Takes values into memory in key order, because neighbours in the index share the
-    /// wait for memory.
+    /// Admits values in key order, because neighbours in the index share CPU cache misses.
     fn admit(&self, batch: &mut Vec<(usize, Item)>) {
         batch.sort_unstable_by_key(|(place, _)| *place);
         for items in batch.chunks(ADMITTED_AT_ONCE) {
@@ -293,12 +289,12 @@ impl Store {
     }
 }
 
-/// The keys and values of what was found. Nothing may be missing from them.
+/// The keys and values found. They must be fully loaded.
 pub(super) fn kvs(found: Vec<RangeKey>) -> Vec<KeyValue> {
     found.into_iter().map(|one| one.kv).collect()
 }
 
-/// The error for a record that the index knows but no frame holds.
+/// The error for a record that is indexed but in no frame.
 pub(super) fn missing(revision: Revision) -> StorageError {
     let detail = "no frame holds it".to_string();
     StorageError::Damaged { path: PathBuf::from("db"), what: format!("record of revision {}.{}", revision.main, revision.sub), detail }

@@ -1,5 +1,5 @@
-//! Estimates the cost of a read from the index alone: whether it can be answered at once, and how
-//! much memory its answer takes. So a reader can wait for its turn before it holds anything.
+//! Read cost estimation from the index alone: whether a read can run inline, and how much memory
+//! its response takes. So a reader can pass admission control before it allocates anything.
 
 use super::entry::Seen;
 use super::walk::Walk;
@@ -7,21 +7,21 @@ use super::{Store, in_range};
 use crate::command::{Range, SortTarget};
 use crate::types::Revision;
 
-/// A read of more keys or more bytes than this delays other requests on the same thread noticeably.
+/// A read of more keys or bytes than this noticeably delays other requests on the same thread.
 const KEYS_MAX: usize = 500;
 const BYTES_MAX: usize = 256 << 10;
-/// How many keys a read may pass, deleted ones included.
+/// Maximum keys that an inline read may scan, including deleted ones.
 const PASSED_MAX: usize = 2000;
-/// Approximate overhead of a key in an answer, besides key and value.
+/// Approximate overhead of a key in a response, besides key and value.
 const KEY_BYTES: usize = 32;
-/// Bytes counted for each group of keys that is passed, since they may all be deleted and passing
-/// them takes time, too.
+/// Minimum cost in bytes of each scanned chunk of keys: they may all be deleted, but scanning them
+/// takes time.
 const CHUNK_BYTES: usize = 4 << 10;
 
-/// What a key adds to an answer.
+/// What a key adds to a response.
 struct Part {
     bytes: usize,
-    /// Whether nothing of it must be read from disk.
+    /// Whether it needs no disk read.
     in_memory: bool,
 }
 
@@ -40,16 +40,16 @@ fn wants_values(range: &Range) -> bool {
 }
 
 impl Store {
-    /// Whether a range should be read on the spot: that takes microseconds, and handing it to
-    /// another thread would cost more.
+    /// Whether a range should be read inline: that takes microseconds, and a switch to another
+    /// thread would cost more.
     pub fn has_at_hand(&self, range: &Range) -> bool {
-        // One more tells whether there are more.
+        // One extra key determines `more`.
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0 && !range.is_sorted() && !range.is_filtered());
         self.is_at_hand(range, limit.map_or(usize::MAX, |limit| limit.saturating_add(1)))
     }
 
-    /// Whether a range can be answered at once, because it is small and everything it needs is in
-    /// memory. The read ends after `enough` keys.
+    /// Whether a range is small and fully cached, so that it can be read inline. The read ends
+    /// after `cutoff` keys.
     pub fn is_at_hand(&self, range: &Range, enough: usize) -> bool {
         let at = if range.revision > 0 { range.revision } else { self.revision() };
         let values = wants_values(range);
@@ -58,7 +58,7 @@ impl Store {
             let part = index.tree.get(&range.key).and_then(|entry| Some(Part::of(entry.key(), &entry.seen_at(at)?, values)));
             return range.count_only || part.is_none_or(|part| part.in_memory);
         }
-        // A count at a revision that the turns no longer cover takes a walk over all keys.
+        // A count at a revision that the count deltas don't cover needs a full scan.
         if index.count(&range.key, &range.range_end, at).is_none() {
             return false;
         }
@@ -81,7 +81,7 @@ impl Store {
         true
     }
 
-    /// Approximate size of the answer to a range, up to its limit. It stops counting at `enough`,
+    /// Approximate size of the response to a range, up to its limit. Stops counting at `cutoff`,
     /// and reads nothing from disk.
     pub fn weight(&self, range: &Range, enough: usize) -> usize {
         let values = wants_values(range);
@@ -104,8 +104,8 @@ impl Store {
         bytes
     }
 
-    /// How many of the first `keys_max` keys of a range take no more than `bytes_max` bytes,
-    /// but at least one.
+    /// How many of the first `keys_max` keys of a range fit into `bytes_max` bytes, but at least
+    /// one.
     pub fn keys_within(&self, range: &Range, keys_max: usize, bytes_max: usize) -> usize {
         let values = wants_values(range);
         let mut walk = self.walk_from(range);

@@ -1,13 +1,13 @@
-//! Reads over the whole store.
+//! Full index scan for keys with a lease, to rebuild the lessor's attachments.
 
 use super::Store;
 use super::txn::successor;
 
-/// How many keys are looked at per lock hold.
+/// Keys scanned per lock acquisition.
 const CHUNK_KEYS: usize = 1000;
 
 impl Store {
-    /// Passes every existing key that has a lease to `visit`, in key order.
+    /// Passes every live key that has a lease to `visit`, in key order.
     pub fn leased(&self, visit: &mut dyn FnMut(&[u8], i64)) {
         let mut next = Some(Vec::new());
         while let Some(from) = next.take() {

@@ -1,4 +1,5 @@
-//! The check finds every planted fault within one pass, and reports nothing else.
+//! Fault injection for the self-check: it finds every fault within one pass, with no false
+//! positives.
 
 use super::super::item::Item;
 use super::super::{Builder, WriteTxn};
@@ -33,9 +34,8 @@ impl Bench {
         Self { frames, log, store, applied: AtomicU64::new(0) }
     }
 
-    /// A store with `keys` keys written in scattered order. All but every 40th were then
-    /// deleted and compacted, and half as many were written anew, so nodes of the index have
-    /// split and joined.
+    /// A store with `keys` keys written in scattered order. All but every 40th were then deleted
+    /// and compacted, and half as many were rewritten, so index nodes have split and merged.
     fn of_size(keys: u64) -> Self {
         let bench = Self::new();
         (0..keys).for_each(|number| bench.put(number * 7919 % keys));
@@ -79,16 +79,16 @@ fn planted_faults_are_found() {
         Record { revision: Revision::new(main, 0), tombstone: false, kv }
     };
     let faults: [(&str, Fault<'_>); 7] = [
-        ("a key is gone from the index", &|bench| drop(bench.store.index.write().tree.remove(key(4000).as_bytes()).expect("there"))),
-        ("a bound in the index is gone", &|bench| bench.store.index.write().tree.lose_bound()),
+        ("a key is missing from the index", &|bench| drop(bench.store.index.write().tree.remove(key(4000).as_bytes()).expect("there"))),
+        ("a separator is missing from the index", &|bench| bench.store.index.write().tree.lose_bound()),
         ("a key was never written", &|bench| bench.store.index.write().apply(&other(999_999, 99_999))),
-        ("a key is another one", &|bench| {
+        ("an entry differs from its record", &|bench| {
             let another = |entry: &mut Entry| entry.item = Item::new(&other(4000, entry.item.main()), true);
             bench.store.index.write().tree.update(key(4000).as_bytes(), another).expect("there");
         }),
-        ("the table of frames has lost one", &|bench| bench.log.lose_frame()),
+        ("the frame table has lost a frame", &|bench| bench.log.lose_frame()),
         ("the disk has lost a frame", &|bench| bench.frames.lose()),
-        ("a death was counted twice", &|bench| bench.log.died(key(4000).as_bytes(), Revision::new(bench.store.revision() / 2, 0), false)),
+        ("a dead record was counted twice", &|bench| bench.log.died(key(4000).as_bytes(), Revision::new(bench.store.revision() / 2, 0), false)),
     ];
     for (what, plant) in faults {
         let bench = Bench::of_size(9000);
@@ -101,7 +101,7 @@ fn planted_faults_are_found() {
     }
 }
 
-/// Reproduces a former bug: where two nodes were joined, existing keys were no longer found.
+/// Regression test: after two nodes were merged, existing keys could not be found.
 #[test]
 fn a_bound_that_was_dropped_between_joined_nodes_is_an_alarm() {
     let bench = Bench::of_size(9000);
@@ -137,8 +137,8 @@ fn many_passes_under_load_find_nothing() {
             (seed >> 33) % below
         };
         for write in 0..12_000 {
-            // The writer waits until enough passes are complete, because compaction and checks take
-            // turns and must keep up with a writer that never rests.
+            // The writer waits for enough passes, because compaction and checks alternate and must
+            // keep up with continuous writes.
             let enough = write / 600;
             while passes.load(Ordering::Relaxed) < enough && !done.load(Ordering::Relaxed) {
                 std::thread::yield_now();

@@ -1,4 +1,5 @@
-//! Compaction: what it frees, that hashes don't depend on it, and that nobody is in its way.
+//! Compaction tests: it frees space, doesn't affect hashes, and is safe with concurrent reads and
+//! writes.
 
 use super::*;
 
@@ -42,7 +43,7 @@ fn what_the_hub_needs_is_erased_only_afterwards() {
     bench.store.keep_from(6);
     bench.compact(5);
     bench.work();
-    assert_eq!((bench.store.oldest(), bench.store.waits_for_hub()), (5, false), "he has seen that");
+    assert_eq!((bench.store.oldest(), bench.store.waits_for_hub()), (5, false), "the dispatcher has read that");
     bench.compact(10);
     bench.work();
     assert!(bench.store.history(6, 10, usize::MAX).is_err(), "it is hidden from all others");
@@ -134,8 +135,8 @@ fn compaction_frees_frames_and_erases_tombstones() {
     assert!(count(false) <= 3);
 }
 
-/// Reads ranges at current and older revisions, while the writer writes and compaction runs, and
-/// checks that each answer is consistent.
+/// Reads ranges at current and older revisions, concurrently with writes and compaction, and checks
+/// that each result is consistent.
 fn read_along(store: &Store, started: &Barrier, done: &std::sync::atomic::AtomicBool) {
     let mut reads = 0;
     started.wait();

@@ -1,28 +1,28 @@
-//! Goes through the entries of the tree in key order.
+//! In-order B+tree iterator with CPU cache prefetching.
 
 use super::{Child, Entry, Node};
 
-/// How many keys an iterator gives before it reads ahead. Many callers want only the first ones.
+/// Keys yielded before the first prefetch. Many callers want only the first few.
 const KEYS_BEFORE_AHEAD: usize = 4;
-/// How many keys it then reads ahead at a time: about as many as a CPU can wait for at once.
+/// Keys per prefetch: about as many cache misses as a CPU can overlap.
 const KEYS_AHEAD: usize = 32;
 
 /// Iterates over entries in key order.
 pub struct Iter<'a> {
     inner: Vec<std::slice::Iter<'a, Child>>,
     leaf: std::slice::Iter<'a, Entry>,
-    /// How many entries come before keys are read ahead the next time.
+    /// Entries left until the next prefetch.
     until_ahead: usize,
 }
 
 impl<'a> Iter<'a> {
-    /// Begins with the rest of a leaf. `inner` has the rest of each node above it, root first.
+    /// Starts with the rest of a leaf. `inner` has the rest of each ancestor, root first.
     pub(super) fn new(inner: Vec<std::slice::Iter<'a, Child>>, leaf: &'a [Entry]) -> Self {
         Self { inner, leaf: leaf.iter(), until_ahead: KEYS_BEFORE_AHEAD }
     }
 
-    /// Reads the end of each of the next keys. Keys lie anywhere in memory, and in a short loop the
-    /// CPU waits for many of them at once, instead of for each when its turn comes.
+    /// Touches the last byte of each upcoming key. Keys are scattered in memory, and a tight loop
+    /// lets the CPU overlap their cache misses.
     fn read_ahead(&mut self) {
         let next = self.leaf.as_slice().iter().take(KEYS_AHEAD);
         self.until_ahead = next.len();

@@ -1,11 +1,11 @@
-//! The tree checks itself: one leaf and the way down to it at a time, which is so little that
-//! nobody has to wait. A caller that goes from leaf to leaf has checked every node.
+//! Incremental B+tree invariant check: one leaf and its path at a time, so that the lock is held
+//! only briefly. Visiting all leaves checks every node.
 
 #[cfg(test)]
 use super::Sum;
 use super::{Child, Entry, FANOUT, Node, Tree, child_of};
 
-/// Describes what is wrong.
+/// Describes a violated invariant.
 pub type Flaw = String;
 
 /// A leaf that was checked.
@@ -17,9 +17,9 @@ pub struct Leaf<'a> {
 }
 
 impl Tree {
-    /// Returns the leaf that `key` belongs to, after checking it and the way to it: bounds must
-    /// ascend, a search for each key must find it, all leaves must be at the same depth, and the
-    /// counts must be right.
+    /// Returns the leaf that `key` belongs to, after checking it and its path: separators must
+    /// ascend, a search must find each key, all leaves must be at the same depth, and the counts
+    /// must be right.
     pub fn checked_leaf(&self, key: &[u8]) -> Result<Leaf<'_>, Flaw> {
         if self.root.live() != self.live() {
             return Err(format!("the tree counts {} live keys, its root {}", self.live(), self.root.live()));
@@ -31,23 +31,23 @@ impl Tree {
             let at = child_of(children, key);
             let child = &children[at];
             if child.sum.keys != child.node.live() {
-                return Err(format!("a node has {} live keys, the one above it counts {}", child.node.live(), child.sum.keys));
+                return Err(format!("a node has {} live keys, but its parent counts {}", child.node.live(), child.sum.keys));
             }
             low = if at == 0 { low } else { &child.low };
             high = children.get(at + 1).map_or(high, |next| Some(&next.low));
             (node, depth) = (&child.node, depth + 1);
         }
         if depth != self.depth() {
-            return Err(format!("a leaf is {depth} levels down, the first one {}", self.depth()));
+            return Err(format!("a leaf is at depth {depth}, but the first leaf at depth {}", self.depth()));
         }
-        let Node::Leaf(leaf) = node else { return Err("a way down ends before a leaf".into()) };
+        let Node::Leaf(leaf) = node else { return Err("a path from the root ends before a leaf".into()) };
         let entries = leaf.entries();
         let mut least = low;
         for (at, entry) in entries.iter().enumerate() {
             let key = entry.key();
             let ascends = if at == 0 { key >= least } else { key > least };
             if !ascends || high.is_some_and(|high| key >= high) || leaf.find(key) != Ok(at) {
-                return Err("a key stands where no search for it goes".into());
+                return Err("a key is misplaced, so lookups miss it".into());
             }
             least = key;
         }
@@ -78,7 +78,7 @@ impl Tree {
         assert_eq!(self.root.verify_sums(), self.sum, "the sums of the tree");
     }
 
-    /// Removes the bound between two leaves in the middle of a node, so that searches end in the
+    /// Clears the separator between two leaves in the middle of a node, so that searches end in the
     /// wrong leaf.
     #[cfg(test)]
     pub fn lose_bound(&mut self) {
@@ -97,8 +97,8 @@ impl Tree {
 
 #[cfg(test)]
 impl Node {
-    /// Adds up all entries below, and checks the sums on the way. Only people read them, so no
-    /// member ends for one that is wrong.
+    /// Recomputes and checks the totals of this subtree. Test only: they are statistics, so a wrong
+    /// one never stops a member.
     fn verify_sums(&self) -> Sum {
         match self {
             Self::Leaf(leaf) => {
@@ -116,7 +116,7 @@ impl Node {
     }
 }
 
-/// Checks that the bounds of a node's children ascend within [`low`, `high`).
+/// Checks that the separators of a node's children ascend within [`low`, `high`).
 fn check_bounds(children: &[Child], low: &[u8], high: Option<&[u8]>) -> Result<(), Flaw> {
     if children.is_empty() || children.len() > FANOUT {
         return Err(format!("a node has {} children", children.len()));
@@ -124,9 +124,9 @@ fn check_bounds(children: &[Child], low: &[u8], high: Option<&[u8]>) -> Result<(
     let mut below = low;
     for child in &children[1..] {
         if *child.low <= *below {
-            return Err("the bounds between nodes don't ascend".into());
+            return Err("node separators are out of order".into());
         }
         below = &child.low;
     }
-    if high.is_some_and(|high| below >= high) { Err("a node reaches into the next one".into()) } else { Ok(()) }
+    if high.is_some_and(|high| below >= high) { Err("a node's key range overlaps the next node's".into()) } else { Ok(()) }
 }
