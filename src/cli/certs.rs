@@ -34,32 +34,27 @@ pub fn command() -> Command {
         Arg::new(name).long(name).value_name(value).action(ArgAction::Append).help(help)
     };
     Command::new("certs")
-        .about("Make a CA, and certificates for members and clients, or renew them")
+        .about("Create a CA and issue or renew TLS certificates for members and clients")
         .after_help(
-            "rusd certs pki --member a=10.0.0.1,a.example --member b=10.0.0.2 --client root\n    \
-             makes ca.crt, member-a.crt, member-b.crt and root.crt in the directory pki, each with its key (.key). With users\n    \
-             turned on, a client's name is that of its user. What is there stays.\n\n\
-             rusd certs pki --renew\n    \
-             renews all that the CA in pki has signed. Members read their files again by themselves.\n\n\
-             Keep ca.key away from the members: whoever has it can be anybody.",
+            "rusd certs pki --member a=10.0.0.1,a.example --member b=10.0.0.2 --client root\n    Creates ca.crt, member-a.crt, member-b.crt and root.crt in the directory pki, each with its private key (.key).\n    With authentication enabled, a client's name is its user name. Existing files are kept.\n\nrusd certs pki --renew\n    Renews every certificate signed by the CA in pki. Members reload their certificates without a restart.\n\nKeep ca.key off the members' hosts: it can be used to impersonate any member or user.",
         )
-        .arg(Arg::new("directory").value_name("DIR").required(true).value_parser(value_parser!(PathBuf)).help("Where the files are"))
-        .arg(several("member", "NAME=HOST,...", "A member, and the names and addresses at which others reach it"))
-        .arg(several("client", "NAME", "A client"))
-        .arg(days("days", DAYS, "How long certificates are valid"))
-        .arg(days("ca-days", CA_DAYS, "How long a new CA is"))
+        .arg(Arg::new("directory").value_name("DIR").required(true).value_parser(value_parser!(PathBuf)).help("Directory for certificates and keys"))
+        .arg(several("member", "NAME=HOST,...", "Issue a certificate for a member, valid for these host names and IP addresses"))
+        .arg(several("client", "NAME", "Issue a certificate for a client"))
+        .arg(days("days", DAYS, "Number of days until certificates expire"))
+        .arg(days("ca-days", CA_DAYS, "Number of days until a new CA certificate expires"))
         .arg(
             Arg::new("ca-key")
                 .long("ca-key")
                 .value_name("FILE")
                 .value_parser(value_parser!(PathBuf))
-                .help("The key of the CA [default: DIR/ca.key]"),
+                .help("Private key of the CA [default: DIR/ca.key]"),
         )
         .arg(
             Arg::new("renew")
                 .long("renew")
                 .action(ArgAction::SetTrue)
-                .help("Make new certificates for keys that have one; without names, for all in DIR"),
+                .help("Reissue existing certificates with the same keys; without names, all in DIR"),
         )
 }
 
@@ -71,18 +66,16 @@ enum CertsError {
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
     #[error(
-        "{} is there, and its key {} isn't. If the key is elsewhere, bring it here or name it with --ca-key; if it is lost, move the \
-         certificate away", certificate.display(), key.display()
+        "missing private key: {} exists, but {} does not. If the key is elsewhere, copy it here or name it with --ca-key; if it is lost, move the certificate away", certificate.display(), key.display()
     )]
     NoKey { certificate: PathBuf, key: PathBuf },
     #[error(
-        "{} is there, and the certificate of its CA, {}, isn't. Copy it here: members have it as their --trusted-ca-file. They would refuse \
-         what a new one signs, for it would have another name. If there never was one, move the first file away", found.display(), certificate.display()
+        "missing CA certificate: {} exists, but {} does not. Copy it here from a member's --trusted-ca-file; a new CA would have a different name, so members would reject what it signs. If there never was a CA, move the first file away", found.display(), certificate.display()
     )]
     NoCertificate { certificate: PathBuf, found: PathBuf },
-    #[error("{} is for {}, not for {}; --renew makes a new one", path.display(), described(.there), described(.wanted))]
+    #[error("{} is for {}, not for {}; --renew reissues it", path.display(), described(.there), described(.wanted))]
     Others { path: PathBuf, there: Owner, wanted: Owner },
-    #[error("there is nothing in {} that its CA has signed", .0.display())]
+    #[error("no certificate in {} is signed by its CA", .0.display())]
     Nothing(PathBuf),
 }
 
@@ -122,19 +115,19 @@ fn owners(matches: &ArgMatches) -> Result<Vec<Owner>, String> {
         let hosts = hosts.split(',').map(|host| host.trim().trim_matches(['[', ']']).to_owned());
         let hosts: Vec<String> = hosts.filter(|host| !host.is_empty()).collect();
         if hosts.is_empty() {
-            return Err(format!("say where {name} is reached: --member {name}=10.0.0.1,{name}.example"));
+            return Err(format!("member {name} has no host names or addresses: use --member {name}=10.0.0.1,{name}.example"));
         }
         if let Some(wrong) =
             hosts.iter().find(|host| host.contains('/') || (host.contains(':') && host.parse::<std::net::IpAddr>().is_err()))
         {
-            return Err(format!("{wrong:?} is no host name or address; write it without scheme and port"));
+            return Err(format!("invalid host {wrong:?}; write it without scheme and port"));
         }
         owners.push(Owner { name: format!("{MEMBER}{name}"), hosts });
     }
     owners.extend(given("client").into_iter().map(|name| Owner { name, hosts: Vec::new() }));
     let is_bad = |name: &str| name.is_empty() || name == CA || name.starts_with('.') || name.contains(['/', '\0']);
     if let Some(bad) = owners.iter().find(|owner| is_bad(&owner.name)) {
-        return Err(format!("{:?} can't be the name of a file here; choose another one", bad.name));
+        return Err(format!("{:?} is not usable as a file name; choose another one", bad.name));
     }
     Ok(owners)
 }
@@ -160,7 +153,7 @@ fn work(matches: &ArgMatches, owners: &[Owner]) -> Result<String, CertsError> {
         let key = key_in(&files.key)?;
         write(&files.certificate, &Authority::found(&key, days("ca-days"))?)?;
         // Writing to a String can't fail.
-        let _ = writeln!(said, "{}: a new CA. Keep {} away from the members", files.certificate.display(), files.key.display());
+        let _ = writeln!(said, "{}: created a new CA. Keep {} away from the members", files.certificate.display(), files.key.display());
     } else if !files.key.exists() {
         return Err(CertsError::NoKey { certificate: files.certificate, key: files.key });
     }
@@ -186,13 +179,13 @@ impl Shop {
                 if !owner.is_like(wanted) {
                     return Err(CertsError::Others { path: certificate, there: owner, wanted: wanted.clone() });
                 }
-                let _ = writeln!(self.said, "{}: stays, until {}. --renew makes a new one", certificate.display(), there.ends());
+                let _ = writeln!(self.said, "{}: kept, valid until {}. --renew reissues it", certificate.display(), there.ends());
                 return Ok(());
             }
         }
         write(&certificate, &self.authority.issue(wanted, &key_in(&key_file)?, self.days)?)?;
         let ends = Certificate::of_file(&certificate).map_err(IssueError::from)?.ends();
-        let _ = writeln!(self.said, "{}: for {}, until {ends}", certificate.display(), described(wanted));
+        let _ = writeln!(self.said, "{}: for {}, valid until {ends}", certificate.display(), described(wanted));
         Ok(())
     }
 

@@ -8,14 +8,9 @@ use std::process::ExitCode;
 
 pub fn command() -> Command {
     Command::new("completion")
-        .about("Print a script with which a shell completes commands, flags and values")
+        .about("Print a shell completion script for commands, flags and values")
         .after_help(
-            "To complete in this shell only:\n  \
-             source <(rusd completion bash)\n\n\
-             To complete in every new one:\n  \
-             rusd completion bash > /etc/bash_completion.d/rusd\n  \
-             rusd completion zsh > \"${fpath[1]}/_rusd\"\n  \
-             rusd completion fish > ~/.config/fish/completions/rusd.fish",
+            "For the current shell only:\n  source <(rusd completion bash)\n\nFor every new shell:\n  rusd completion bash > /etc/bash_completion.d/rusd\n  rusd completion zsh > \"${fpath[1]}/_rusd\"\n  rusd completion fish > ~/.config/fish/completions/rusd.fish",
         )
         .arg(Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell)))
 }

@@ -14,14 +14,10 @@ use std::process::ExitCode;
 
 pub fn command() -> Command {
     Command::new("doctor")
-        .about("Say what is wrong with disk, network, certificates or flags, before a start or beside a running member")
-        .override_usage("rusd doctor [-w simple|json] [FLAGS OF A MEMBER]")
+        .about("Check disk, network, certificates and flags, before startup or next to a running member")
+        .override_usage("rusd doctor [-w simple|json] [MEMBER FLAGS]")
         .after_help(
-            "It takes the flags, variables and configuration file of a member, and reads them as the member does:\n  \
-             rusd --name a --data-dir /var/lib/rusd ...          starts a member\n  \
-             rusd doctor --name a --data-dir /var/lib/rusd ...   says what would go wrong\n\n\
-             With --data-dir alone, beside a running member, the flags of that one count.\n\
-             Nothing is changed. It takes less than ten seconds, and the exit code is 1 if something is wrong.",
+            "Reads flags, environment variables and the configuration file exactly as a member does:\n  rusd --name a --data-dir /var/lib/rusd ...          starts a member\n  rusd doctor --name a --data-dir /var/lib/rusd ...   reports what would go wrong\n\nIf only --data-dir is given and a member is running on it, that member's flags are used.\nThe checks change nothing and take less than 10 s. The exit code is 1 if any check fails.",
         )
         .arg(
             Arg::new("flags")
@@ -29,7 +25,7 @@ pub fn command() -> Command {
                 .num_args(0..)
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
-                .help("Flags as those of a member; `rusd --help` lists them. `-w json` writes JSON."),
+                .help("Member flags, as listed by `rusd --help`. `-w json` prints JSON."),
         )
 }
 
@@ -45,7 +41,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     let (format, arguments) = match split(given) {
         Ok(split) => split,
         Err(word) => {
-            super::tell(&format!("rusd doctor: -w {word} isn't known; write simple or json\n"));
+            super::tell(&format!("rusd doctor: unknown output format -w {word}; use simple or json\n"));
             return ExitCode::from(MISUSED);
         }
     };
@@ -93,13 +89,13 @@ fn split(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
 fn unreadable(error: &ParseError) -> Check {
     let sentence = error.to_string();
     let advice = match error {
-        ParseError::Conflict { variable } => Some(format!("`unset {variable}`, or leave out its flag")),
+        ParseError::Conflict { variable } => Some(format!("`unset {variable}`, or remove the corresponding flag")),
         ParseError::Usage(refusal) | ParseError::Config(refusal) | ParseError::Bare(refusal) => {
             refusal.advice.clone().or_else(|| help::advice(&sentence))
         }
         ParseError::Help | ParseError::Version => None,
     };
-    Check::wrong("flags", sentence, advice.unwrap_or_else(|| "`rusd --help` says what each flag takes".into()))
+    Check::wrong("flags", sentence, advice.unwrap_or_else(|| "`rusd --help` lists the valid values of each flag".into()))
 }
 
 /// Returns the right values for flags that can't go together.
@@ -107,20 +103,20 @@ fn together(error: &ConfigError, flags: &Flags) -> String {
     match error {
         ConfigError::ElectionTooShort(_, heartbeat) => format!("--election-timeout={}", heartbeat.saturating_mul(10).min(49_999)),
         ConfigError::ElectionTooLong(_) => {
-            "--election-timeout=5000 --heartbeat-interval=500, which suits members that are far from each other".into()
+            "--election-timeout=5000 --heartbeat-interval=500, which suits high-latency links".into()
         }
         ConfigError::AdvertiseClientUnset => {
-            format!("--advertise-client-urls={}, or how clients reach this member", flags.text("listen-client-urls"))
+            format!("--advertise-client-urls={}, or the URLs at which clients reach this member", flags.text("listen-client-urls"))
         }
-        ConfigError::Bind(_) => "give the address of this machine in place of its name, or 0.0.0.0 for all of its addresses".into(),
+        ConfigError::Bind(_) => "use an IP address of this host instead of its name, or 0.0.0.0 for all interfaces".into(),
         ConfigError::RequestTooLarge(_) => format!("--max-request-bytes={REQUEST_BYTES_MAX}"),
         ConfigError::NoPairForClients(_) | ConfigError::NoPairForMetrics => {
-            "--cert-file=FILE --key-file=FILE, or http in place of https".into()
+            "--cert-file=FILE --key-file=FILE, or http instead of https".into()
         }
-        ConfigError::NoPairForPeers(_) => "--peer-cert-file=FILE --peer-key-file=FILE, or http in place of https".into(),
-        ConfigError::HalfPair { .. } => "give the certificate and its key: --cert-file=FILE --key-file=FILE, or both with --peer-".into(),
-        ConfigError::ImpossiblePort(_) => "give a port between 1 and 65535".into(),
-        _ => "`rusd --help` says what each flag takes".into(),
+        ConfigError::NoPairForPeers(_) => "--peer-cert-file=FILE --peer-key-file=FILE, or http instead of https".into(),
+        ConfigError::HalfPair { .. } => "set both the certificate and its key: --cert-file=FILE --key-file=FILE, or the --peer- equivalents".into(),
+        ConfigError::ImpossiblePort(_) => "use a port between 1 and 65535".into(),
+        _ => "`rusd --help` lists the valid values of each flag".into(),
     }
 }
 
@@ -136,11 +132,11 @@ fn examine(flags: Flags) -> Option<Vec<Check>> {
         }
     };
     if let Some(process) = running {
-        let text = format!("only --data-dir was given, so those count with which the member runs: {process}");
+        let text = format!("only --data-dir was given; using the flags of the running member: {process}");
         checks.push(Check { name: "flags", findings: vec![Finding::ok(text)] });
     }
     if io::stderr().is_terminal() {
-        super::tell("Looking, and measuring the disk. This takes some seconds.\n");
+        super::tell("Running checks and measuring fsync latency. This takes a few seconds.\n");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().ok()?;
     let found = runtime.block_on(async {

@@ -12,17 +12,16 @@ use std::time::Duration;
 
 pub fn command() -> Command {
     let start = Command::new("start")
-        .about("Pass connections on to whichever member takes them")
+        .about("Forward TCP connections to any available member")
         .after_help(
-            "TLS is between the client and the member, so certificates of members must also be valid for the gateway's host. \
-             A client that asks the cluster for its members gets their own URLs.",
+            "TLS is end to end between client and member, so member certificates must also be valid for the gateway's host. A client that requests the member list gets the members' own URLs.",
         )
         .arg(
             Arg::new("listen-addr")
                 .long("listen-addr")
                 .value_name("HOST:PORT")
                 .default_value("127.0.0.1:23790")
-                .help("Clients connect to this address."),
+                .help("Address on which to accept client connections."),
         )
         .args(members())
         .arg(
@@ -30,7 +29,7 @@ pub fn command() -> Command {
                 .long("trusted-ca-file")
                 .value_name("FILE")
                 .value_parser(value_parser!(PathBuf))
-                .help("With --discovery-srv this file must be there. As with etcd nothing more is done with it."),
+                .help("CA file, which must exist with --discovery-srv. As in etcd, it is not used otherwise."),
         )
         .arg(
             Arg::new("retry-delay")
@@ -38,9 +37,9 @@ pub fn command() -> Command {
                 .value_name("DURATION")
                 .default_value("1m0s")
                 .value_parser(value::duration)
-                .help("A member that takes no connection is left alone for this long."),
+                .help("Delay before retrying a member that did not accept a connection."),
         );
-    Command::new("gateway").about("Give clients one address for all members, over TCP").subcommand(start)
+    Command::new("gateway").about("Run a TCP proxy that gives clients one address for all members").subcommand(start)
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {

@@ -8,23 +8,23 @@ use std::process::ExitCode;
 const USAGE: &str = "Usage:
 
   rusd [flags]
-    Start a member. Its flags and ETCD_* variables are those of etcd 3.7.
+    Start a member. Accepts the flags and ETCD_* variables of etcd 3.7.
 
   rusd --config-file FILE
-    Start a member with the settings of a YAML or JSON file. All other flags
+    Start a member configured by a YAML or JSON file. All other flags
     and variables are then ignored.
 
   rusd --version
-    Show the versions of rusd, and of the etcd that it stands in for.
+    Print the version of rusd and the etcd version it is compatible with.
 
   rusd -h | --help
     Show all flags and commands.
 
   rusd ctl COMMAND
-    Talk to members, as etcdctl does. So does a link of that name to rusd.
+    Run the built-in etcdctl. A link to rusd named etcdctl does the same.
 
   rusd COMMAND
-    Do something else than to start a member.
+    Run a subcommand instead of starting a member.
 ";
 
 /// Returns the usage of the program that was called. A link of the name `etcd` is a member like any
@@ -51,7 +51,7 @@ fn flags(width: Option<usize>) -> String {
     }
     // clap adds its own flag `help` only here.
     command.build();
-    let mut command = command.mut_arg("help", |help| help.help("All commands and flags are shown.").help_heading("Other"));
+    let mut command = command.mut_arg("help", |help| help.help("Show all commands and flags.").help_heading("Other"));
     let text = command.render_help().to_string();
     // In etcd's help a space follows every name, and scripts look for names in that form.
     format!("{}\n", text.replace("[=<", " [=<").trim_end())

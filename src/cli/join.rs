@@ -67,27 +67,25 @@ const ASIDE: &str = "member.removed";
 
 pub fn join_command() -> Command {
     Command::new("join")
-        .about("Start a member that first takes its place in the cluster, as a pod of a StatefulSet must")
+        .about("Join the cluster if necessary, then start the member; for StatefulSet pods")
         .after_help(
-            "If the data dir is empty and the cluster runs, this member is added to it. If it was started before, it is replaced, but only with \
-             RUSD_JOIN_REPLACES=true, which the Helm chart sets. ETCDCTL_ENDPOINTS and the other variables of etcdctl say how to reach the cluster.",
+            "If the data directory is empty and the cluster is running, this member is added to it. A member that has run before is replaced, but only with RUSD_JOIN_REPLACES=true, which the Helm chart sets. The cluster is reached through ETCDCTL_ENDPOINTS and the other ETCDCTL_* variables.",
         )
         .hide(true)
         .disable_help_flag(true)
         .arg(
-            Arg::new("flags").value_name("FLAGS").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).help("Flags of a member."),
+            Arg::new("flags").value_name("FLAGS").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).help("Member flags."),
         )
 }
 
 pub fn keep_command() -> Command {
     Command::new("keep")
-        .about("Remove all members but those with these names, before their pods go")
+        .about("Remove all members except the named ones, before a scale-down deletes their pods")
         .after_help(
-            "It fails unless all others are gone at the end. Nothing is removed if no member has one of the names. \
-             ETCDCTL_ENDPOINTS and the other variables of etcdctl say where the cluster is.",
+            "Fails unless all other members have been removed. Removes nothing if none of the names belongs to a member. The cluster is reached through ETCDCTL_ENDPOINTS and the other ETCDCTL_* variables.",
         )
         .hide(true)
-        .arg(Arg::new("names").value_name("NAME").num_args(1..).required(true).help("Members that stay."))
+        .arg(Arg::new("names").value_name("NAME").num_args(1..).required(true).help("Members to keep."))
 }
 
 fn words(matches: &ArgMatches, name: &str) -> Vec<String> {
@@ -124,12 +122,12 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     let members = members_in_time()?;
     for member in leaving(&members, names)? {
         until_done(&["member", "remove", &format!("{:x}", member.id)], |members| members.iter().all(|other| other.id != member.id))
-            .map_err(|sentence| format!("{} can't be removed: {sentence}", pod(member)))?;
+            .map_err(|sentence| format!("failed to remove {}: {sentence}", pod(member)))?;
         print(&format!("removed {}\n", pod(member)));
     }
     let members = members_in_time()?;
     let left: Vec<&str> = leaving(&members, names)?.into_iter().map(pod).collect();
-    if left.is_empty() { Ok(()) } else { Err(format!("{} joined again meanwhile", left.join(", "))) }
+    if left.is_empty() { Ok(()) } else { Err(format!("{} rejoined in the meantime", left.join(", "))) }
 }
 
 /// What `member list` says of one.
@@ -161,7 +159,7 @@ fn pod(member: &Listed) -> &str {
 fn leaving<'m>(members: &'m [Listed], names: &BTreeSet<String>) -> Result<Vec<&'m Listed>, String> {
     let (staying, mut leaving): (Vec<&Listed>, Vec<&Listed>) = members.iter().partition(|member| names.contains(pod(member)));
     if staying.is_empty() {
-        return Err("no member has one of these names, so they or ETCDCTL_ENDPOINTS are wrong, and nobody is removed".into());
+        return Err("no member has one of these names, so nothing was removed; check the names and ETCDCTL_ENDPOINTS".into());
     }
     leaving.sort_by(|one, other| (pod(other).len(), pod(other)).cmp(&(pod(one).len(), pod(one))));
     Ok(leaving)
@@ -202,7 +200,7 @@ fn set_aside_removed(config: &Config) -> Result<(), String> {
     let rest = LEAVING.saturating_sub(age);
     if !rest.is_zero() {
         super::tell(&format!(
-            "rusd join: {} was just removed; if its pod is still there in {} s, it joins again\n",
+            "rusd join: {} was just removed; it will rejoin if its pod still exists in {} s\n",
             config.name,
             rest.as_secs()
         ));
@@ -213,8 +211,8 @@ fn set_aside_removed(config: &Config) -> Result<(), String> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => fs::rename(&member, &aside),
     };
-    cleared.map_err(|error| format!("the data of the removed member can't be moved to {}: {error}", aside.display()))?;
-    super::tell(&format!("rusd join: {} was removed, so its data are now in {}, and it joins without\n", config.name, aside.display()));
+    cleared.map_err(|error| format!("failed to move the removed member's data to {}: {error}", aside.display()))?;
+    super::tell(&format!("rusd join: {} was removed; moved its data to {} and rejoining as a new member\n", config.name, aside.display()));
     Ok(())
 }
 
@@ -279,26 +277,25 @@ fn take_place(config: &Config) -> Result<(), String> {
     // It couldn't start, but would count as a member.
     if !config.initial_cluster.is_empty() && config.initial_cluster.iter().all(|(other, _)| other != name) {
         return Err(format!(
-            "--initial-cluster doesn't name {name}, so it isn't added. Use `helm upgrade` to change the number of members"
+            "--initial-cluster doesn't name {name}, so it was not added. Use `helm upgrade` to change the number of members"
         ));
     }
     if let Some(url) = config.advertise_peer_urls.iter().chain(&config.advertise_client_urls).find(|url| reach(url) == Reach::Listens) {
-        return Err(format!("somebody answers at {url}, so {name} runs already. See that --data-dir is right; nothing was changed"));
+        return Err(format!("{name} is already running: {url} accepts connections. Check --data-dir; nothing was changed"));
     }
     if let Some(former) = former {
         let id = format!("{:x}", former.id);
         if !is_true(REPLACES) {
             return Err(format!(
-                "{name} is member {id} of the cluster, but {} is empty. See that --data-dir is right, and its disk mounted. If the data are \
-                 lost, remove the member first (etcdctl member remove {id})",
+                "{name} is member {id} of the cluster, but {} is empty. Check --data-dir and that its disk is mounted. If the data is lost, remove the member first (etcdctl member remove {id})",
                 config.data_dir.display()
             ));
         }
         let is_healthy = |url: &String| etcdctl(&["endpoint", "health"], &[("ETCDCTL_ENDPOINTS", url.as_str())]).is_ok();
         if let Some(url) = former.client_urls.iter().find(|url| is_healthy(url)) {
-            return Err(format!("member {id} is healthy at {url}, so it isn't replaced. See that --data-dir is right"));
+            return Err(format!("member {id} is healthy at {url}, so it was not replaced. Check --data-dir"));
         }
-        super::tell(&format!("rusd join: the data of {name} are gone, so the member {id} is replaced\n"));
+        super::tell(&format!("rusd join: {name} has lost its data; replacing member {id}\n"));
         until_done(&["member", "remove", &id], |members| members.iter().all(|member| member.id != former.id))?;
     }
     let urls_flag = format!("--peer-urls={}", config.advertise_peer_urls.join(","));
@@ -335,11 +332,11 @@ fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
             if !has_run && busy_since.get_or_insert_with(Instant::now).elapsed() > BUSY {
                 return None;
             }
-            "a majority of the members: some take connections, but the cluster doesn't answer"
+            "a quorum: some members accept connections, but the cluster doesn't respond"
         } else if reached.iter().all(|reached| *reached == Reach::Nameless) {
-            "the network: the name of no other member is known"
+            "the network: no other member's host name resolves"
         } else if has_run {
-            "the other members: nobody takes connections, and this cluster has run before, so no new one is founded"
+            "the other members: none accepts connections, and this cluster has run before, so a new one is not bootstrapped"
         } else {
             return None;
         };
@@ -401,7 +398,7 @@ fn members_in_time() -> Result<Vec<Listed>, String> {
     loop {
         match members() {
             Err(sentence) if Instant::now() > deadline => {
-                return Err(format!("the cluster doesn't say who its members are, so nobody may be taken away: {sentence}"));
+                return Err(format!("failed to list the members, so none can be removed safely: {sentence}"));
             }
             Err(_) => std::thread::sleep(PAUSE),
             members => return members,

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 pub fn command() -> Command {
     Command::new("limit")
-        .about("Set what keys, users and clients may use of a cluster, so that nobody starves the others")
+        .about("Manage size, rate and concurrency limits for key prefixes, users and clients")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(set())
@@ -18,25 +18,14 @@ pub fn command() -> Command {
 
 fn set() -> Command {
     Command::new("set")
-        .about("Set a limit, in place of the one that there is")
+        .about("Set a limit, replacing any existing one")
         .override_usage(
             "rusd limit set [OPTIONS] PREFIX [--size=SIZE] [--writes=N/s]\n       \
              rusd limit set [OPTIONS] --user=NAME --in-flight=N\n       \
              rusd limit set [OPTIONS] --client=ADDRESS --in-flight=N",
         )
         .after_help(
-            "PREFIX stands for all keys that begin so, and \"\" for all keys. Of several prefixes that fit a key each counts.\n\n\
-             Size: the bytes of the keys that exist, and of their values, without their history; `rusd top` shows it as SIZE. A\n\
-             write that would make them larger than the limit is refused as for want of space. What makes them smaller always\n\
-             passes, deletions too. All members agree on it.\n\n\
-             Writes: puts and deletions in a second, which each member counts for its own clients; deletions always pass. Calls in\n\
-             flight: those for keys and leases that a member works on at once, for a user who has logged in, or for all clients at\n\
-             an address. Watches, keep-alives, locks, elections and logins don't count. Who exceeds either is told \"too many\n\
-             requests\" at once.\n\n\
-             With neither PREFIX nor --client, --user names whose limit it is; then log in with --login or ETCDCTL_USER. With\n\
-             users only the role root may set limits.\n\n\
-             rusd limit set /registry/events/ --size=1GiB --writes=200/s\n\
-             rusd limit set --client=10.0.0.7 --in-flight=100",
+            "PREFIX selects all keys that start with it; \"\" selects all keys. If several prefixes match a key, all limits apply.\n\nSize: the bytes of live keys and values, without history; `rusd top` shows it as SIZE. A write that would exceed the\nlimit is rejected with an out-of-space error. Deletes and other writes that reduce the size always pass. All members\nenforce it identically.\n\nWrites: puts and deletes per second, counted by each member for its own clients; deletes are never rejected.\n\nIn flight: concurrent key and lease requests on one member, per authenticated user or per client address. Watches,\nkeep-alives, locks, elections and authentication don't count. A request over the write rate or the in-flight limit\nfails immediately with \"too many requests\".\n\nWithout PREFIX or --client, --user names the user to limit; authenticate with --login or ETCDCTL_USER in that case.\nWith authentication enabled, setting limits requires the root role.\n\nrusd limit set /registry/events/ --size=1GiB --writes=200/s\nrusd limit set --client=10.0.0.7 --in-flight=100",
         )
         .args(arguments(limits::set_flags()))
         .arg(words())
@@ -44,7 +33,7 @@ fn set() -> Command {
 
 fn list() -> Command {
     Command::new("list")
-        .about("Show all limits, what is used of them, and how many calls they have refused")
+        .about("List all limits, their usage and the number of requests that each has rejected")
         .args(arguments(limits::list_flags()))
         .arg(words())
 }

@@ -98,7 +98,7 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
                 BootError::Bootstrap(_) | BootError::Tokens(_) | BootError::Spans(_) => {
                     tracing::error!(fatal = true, %error, "discovery failed")
                 }
-                _ => tracing::error!(fatal = true, %error, "the member can't go on"),
+                _ => tracing::error!(fatal = true, %error, "the member exits after a fatal error"),
             }
             ExitCode::from(FAILED)
         }
@@ -123,7 +123,7 @@ fn warn_of_defaults(flags: &Flags, config: &Config) {
     }
     // etcd takes any other word for `basic`, so it is no reason to refuse the start.
     if !["", "basic", "extensive"].contains(&flags.text("metrics")) {
-        tracing::warn!(metrics = flags.text("metrics"), "--metrics knows basic and extensive; this counts as basic");
+        tracing::warn!(metrics = flags.text("metrics"), "unknown --metrics level, using basic; valid levels are basic and extensive");
     }
 }
 
@@ -140,6 +140,6 @@ pub(super) fn raise_file_limit() {
         }
     };
     if !raised {
-        tracing::warn!(error = %std::io::Error::last_os_error(), "the limit of open files stays as it is");
+        tracing::warn!(error = %std::io::Error::last_os_error(), "failed to raise the open file limit");
     }
 }

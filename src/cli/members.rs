@@ -8,12 +8,10 @@ use std::process::ExitCode;
 
 pub fn add_command() -> Command {
     Command::new("add")
-        .about("Add a member to a running cluster, of rusd or etcd, and give it its vote once it has caught up")
+        .about("Add a member to a running rusd or etcd cluster and promote it once it has caught up")
         .override_usage("rusd add [OPTIONS] NAME --peer-urls=URL")
         .after_help(
-            "It says with which settings the new member is to be started, and then for what it waits. A member that never\n\
-             starts costs the others no majority. The same command again goes on where it was ended.\n\n\
-             rusd add d --peer-urls=https://10.0.0.4:2380",
+            "Prints the settings to start the new member with, then reports progress. A member that never starts does not count\ntoward the quorum. If the command is interrupted, run it again to resume.\n\nrusd add d --peer-urls=https://10.0.0.4:2380",
         )
         .args(arguments(add_flags()))
         .arg(words())
@@ -21,14 +19,10 @@ pub fn add_command() -> Command {
 
 pub fn replace_command() -> Command {
     Command::new("replace")
-        .about("Replace a member that doesn't come back: remove it, and add it again under a new id")
+        .about("Replace a permanently failed member: remove it and add it again with a new ID")
         .override_usage("rusd replace [OPTIONS] MEMBER")
         .after_help(
-            "MEMBER is its name, its id, or its URL for members. Nothing is done while it answers, while there is no majority, or\n\
-             while others are down, too; then it says what to do first.\n\n\
-             Afterwards the member starts with an empty data dir and the flags that it always had, and gets everything from the\n\
-             others. This command waits for that, and says for what.\n\n\
-             rusd replace c --endpoints=http://10.0.0.1:2379",
+            "MEMBER is a name, an ID or a peer URL. The command changes nothing while that member responds, the cluster has no\nquorum or other members are also down; it prints what to do first.\n\nThen start the member with an empty data directory and its usual flags; it receives all data from its peers. The\ncommand waits for that and reports progress.\n\nrusd replace c --endpoints=http://10.0.0.1:2379",
         )
         .args(arguments(replace_flags()))
         .arg(words())

@@ -8,13 +8,10 @@ use std::process::ExitCode;
 
 pub fn history_command() -> Command {
     Command::new("history")
-        .about("Show how a key has changed, on a running cluster, of rusd or etcd")
+        .about("Show the revision history of a key in a running rusd or etcd cluster")
         .override_usage("rusd history [OPTIONS] KEY")
         .after_help(
-            "Each change has its revision, the time where a member of rusd remembers it, version, size and lease, and the lines\n\
-             in which the value differs from the one before. What was before the last compaction is only in backups.\n\n\
-             rusd history /config/limit --limit=5\n\
-             rusd undo /config/limit --to-revision=1234",
+            "Shows each change with its revision, its time (if a rusd member has recorded it), version, size, lease and a line\ndiff against the previous value. Revisions before the last compaction exist only in backups.\n\nrusd history /config/limit --limit=5\nrusd undo /config/limit --to-revision=1234",
         )
         .args(arguments(history_flags()))
         .arg(words())
@@ -26,13 +23,10 @@ pub fn run_history(_: &ArgMatches) -> ExitCode {
 
 pub fn diff_command() -> Command {
     Command::new("diff")
-        .about("Show how keys differ between two revisions, on a running cluster, of rusd or etcd")
+        .about("Compare keys between two revisions in a running rusd or etcd cluster")
         .override_usage("rusd diff [OPTIONS] PREFIX")
         .after_help(
-            "Shows the keys that begin with PREFIX and were created, changed or deleted between the two revisions, with the lines\n\
-             in which their values differ. Without --to the newest revision counts.\n\n\
-             rusd diff --from=1234 --to=1300 /config/\n\
-             rusd diff --before=5m --keys-only --prefix=",
+            "Shows the keys under PREFIX that were created, changed or deleted between the two revisions, with a line diff of\ntheir values. --to defaults to the current revision.\n\nrusd diff --from=1234 --to=1300 /config/\nrusd diff --before=5m --keys-only --prefix=",
         )
         .args(arguments(diff_flags()))
         .arg(words())

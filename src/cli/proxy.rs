@@ -24,23 +24,23 @@ const LIKE_MEMBERS: &[(&str, &str, &str)] = &[
     ("key-file", "key-file", ""),
     ("trusted-ca-file", "trusted-ca-file", ""),
     ("client-crl-file", "client-crl-file", ""),
-    ("auto-tls", "auto-tls", "Clients are shown a certificate that the proxy makes itself."),
-    ("self-signed-cert-validity", "self-signed-cert-validity", "Certificates that the proxy makes itself are valid for so many years."),
-    ("data-dir", "data-dir", "Certificates that the proxy makes itself are kept in this directory. [default: default.proxy]"),
+    ("auto-tls", "auto-tls", "Generate a self-signed certificate for client connections."),
+    ("self-signed-cert-validity", "self-signed-cert-validity", "Number of years until a generated self-signed certificate expires."),
+    ("data-dir", "data-dir", "Directory for generated self-signed certificates. [default: default.proxy]"),
     ("listen-cipher-suites", "cipher-suites", ""),
     ("tls-min-version", "tls-min-version", ""),
     ("tls-max-version", "tls-max-version", ""),
     (
         "enable-pprof",
         "enable-pprof",
-        "Clients may ask where the proxy uses the CPU, with `go tool pprof http://HOST:PORT/debug/pprof/profile`.",
+        "Serve CPU profiles to `go tool pprof http://HOST:PORT/debug/pprof/profile`.",
     ),
-    ("metrics-addr", "listen-metrics-urls", "Metrics and health are served at this URL, too."),
+    ("metrics-addr", "listen-metrics-urls", "Extra URL on which to serve metrics and health checks."),
     ("max-concurrent-streams", "max-concurrent-streams", ""),
     (
         "grpc-keepalive-min-time",
         "grpc-keepalive-min-time",
-        "A client must wait at least this long between two pings, else it loses its connection. [default: 5s]",
+        "Minimum interval between a client's keepalive pings; faster clients are disconnected. [default: 5s]",
     ),
     ("grpc-keepalive-interval", "grpc-keepalive-interval", ""),
     ("grpc-keepalive-timeout", "grpc-keepalive-timeout", ""),
@@ -48,11 +48,11 @@ const LIKE_MEMBERS: &[(&str, &str, &str)] = &[
 
 /// Flags that ask for what this proxy can't do, and what to do instead.
 const NOT_BUILT: &[(&str, &str)] = &[
-    ("resolver-prefix", "proxies don't enter themselves in the cluster, so give clients the addresses of all of them"),
-    ("resolver-ttl", "proxies don't enter themselves in the cluster, so give clients the addresses of all of them"),
-    ("experimental-leasing-prefix", "the proxy keeps no keys, so leave this out"),
-    ("experimental-serializable-ordering", "serializable reads may go back in time, so use linearizable ones where that matters"),
-    ("experimental-enable-grpc-logging", "members tell of calls, with --enable-distributed-tracing or --log-level=debug"),
+    ("resolver-prefix", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
+    ("resolver-ttl", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
+    ("experimental-leasing-prefix", "the proxy doesn't cache keys, so remove this flag"),
+    ("experimental-serializable-ordering", "serializable reads may go back in time, so use linearizable reads where that matters"),
+    ("experimental-enable-grpc-logging", "members can log requests, with --enable-distributed-tracing or --log-level=debug"),
 ];
 
 fn text(name: &'static str, value: &'static str, help: &'static str) -> Arg {
@@ -80,17 +80,17 @@ fn is_on(matches: &ArgMatches, name: &str) -> bool {
 /// The flags that say where the members are.
 pub fn members() -> [Arg; 4] {
     [
-        text("endpoints", "HOST:PORT,...", "Members serve clients at these addresses.")
+        text("endpoints", "HOST:PORT,...", "Client addresses of the members.")
             .value_delimiter(',')
             .action(ArgAction::Append)
             .default_value("127.0.0.1:2379"),
         text(
             "discovery-srv",
             "DOMAIN",
-            "The members are those in the SRV records _etcd-client-ssl._tcp and _etcd-client._tcp of this domain.",
+            "DNS domain whose SRV records _etcd-client-ssl._tcp and _etcd-client._tcp list the members.",
         ),
-        text("discovery-srv-name", "NAME", "The SRV records are called after this, as in _etcd-client-NAME._tcp."),
-        switch("insecure-discovery", "Members count, too, whose records don't speak of TLS, or who aren't there at the moment."),
+        text("discovery-srv-name", "NAME", "Suffix of the SRV service name, as in _etcd-client-NAME._tcp."),
+        switch("insecure-discovery", "Also accept discovered members that have no TLS record or are currently unreachable."),
     ]
 }
 
@@ -142,59 +142,59 @@ pub fn offered() -> Command {
         if help.is_empty() { argument } else { argument.help(*help) }
     };
     let start = Command::new("start")
-        .about("Pass the calls of clients on to members that live")
-        .after_help("Answers aren't kept, and watches aren't joined. To pass connections on as they are, use `rusd gateway start`.")
-        .arg(text("listen-addr", "HOST:PORT", "Clients connect to this address.").default_value("127.0.0.1:23790"))
+        .about("Forward client requests to live members")
+        .after_help("Responses are not cached and watches are not coalesced. To forward TCP connections unchanged, use `rusd gateway start`.")
+        .arg(text("listen-addr", "HOST:PORT", "Address on which to accept client connections.").default_value("127.0.0.1:23790"))
         .args(members())
         .arg(
             text(
                 "advertise-client-url",
                 "URL",
-                "Clients that ask for the members are told this address. If it is empty, they are told the members.",
+                "Address to return to clients that request the member list. If empty, the real members are returned.",
             )
             .default_value("127.0.0.1:23790"),
         )
-        .arg(text("namespace", "PREFIX", "Clients see only the keys with this prefix, and see them without it."))
+        .arg(text("namespace", "PREFIX", "Confine clients to the keys under this prefix, which is stripped from the keys that they see."))
         .arg(
             text(
                 "max-send-bytes",
                 "BYTES",
-                "With --namespace no request may be larger. Without it only --max-request-bytes of the members counts.",
+                "Maximum size of a request with --namespace. Without it, only the members' --max-request-bytes applies.",
             )
             .default_value("1572864")
             .value_parser(value_parser!(u32)),
         )
         .arg(
-            text("max-recv-bytes", "BYTES", "With --namespace no answer may be larger, for each is in memory as a whole.")
+            text("max-recv-bytes", "BYTES", "Maximum size of a response with --namespace, which buffers each response in memory.")
                 .default_value("2147483647")
                 .value_parser(value_parser!(u32)),
         )
         .arg(file(
             "cert",
-            "Members are shown the certificate in this file. It must have no common name, for that would be the user of all clients.",
+            "TLS client certificate to present to members. It must have no common name, which would become the user of every client.",
         ))
-        .arg(file("key", "The key of the certificate in --cert is in this file."))
-        .arg(file("cacert", "Certificates of members must come from an authority in this file."))
-        .arg(switch("insecure-skip-tls-verify", "Certificates of members aren't checked. Use it for tests only."))
+        .arg(file("key", "Private key for --cert."))
+        .arg(file("cacert", "CA certificates used to verify members."))
+        .arg(switch("insecure-skip-tls-verify", "Skip verification of the members' certificates. For tests only."))
         .arg(duration(
             "dial-keepalive-time",
             "0s",
-            "A member that is silent for this long while calls are open, 10s at least, is asked whether it is still there.",
+            "Idle time after which a member with open RPCs is sent a keepalive ping; at least 10s.",
         ))
         .arg(duration(
             "dial-keepalive-timeout",
             "20s",
-            "A member that was asked whether it is still there is given up when it hasn't answered after this time.",
+            "Timeout after which the connection is closed if a member hasn't acknowledged a keepalive ping.",
         ))
         .arg(duration(
             "endpoints-auto-sync-interval",
             "0s",
-            "The members are asked so often who they are, and calls go to all of them. With 0s calls go to --endpoints only.",
+            "Interval at which to refresh the member list and balance over all members. With 0s only --endpoints are used.",
         ))
-        .arg(switch("permit-without-stream", "Members are asked whether they are still there while no call is open, too."))
+        .arg(switch("permit-without-stream", "Send keepalive pings to members even when no RPC is open."))
         .args(LIKE_MEMBERS.iter().map(like_member))
-        .arg(switch("debug", "Log lines of the level debug are written, too."));
-    Command::new("grpc-proxy").about("Give clients one address for all members, over gRPC").subcommand(start)
+        .arg(switch("debug", "Log at debug level."));
+    Command::new("grpc-proxy").about("Run a gRPC proxy that gives clients one address for all members").subcommand(start)
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
@@ -263,7 +263,7 @@ fn to_members(matches: &ArgMatches) -> Result<Option<Settings>, ProxyError> {
     }
     let trusts_anybody = is_on(matches, "insecure-skip-tls-verify");
     if trusts_anybody {
-        tracing::warn!("--insecure-skip-tls-verify was given, so the certificates of members aren't checked; use it for tests only");
+        tracing::warn!("--insecure-skip-tls-verify is set, so member certificates are not verified; use it for tests only");
     }
     let settings = Settings { pair, trusted_ca: path("cacert"), trusts_anybody, ..Settings::default() };
     Ok(Some(settings).filter(|settings| *settings != Settings::default()))

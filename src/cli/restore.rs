@@ -20,23 +20,10 @@ const BUMP: &str = "1000000000";
 
 pub fn command() -> Command {
     Command::new("restore")
-        .about("Put a backup into the place of a member's data, which are set aside; for each member of a lost cluster")
-        .override_usage("rusd restore [OPTIONS] FILE [FLAGS OF THE MEMBER]")
+        .about("Restore a member from a backup, moving its old data aside; run it on each member of a lost cluster")
+        .override_usage("rusd restore [OPTIONS] FILE [MEMBER FLAGS]")
         .after_help(
-            "Stop all members first. Then do this on each host with the same file, and start them as always:\n  \
-             rusd --name a --data-dir /var/lib/rusd ...                      starts a member\n  \
-             rusd restore backup.db --name a --data-dir /var/lib/rusd ...    restores it\n\n\
-             Flags, variables (ETCD_*) and the configuration file are read as the member reads them. The Debian package sets \
-             some in its systemd unit and reads others from two files, so there the command is:\n  \
-             (set -a; ETCD_NAME=$(hostname)\n   \
-             ETCD_DATA_DIR=/var/lib/etcd/default\n   \
-             [ ! -e /etc/default/etcd ] || . /etc/default/etcd\n   \
-             . /etc/default/rusd\n   \
-             rusd restore backup.db $DAEMON_ARGS)\n\n\
-             If the cluster was restored since the backup was saved, --bump-revision must be larger than it was then. A host \
-             that still has its data checks that.\n\n\
-             If only one member is lost, don't restore it: rusd replace gives it everything from the others.\n\n\
-             A backup has the form of etcd's, which knows no limits. Set them again with rusd limit.",
+            "Stop all members first. Run this on each host with the same file, then start the members as usual:\n  rusd --name a --data-dir /var/lib/rusd ...                      starts a member\n  rusd restore backup.db --name a --data-dir /var/lib/rusd ...    restores it\n\nFlags, ETCD_* variables and the configuration file are read exactly as a member reads them. The Debian package sets some variables in its systemd unit and reads others from two files, so with the package the command is:\n  (set -a; ETCD_NAME=$(hostname)\n   ETCD_DATA_DIR=/var/lib/etcd/default\n   [ ! -e /etc/default/etcd ] || . /etc/default/etcd\n   . /etc/default/rusd\n   rusd restore backup.db $DAEMON_ARGS)\n\nIf the cluster has been restored since the backup was taken, --bump-revision must be larger than in that restore. A host that still has its data checks this.\n\nIf only one member is lost, use rusd replace instead: the member then receives all data from its peers.\n\nBackups use etcd's snapshot format, which does not include limits. Set them again with rusd limit.",
         )
         .arg(
             Arg::new("bump-revision")
@@ -44,28 +31,28 @@ pub fn command() -> Command {
                 .value_name("N")
                 .value_parser(value_parser!(i64).range(0..))
                 .default_value(BUMP)
-                .help("How far revisions jump, so that clients notice that what they remember is old; 0 if there are none"),
+                .help("Amount to add to the revision, so that clients notice that their caches are stale; 0 if there are no such clients"),
         )
         .arg(
             Arg::new("skip-hash-check")
                 .long("skip-hash-check")
                 .action(ArgAction::SetTrue)
-                .help("Accept a database without its SHA-256, as one copied from a data dir"),
+                .help("Accept a database without a SHA-256 checksum, such as one copied from a data directory"),
         )
         .arg(
             Arg::new("other-members")
                 .long("other-members")
                 .action(ArgAction::SetTrue)
-                .help("Accept an --initial-cluster with other members than the backup has; it must be the same on all hosts"),
+                .help("Accept an --initial-cluster whose members differ from the backup's; it must be the same on all hosts"),
         )
-        .arg(Arg::new("file").value_name("FILE").required(true).value_parser(value_parser!(PathBuf)).help("A snapshot, of rusd or etcd"))
+        .arg(Arg::new("file").value_name("FILE").required(true).value_parser(value_parser!(PathBuf)).help("Snapshot file written by rusd or etcd"))
         .arg(
             Arg::new("flags")
                 .value_name("FLAGS")
                 .num_args(0..)
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
-                .help("The flags with which the member always starts"),
+                .help("The member's usual flags"),
         )
 }
 
@@ -113,8 +100,7 @@ fn refuse_missing_data_dir(flags: &Flags, config: &Config) -> Result<(), String>
         return Ok(());
     }
     Err(format!(
-        "neither --data-dir nor ETCD_DATA_DIR is set, and there is no member in the default, {}. Name the data directory of the member; \
-         under systemd, `systemctl cat rusd` shows it",
+        "neither --data-dir nor ETCD_DATA_DIR is set, and there is no member in the default, {}. Specify the member's data directory; under systemd, `systemctl cat rusd` shows it",
         default.display()
     ))
 }
@@ -130,7 +116,7 @@ fn refuse_unknown(config: &Config) -> Result<(), String> {
     }
     match config.discovery {
         Discovery::Flags => Ok(()),
-        _ => Err("say who the members are: --initial-cluster=NAME=URL,... in place of the flags for discovery".into()),
+        _ => Err("discovery can't be used for a restore; list the members with --initial-cluster=NAME=URL,... instead".into()),
     }
 }
 
@@ -139,7 +125,7 @@ fn refuse_unknown(config: &Config) -> Result<(), String> {
 fn refuse_forced(config: &Config) -> Result<(), String> {
     if config.force_new_cluster && config.initial_cluster.len() > 1 {
         return Err(
-            "with --force-new-cluster this member would remove the others at its next start. Take the flag out there, and here".into()
+            "--force-new-cluster would make this member remove the others at its next start. Remove the flag from its configuration and from this command".into()
         );
     }
     Ok(())
@@ -172,24 +158,21 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
     let (directory, name) = (data_dir.display(), &restore.name);
     let unchecked = match restore.bump.filter(|_| restore.replaced == HighWater::default()) {
         Some(_) => {
-            "This host can't tell which revisions the cluster has used. If clients have seen this one, for example after an \
-                    earlier restore, restore all members again with a larger --bump-revision.\n"
+            "This host has no record of the revisions that the cluster has used. If clients have already seen this revision, for example after an earlier restore, restore all members again with a larger --bump-revision.\n"
         }
         None => "",
     };
-    let aside = aside.map(|aside| format!("The data that were there are in {} now.\n", aside.display())).unwrap_or_default();
+    let aside = aside.map(|aside| format!("Moved the previous data to {}.\n", aside.display())).unwrap_or_default();
     let next = match Stored::of_new_cluster(name, &restore.cluster, &restore.token) {
         // Equal histories come of equal files, and equal ids of clusters of equal lists of members.
         Some(stored) if names.len() > 1 => format!(
-            "Do the same for each of them, with the same file, and start all as always if the same was said of each one: \
-             history {:x}, cluster {:x}.",
+            "Restore every member from the same file, and start them as usual if all report the same IDs: history {:x}, cluster {:x}.",
             restored.origin, stored.cluster_id
         ),
-        _ => format!("Start {name} as always."),
+        _ => format!("Start {name} as usual."),
     };
     print(&format!(
-        "{directory} is that of {name} at revision {}, in a cluster of {}.\n{aside}{unchecked}{next}\n\
-         Limits aren't in a backup. If there were any, set them again with `rusd limit`.\n",
+        "Restored {name} in {directory} at revision {}, in a cluster of {}.\n{aside}{unchecked}{next}\nBackups don't include limits. If there were any, set them again with `rusd limit`.\n",
         restored.revision,
         names.join(", ")
     ))

@@ -23,7 +23,7 @@ const BAD_ARGUMENTS: u8 = 128;
 
 pub fn command() -> Command {
     Command::new("snapshot")
-        .about("Restore a snapshot, or look into it")
+        .about("Restore, verify or inspect a snapshot file")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(restore())
@@ -43,25 +43,24 @@ fn restore() -> Command {
         if default.is_empty() { argument } else { argument.default_value(default) }
     };
     Command::new("restore")
-        .about("Make the data dir of a member of a new cluster from a snapshot, of rusd or etcd 3.4 to 3.7")
+        .about("Create the data directory for a member of a new cluster from a snapshot of rusd or etcd 3.4 to 3.7")
         .after_help(
-            "Restore each member from the same file with the same --initial-cluster, then start all of them with the same flags.\n\
-             Two clusters that live at the same time need different tokens if they have the same URLs.",
+            "Restore each member from the same file with the same --initial-cluster, then start all of them with the same flags.\nTwo clusters that run at the same time need different tokens if they have the same URLs.",
         )
         .arg(file())
-        .arg(text("data-dir", "DIR", "", "Where the data go [default: NAME.etcd]"))
+        .arg(text("data-dir", "DIR", "", "Data directory to create [default: NAME.etcd]"))
         .arg(text("name", "NAME", "default", "Name of this member"))
-        .arg(text("initial-cluster", "NAME=URL,...", "default=http://localhost:2380", "All members of the new cluster"))
-        .arg(text("initial-cluster-token", "TOKEN", "etcd-cluster", "What tells this cluster from others with the same URLs"))
-        .arg(text("initial-advertise-peer-urls", "URL,...", "http://localhost:2380", "Where other members reach this one"))
-        .arg(flag("skip-hash-check", "Accept a database without its SHA-256, as one copied from a data dir"))
+        .arg(text("initial-cluster", "NAME=URL,...", "default=http://localhost:2380", "Names and peer URLs of all members of the new cluster"))
+        .arg(text("initial-cluster-token", "TOKEN", "etcd-cluster", "Token that distinguishes this cluster from others with the same URLs"))
+        .arg(text("initial-advertise-peer-urls", "URL,...", "http://localhost:2380", "URLs at which peers reach this member"))
+        .arg(flag("skip-hash-check", "Accept a database without a SHA-256 checksum, such as one copied from a data directory"))
         .arg(
-            text("bump-revision", "N", "0", "How far revisions jump, so that no client sees one twice")
+            text("bump-revision", "N", "0", "Amount to add to the revision, so that no client sees a revision twice")
                 .value_parser(value_parser!(i64).range(0..)),
         )
-        .arg(flag("mark-compacted", "Compact everything below the new revision; goes with --bump-revision"))
-        .arg(text("wal-dir", "DIR", "", "Without effect: rusd keeps its log with its state").hide(true))
-        .arg(text("initial-memory-map-size", "BYTES", "", "Without effect: rusd maps nothing into memory").hide(true))
+        .arg(flag("mark-compacted", "Compact everything below the new revision; required with --bump-revision"))
+        .arg(text("wal-dir", "DIR", "", "Has no effect: rusd stores its log with its state").hide(true))
+        .arg(text("initial-memory-map-size", "BYTES", "", "Has no effect: rusd does not use mmap").hide(true))
 }
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
@@ -70,7 +69,7 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
 
 fn status() -> Command {
     Command::new("status")
-        .about("Tell revision, hash and size of a snapshot, or of the data dir of a member that is stopped")
+        .about("Print the revision, hash and size of a snapshot or of a stopped member's data directory")
         .arg(file())
         .arg(Arg::new("write-out").long("write-out").short('w').value_parser(["simple", "fields", "json", "table"]).default_value("simple"))
         .arg(
@@ -78,26 +77,23 @@ fn status() -> Command {
                 .long("prefixes")
                 .value_name("DEPTH")
                 .value_parser(value_parser!(u8).range(1..))
-                .help("Count keys, and what they and their history take, by the first DEPTH parts of keys, the largest first"),
+                .help("Show key count and size, with and without history, per prefix of DEPTH path segments, largest first"),
         )
 }
 
 fn check() -> Command {
     Command::new("check")
-        .about("Read all of a snapshot, or of the data dir of a member that is stopped, and tell whether it is whole")
-        .after_help("Both may be rusd's or etcd's. Nothing is changed, so a read-only mount will do. The code is 0 if all is well, else 1.")
+        .about("Verify the integrity of a snapshot or of a stopped member's data directory by reading all of it")
+        .after_help("Accepts files of both rusd and etcd. Nothing is modified, so a read-only mount works. The exit code is 0 if the data is intact, otherwise 1.")
         .arg(file())
 }
 
 fn get() -> Command {
     Command::new("get")
-        .about("Print keys of a backup, or put them into a running cluster")
+        .about("Print keys from a backup, or put them into a running cluster")
         .override_usage("rusd snapshot get [OPTIONS] FILE [KEY] [RANGE_END]")
         .after_help(
-            "FILE is a snapshot, or the data dir of a member that is stopped, of rusd or etcd.\n\n\
-             With --put keys are compared with those of the cluster, shown, and written after a yes, as rusd undo does it.\n\n\
-             rusd snapshot get backup.db --prefix=/config/ --keys-only\n\
-             rusd snapshot get backup.db --prefix=/config/ --put --endpoints=http://10.0.0.1:2379",
+            "FILE is a snapshot or a stopped member's data directory, from rusd or etcd.\n\nWith --put, the keys are compared with the cluster's, shown, and written after confirmation, as in rusd undo.\n\nrusd snapshot get backup.db --prefix=/config/ --keys-only\nrusd snapshot get backup.db --prefix=/config/ --put --endpoints=http://10.0.0.1:2379",
         )
         .args(undo::arguments(get_flags()))
         .arg(undo::words())
@@ -177,13 +173,13 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
     let Inspected { status, to_apply } = inspect(path, None, true)?;
     tell_of_log(to_apply);
     let Status { revision, total_key, total_size, .. } = status;
-    Ok(print(&format!("{} is whole: revision {revision}, {total_key} keys, {}\n", path.display(), human(total_size))))
+    Ok(print(&format!("{} is intact: revision {revision}, {total_key} keys, {}\n", path.display(), human(total_size))))
 }
 
 /// The log of a member of a cluster may end with entries that weren't committed yet.
 fn tell_of_log(to_apply: u64) {
     if to_apply > 0 {
-        tell(&format!("The log has {to_apply} more entries, which the next start of the member may add.\n"));
+        tell(&format!("The log has {to_apply} more entries, which the member may apply at its next start.\n"));
     }
 }
 

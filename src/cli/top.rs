@@ -8,14 +8,10 @@ use std::process::ExitCode;
 
 pub fn command() -> Command {
     Command::new("top")
-        .about("Watch what takes the space, the writes and the time of a cluster")
+        .about("Monitor a cluster's space usage, write rates and latency")
         .override_usage("rusd top [OPTIONS] [PREFIX]")
         .after_help(
-            "Shows members with their lag and latencies, the keys that take most by how they begin, clients, and calls that took\n\
-             long. Of an etcd only members are shown. Who may not read all keys names a PREFIX, and only the role root sees clients.\n\n\
-             Keys: q quit, up and down choose a prefix, enter looks into it, backspace goes back, s and c sort.\n\n\
-             rusd top --sort=growth\n\
-             rusd top /registry/ --once -w json | jq '.prefixes[:3]'",
+            "Shows members with their lag and latency, the largest key prefixes, clients and slow requests. For etcd it shows only\nmembers. A user who may not read all keys must give a PREFIX, and clients are shown only to the root role.\n\nKeys: q quits, up and down select a prefix, enter opens it, backspace goes back, s and c change the sort order.\n\nrusd top --sort=growth\nrusd top /registry/ --once -w json | jq '.prefixes[:3]'",
         )
         .args(arguments(flags()))
         .arg(words())

@@ -9,19 +9,10 @@ use std::process::ExitCode;
 
 pub fn command() -> Command {
     Command::new("undo")
-        .about("Bring back keys that were deleted or changed, on a running cluster, of rusd or etcd")
+        .about("Revert deleted or changed keys in a running rusd or etcd cluster")
         .override_usage("rusd undo [OPTIONS] [KEY] [RANGE_END]")
         .after_help(
-            "The cluster remembers what keys were until the next compaction; what is older is in backups (rusd snapshot get).\n\
-             Without --to-revision and --before the last deletions are listed, with the revisions before them.\n\n\
-             What is there now is compared with what was there, shown, and changed after a yes. A key that somebody changes\n\
-             meanwhile is left alone. Keys that were created since stay, unless there is --delete-new.\n\n\
-             Leases: a key comes back with its lease if that still lives. If it is over, the key is left out, for without a lease\n\
-             it would stay for ever; --with-expired brings it back so. Keys that hang on another lease now are left alone.\n\
-             Versions: a key that was deleted begins again at version 1. All that is written gets a new revision, never the old\n\
-             one, so that watchers and Kubernetes notice. In Kubernetes bring back owners together with what they own.\n\n\
-             rusd undo --prefix=/config/ --to-revision=1234\n\
-             rusd undo --prefix=/config/ --before=5m --dry-run",
+            "The cluster keeps old revisions until the next compaction; anything older is only in backups (rusd snapshot get).\nWithout --to-revision or --before, the most recent deletes are listed, each with the revision before it.\n\nThe differences between the current and the old state are shown and applied after confirmation. A key that is modified\nconcurrently is skipped. Keys created since that revision are kept unless --delete-new is given.\n\nLeases: a key is restored with its lease if that is still alive. If the lease has expired, the key is skipped, because\nit would never expire; --with-expired restores it without a lease. Keys now attached to another lease are skipped.\nVersions: a deleted key restarts at version 1. Every write gets a new revision, never the old one, so that watchers\nand Kubernetes notice it. In Kubernetes, restore owners together with their dependents.\n\nrusd undo --prefix=/config/ --to-revision=1234\nrusd undo --prefix=/config/ --before=5m --dry-run",
         )
         .args(arguments(undo_flags()))
         .arg(words())
@@ -45,7 +36,7 @@ pub fn arguments(flags: impl Iterator<Item = Listed>) -> impl Iterator<Item = Ar
             }
         };
         let argument = if let Some(letter) = flag.letter { argument.short(letter) } else { argument };
-        if flag.is_common { argument.help_heading("Servers and output, as with etcdctl") } else { argument }
+        if flag.is_common { argument.help_heading("Connection and output (as in etcdctl)") } else { argument }
     })
 }
 

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 /// The command takes its words as they are, for they are read as etcdutl reads its own.
 pub fn command() -> Command {
     let words = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
-    Command::new("utl").about("Look after files of members that are stopped, as etcdutl does").disable_help_flag(true).arg(words)
+    Command::new("utl").about("Run the built-in etcdutl on the files of stopped members").disable_help_flag(true).arg(words)
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {

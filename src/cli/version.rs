@@ -6,7 +6,7 @@ use clap::{ArgMatches, Command};
 use std::process::ExitCode;
 
 pub fn command() -> Command {
-    Command::new("version").about("Show the versions of rusd, and of the etcd that it stands in for")
+    Command::new("version").about("Print the version of rusd and the etcd version that it is compatible with")
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {

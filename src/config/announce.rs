@@ -17,7 +17,7 @@ impl Config {
         let data_dir = std::path::absolute(&self.data_dir).unwrap_or_else(|_| self.data_dir.clone());
         tracing::info!(
             target: FOR_PEOPLE,
-            "starting rusd {}, which behaves as etcd {etcd_version}; member {:?}, data in {}",
+            "starting rusd {}, compatible with etcd {etcd_version}; member {:?}, data in {}",
             env!("CARGO_PKG_VERSION"),
             self.name,
             data_dir.display()
@@ -60,7 +60,7 @@ impl Config {
             "starting a member"
         );
         if let Some(wal_dir) = &self.wal_dir {
-            tracing::info!(wal_dir = %wal_dir.display(), "each write waits for the disk of this directory; all of it is in the data directory, too");
+            tracing::info!(wal_dir = %wal_dir.display(), "writes wait for fsync in the write-ahead log directory; its contents are also written to the data directory");
         }
         if self.max_request_bytes > RECOMMENDED_REQUEST_BYTES {
             tracing::warn!(

@@ -49,7 +49,7 @@ fn help(flag: &Flag) -> String {
     let default = if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
     let state = match flag.class {
         Class::Built => "",
-        Class::NoMeaning => " [accepted, changes nothing]",
+        Class::NoMeaning => " [accepted, has no effect]",
     };
     format!("{}{gates}{default}{state}", flag.help)
 }
@@ -196,7 +196,7 @@ fn in_gos_words(error: &clap::Error, last: Option<&String>) -> ParseError {
 fn unknown(name: &str) -> Option<String> {
     if matches!(name, "discovery" | "discovery-proxy") {
         return Some(
-            "etcd 3.7 has no discovery of version 2 any more: use --discovery-token and --discovery-endpoints, or --discovery-srv".into(),
+            "etcd 3.7 has removed v2 discovery: use --discovery-token and --discovery-endpoints, or --discovery-srv".into(),
         );
     }
     meant::nearest(name, flags::all().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))

@@ -133,7 +133,7 @@ fn registry(flags: &Flags, endpoints: Vec<String>) -> Registry {
         (None, _) => None,
     };
     if login.is_none() && text("discovery-user").is_some() {
-        tracing::warn!("--discovery-user has no password, so this member doesn't log in to the discovery service");
+        tracing::warn!("--discovery-user has no password, so this member doesn't authenticate with the discovery service");
     }
     Registry {
         token: flags.text("discovery-token").into(),

@@ -100,7 +100,7 @@ pub enum ConfigError {
     ElectionTooShort(u64, u64),
     #[error("--election-timeout[{0}ms] is too long, and should be set less than 50000ms")]
     ElectionTooLong(u64),
-    #[error("--max-request-bytes[{0}] is too large, and should be {max} at most: members can't send each other larger requests", max = REQUEST_BYTES_MAX)]
+    #[error("--max-request-bytes[{0}] is too large, and should be {max} at most: larger requests can't be replicated", max = REQUEST_BYTES_MAX)]
     RequestTooLarge(u64),
     #[error("--compact-hash-check-time must be >0 (set to {0})")]
     CompactHashCheckTime(String),
@@ -146,9 +146,9 @@ impl ConfigError {
             _ => None,
         };
         match self {
-            Self::Bind(_) => Some("write an IP address of this machine, or 0.0.0.0 for all that it has".into()),
-            Self::AdvertiseClientUnset => Some("write there the URLs at which clients reach this member".into()),
-            Self::ImpossiblePort(_) => Some("ports end at 65535".into()),
+            Self::Bind(_) => Some("write an IP address of this host, or 0.0.0.0 for all interfaces".into()),
+            Self::AdvertiseClientUnset => Some("set it to the URLs at which clients reach this member".into()),
+            Self::ImpossiblePort(_) => Some("the highest port is 65535".into()),
             Self::Cluster(error) => error.text().and_then(|text| meant::address("initial-cluster", text)).map(|url| format!("write {url}")),
             Self::ElectionTooShort(_, heartbeat) => {
                 let election = heartbeat.saturating_mul(10);

@@ -127,7 +127,7 @@ fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
                 file.flags.note(true, flags::deprecation(&key).unwrap_or_default(), &key);
             }
             name => match block_of(name).filter(|_| flags::find(name).is_some()) {
-                Some(block) => file.flags.note(true, &format!("in a file this belongs into the block {block}, it is ignored here"), name),
+                Some(block) => file.flags.note(true, &format!("ignoring misplaced key; in a configuration file it belongs in the block {block}"), name),
                 None => read_flag(&mut file, name, &value, None)?,
             },
         }
@@ -189,7 +189,7 @@ fn read_security(file: &mut Contents, key: &str, block: &Value, prefix: &str) ->
         let flag = match name.as_str() {
             other if !SECURITY.contains(&other) => {
                 let advice = meant::nearest(other, SECURITY).map(|name| format!("did you mean {name}?"));
-                file.flags.note_with(true, &format!("this key is not known in the block {key}, it is ignored"), other, advice);
+                file.flags.note_with(true, &format!("ignoring unknown key in the block {key}"), other, advice);
                 continue;
             }
             "allowed-cn" if prefix.is_empty() => {
@@ -290,7 +290,7 @@ fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), F
 fn read_flag(file: &mut Contents, name: &str, value: &Value, field: Option<String>) -> Result<(), FileError> {
     let Some(flag) = flags::find(name) else {
         let advice = advice::known_key(name, field.is_some());
-        file.flags.note_with(true, "this key of the configuration file is not known, it is ignored", name, advice);
+        file.flags.note_with(true, "ignoring unknown key in the configuration file", name, advice);
         return Ok(());
     };
     // A key without a value is an unset one, as in etcd's sample file.

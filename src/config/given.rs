@@ -58,7 +58,7 @@ impl Flags {
     fn set_gates(&mut self, text: &str) -> Result<(), String> {
         let (given, unknown) = value::gates(text)?;
         for name in unknown {
-            self.note(true, "this feature gate is not known here, it changes nothing", &name);
+            self.note(true, "ignoring unknown feature gate", &name);
         }
         self.gates.extend(given.iter().map(|(name, on)| (*name, *on)));
         // Gates that are on by default are etcd's beta ones.
@@ -75,11 +75,11 @@ impl Flags {
         match flags::find_old(name) {
             Some(Old::Renamed(now)) => {
                 self.set(now, text)?;
-                self.note(true, &format!("this flag is called --{now} now"), name);
+                self.note(true, &format!("this flag has been renamed to --{now}"), name);
             }
             Some(Old::Gate(gate)) => {
                 self.gates.insert(gate, value::boolean(text) == Some(true));
-                self.note(true, &format!("this flag is the feature gate {gate} now"), name);
+                self.note(true, &format!("this flag has been replaced by the feature gate {gate}"), name);
             }
             Some(Old::Gone(_)) | None => self.note(true, "flag is no longer supported - ignoring", name),
         }
@@ -93,7 +93,7 @@ impl Flags {
                 self.note(true, sentence, flag.name);
             }
             if flag.class == Class::NoMeaning && self.given.contains_key(flag.name) {
-                self.note(false, "this flag is about what only etcd has, it changes nothing", flag.name);
+                self.note(false, "this flag tunes etcd's internals and has no effect in rusd", flag.name);
             }
         }
     }

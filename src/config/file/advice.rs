@@ -29,9 +29,9 @@ pub fn in_a_file(flag: &Flag, value: &Value) -> Option<String> {
         (FlagKind::Duration, Value::String(text)) => {
             let meant = advice(text);
             let nanos = meant.strip_prefix("write ").and_then(|text| value::duration_nanos(text).ok());
-            Some(nanos.map_or(meant, |nanos| format!("a file has times in nanoseconds: write {nanos}")))
+            Some(nanos.map_or(meant, |nanos| format!("durations in a file are in nanoseconds: write {nanos}")))
         }
-        (FlagKind::Duration, Value::Number(_)) => Some("a file has times in whole nanoseconds".into()),
+        (FlagKind::Duration, Value::Number(_)) => Some("durations in a file are whole nanoseconds".into()),
         (FlagKind::Bool | FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int, Value::String(text)) => {
             Some(format!("{}, without quotation marks", advice(text)))
         }
@@ -39,7 +39,7 @@ pub fn in_a_file(flag: &Flag, value: &Value) -> Option<String> {
         (_, Value::String(text)) if is_list(flag) => Some(format!("write [{text}]")),
         (_, Value::Array(items)) if flag.kind != FlagKind::Bool && !is_number(flag.kind) => {
             let texts: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
-            Some(format!("write one text with commas: \"{}\"", texts?.join(",")))
+            Some(format!("write one comma-separated string: \"{}\"", texts?.join(",")))
         }
         (_, Value::Number(_) | Value::Bool(_)) if !is_list(flag) && !is_number(flag.kind) => {
             Some(format!("write \"{value}\" in quotation marks"))
@@ -66,11 +66,11 @@ mod tests {
         for (text, meant) in [
             ("quota-backend-bytes: 8GB", "write 8589934592, without quotation marks"),
             ("heartbeat-interval: '100'", "write 100, without quotation marks"),
-            ("corrupt-check-time: 5s", "a file has times in nanoseconds: write 5000000000"),
-            ("corrupt-check-time: 1day", "a file has times in nanoseconds: write 86400000000000"),
+            ("corrupt-check-time: 5s", "durations in a file are in nanoseconds: write 5000000000"),
+            ("corrupt-check-time: 1day", "durations in a file are in nanoseconds: write 86400000000000"),
             ("pre-vote: 'yes'", "write true, without quotation marks"),
             ("log-outputs: stderr", "write [stderr]"),
-            ("listen-client-urls: [http://a:1, http://b:1]", "write one text with commas: \"http://a:1,http://b:1\""),
+            ("listen-client-urls: [http://a:1, http://b:1]", "write one comma-separated string: \"http://a:1,http://b:1\""),
             ("name: 5", "write \"5\" in quotation marks"),
             ("listen-client-urls: 0.0.0.0:2379", "write http://0.0.0.0:2379"),
             ("initial-cluster-state: exist", "write existing"),
