@@ -25,7 +25,7 @@ pub fn command() -> Command {
                 .num_args(0..)
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
-                .help("Member flags, as listed by `rusd --help`. `-w json` prints JSON."),
+                .help("Member flags, as listed by `rusd --help`. `-w json` prints JSON, in which warn is \"look\" and error is \"wrong\"."),
         )
 }
 
@@ -166,8 +166,8 @@ fn lines(checks: &[Check]) -> String {
     for (check, finding) in checks.iter().flat_map(|check| check.findings.iter().map(move |finding| (check, finding))) {
         let level = match finding.level {
             Level::Ok => "ok",
-            Level::Look => "look",
-            Level::Wrong => "wrong",
+            Level::Look => "warn",
+            Level::Wrong => "error",
         };
         looks += usize::from(finding.level == Level::Look);
         wrongs += usize::from(finding.level == Level::Wrong);
@@ -178,10 +178,10 @@ fn lines(checks: &[Check]) -> String {
         }
     }
     let verdict = match (wrongs, looks) {
-        (0, 0) => "All is well.".to_owned(),
-        (0, looks) => format!("Nothing is wrong; {looks} to look at."),
-        (wrongs, 0) => format!("{wrongs} wrong."),
-        (wrongs, looks) => format!("{wrongs} wrong, and {looks} to look at."),
+        (0, 0) => "All checks passed.".to_owned(),
+        (0, looks) => format!("No errors; warnings: {looks}."),
+        (wrongs, 0) => format!("Errors: {wrongs}."),
+        (wrongs, looks) => format!("Errors: {wrongs}; warnings: {looks}."),
     };
     text + "\n" + &verdict + "\n"
 }
@@ -226,6 +226,6 @@ mod tests {
     #[test]
     fn a_terminal_gets_no_orders() {
         let check = Check::wrong("others", "\"\u{1b}[2J\" at http://a:1", "stop it\n");
-        assert_eq!(lines(&[check]), "wrong  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop it\\n\n\n1 wrong.\n");
+        assert_eq!(lines(&[check]), "error  others       \"\\u{1b}[2J\" at http://a:1\n                     -> stop it\\n\n\nErrors: 1.\n");
     }
 }

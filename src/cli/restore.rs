@@ -125,7 +125,7 @@ fn refuse_unknown(config: &Config) -> Result<(), String> {
 fn refuse_forced(config: &Config) -> Result<(), String> {
     if config.force_new_cluster && config.initial_cluster.len() > 1 {
         return Err(
-            "--force-new-cluster would make this member remove the others at its next start. Remove the flag from its configuration and from this command".into()
+            "with --force-new-cluster this member would remove the others at its next start. Remove the flag from its configuration and from this command".into()
         );
     }
     Ok(())

@@ -461,7 +461,7 @@ mod tests {
         assert!(config(&["--max-request-bytes=33554432"]).is_ok());
         assert_eq!(
             refusal(&["--max-request-bytes=33554433"]),
-            "--max-request-bytes[33554433] is too large, and should be 33554432 at most: members can't send each other larger requests"
+            "--max-request-bytes[33554433] is too large, and should be 33554432 at most: larger requests can't be replicated"
         );
         let founders =
             |argument| config(&[argument]).expect("a restart doesn't need it").initial_cluster_refusal.expect("refused").sentence;

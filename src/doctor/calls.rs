@@ -41,19 +41,19 @@ pub struct Reply {
 /// Why there is no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
-    #[error("nobody listens there")]
+    #[error("connection refused")]
     Closed,
-    #[error("it doesn't answer")]
+    #[error("timed out")]
     Late,
     #[error("{0}")]
     Unreachable(String),
-    #[error("it speaks TLS, and the URL says http")]
+    #[error("it uses TLS, but the URL has scheme http")]
     SpeaksTls,
-    #[error("it speaks no TLS, and the URL says https")]
+    #[error("it does not use TLS, but the URL has scheme https")]
     SpeaksPlain,
     #[error("{0}")]
     Tls(String),
-    #[error("it is no member of a cluster: {0}")]
+    #[error("not a cluster member: {0}")]
     Stranger(String),
 }
 
@@ -96,7 +96,7 @@ async fn ask(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
     let certificate_ends = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
     // With TLS 1.3 a server refuses a client only after the client's part of the handshake.
     let failed = |error: Box<dyn Error + Send + Sync>| match is_secret {
-        true => Silence::Tls(format!("it ends the connection after the handshake: {}", innermost(&*error))),
+        true => Silence::Tls(format!("connection closed after the TLS handshake: {}", innermost(&*error))),
         false => Silence::Stranger(innermost(&*error)),
     };
     let mut sender = open(stream).await.map_err(|error| failed(error.into()))?;
@@ -104,7 +104,7 @@ async fn ask(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
     let response = get(&mut sender, url, "/members").await.map_err(&failed)?;
     let (first, clock_ahead_secs) = (begun.elapsed(), clock_ahead(&response));
     if response.status() != http::StatusCode::OK {
-        return Err(Silence::Stranger(format!("to /members it says {}", response.status())));
+        return Err(Silence::Stranger(format!("/members returned {}", response.status())));
     }
     let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
     let cluster_id = text("X-Etcd-Cluster-ID").and_then(|id| u64::from_str_radix(id, 16).ok());
@@ -112,11 +112,11 @@ async fn ask(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
         text(name).and_then(|pair| pair.split_once('-')).and_then(|(one, other)| Some((one.parse().ok()?, other.parse().ok()?)))
     };
     let (is_rusd, timing_ms) = (text(remote::PROTOCOL_HEADER).is_some(), pair(remote::TIMING_HEADER));
-    let members = serde_json::from_slice(response.body()).map_err(|_| Silence::Stranger("its list of members can't be read".into()))?;
+    let members = serde_json::from_slice(response.body()).map_err(|_| Silence::Stranger("invalid member list".into()))?;
     let begun = Instant::now();
     let second = get(&mut sender, url, "/version").await.map_or(first, |_| begun.elapsed());
     Ok(Reply {
-        cluster_id: cluster_id.ok_or_else(|| Silence::Stranger("it names no cluster".into()))?,
+        cluster_id: cluster_id.ok_or_else(|| Silence::Stranger("no cluster ID in the response".into()))?,
         members,
         is_rusd,
         round_trip: first.min(second),
@@ -133,7 +133,7 @@ fn unreached(error: &io::Error, is_secret: bool) -> Silence {
         ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::NetworkDown | ErrorKind::AddrNotAvailable => {
             Silence::Unreachable(error.to_string())
         }
-        _ if error.to_string().contains("lookup") => Silence::Unreachable("its host isn't found".into()),
+        _ if error.to_string().contains("lookup") => Silence::Unreachable("host name does not resolve".into()),
         _ if is_secret => Silence::Tls(error.to_string()),
         _ => Silence::Unreachable(error.to_string()),
     }
@@ -198,7 +198,7 @@ mod tests {
     #[tokio::test]
     async fn silence_has_a_reason() {
         let web = server("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await;
-        assert_eq!(call(&Dialer::default(), &web).await.err(), Some(Silence::Stranger("to /members it says 404 Not Found".into())));
+        assert_eq!(call(&Dialer::default(), &web).await.err(), Some(Silence::Stranger("/members returned 404 Not Found".into())));
         assert_eq!(call(&Dialer::default(), &web.replacen("http:", "https:", 1)).await.err(), Some(Silence::SpeaksPlain));
         let closed = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("it is bound");
         assert_eq!(call(&Dialer::default(), &format!("http://{closed}")).await.err(), Some(Silence::Closed));

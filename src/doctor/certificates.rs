@@ -43,7 +43,7 @@ impl Shown<'_> {
         if !speaks_tls {
             let Some(pair) = &settings.pair else { return Vec::new() };
             let urls = self.listen.iter().map(|url| url.as_str().trim_end_matches('/').replacen("http:", "https:", 1)).collect::<Vec<_>>();
-            let text = format!("--{flag} has no https URL, so {} isn't used, and nothing is encrypted", pair.certificate.display());
+            let text = format!("traffic is not encrypted: --{flag} has no https URL, so {} is unused", pair.certificate.display());
             return vec![Finding::look(text, format!("--{flag}={}", urls.join(",")))];
         }
         let mut findings = self.check_schemes(flag);
@@ -54,7 +54,7 @@ impl Shown<'_> {
             .as_ref()
             .map(|generated| PairFiles { certificate: generated.directory.join("cert.pem"), key: generated.directory.join("key.pem") });
         if generated.as_ref().is_some_and(|pair| !pair.certificate.exists()) {
-            findings.push(Finding::ok(format!("--{prefix}auto-tls makes a certificate at the start; it proves nothing to anybody")));
+            findings.push(Finding::ok(format!("--{prefix}auto-tls generates a self-signed certificate at startup; it does not authenticate the member")));
             return findings;
         }
         let settings = &Settings { pair: settings.pair.clone().or(generated), ..settings.clone() };
@@ -78,7 +78,7 @@ impl Shown<'_> {
         let plain = self.advertised.iter().filter(|url| !has_plain && url.starts_with("http://"));
         let advertise = if self.prefix.is_empty() { "advertise-client-urls" } else { "initial-advertise-peer-urls" };
         let finding = |url: &String| {
-            let text = format!("--{advertise}={url} says that no TLS is spoken, but --{flag} has https only");
+            let text = format!("scheme mismatch: --{advertise}={url} is plain HTTP, but --{flag} has only https");
             Finding::wrong(text, format!("--{advertise}={}", url.replacen("http:", "https:", 1)))
         };
         plain.map(finding).collect()
@@ -136,32 +136,32 @@ impl Shown<'_> {
         let dates = format!("`openssl x509 -noout -subject -issuer -dates -ext subjectAltName,extendedKeyUsage -in {certificate}`");
         match refusal {
             Refusal::Settings(error) => Finding::wrong(error.to_string(), unusable(error, &dates)),
-            Refusal::System(error) => Finding::look(format!("{certificate} couldn't be tried: {error}"), dates),
+            Refusal::System(error) => Finding::look(format!("failed to test {certificate}: {error}"), dates),
             Refusal::OfServer(why) | Refusal::OfClient(why) if why.contains("unknown authority") => {
                 let whom = match &self.side.settings.trusted_ca {
-                    Some(_) => format!("--{prefix}trusted-ca-file doesn't vouch"),
-                    None => format!("there is no --{prefix}trusted-ca-file, and this machine's CAs don't vouch"),
+                    Some(_) => format!("--{prefix}trusted-ca-file has no CA"),
+                    None => format!("--{prefix}trusted-ca-file is not set, and the system trust store has no CA"),
                 };
-                let text = format!("{whom} for {certificate}, so members with the same CAs refuse this one ({why})");
-                Finding::wrong(text, format!("{dates} names the issuer, whose certificate belongs into --{prefix}trusted-ca-file"))
+                let text = format!("untrusted certificate: {whom} for {certificate}, so peers with the same CAs reject this member ({why})");
+                Finding::wrong(text, format!("{dates} shows the issuer; add its certificate to --{prefix}trusted-ca-file"))
             }
             Refusal::OfServer(why) if why.contains("key usage") => {
-                let text = format!("{certificate} may not be shown by a server ({why})");
-                Finding::wrong(text, format!("have it made anew with extendedKeyUsage=serverAuth,clientAuth; {dates} shows what it has"))
+                let text = format!("{certificate} is not valid for server authentication ({why})");
+                Finding::wrong(text, format!("reissue it with extendedKeyUsage=serverAuth,clientAuth; {dates} shows its current usages"))
             }
             Refusal::OfClient(why) if why.contains("key usage") => {
-                let text = format!("{certificate} may not be shown by a client, and members call each other with it ({why})");
+                let text = format!("{certificate} is not valid for client authentication, which mutual TLS between members needs ({why})");
                 let next = format!(
-                    "have it made anew with extendedKeyUsage=serverAuth,clientAuth, or give another one with --{prefix}client-cert-file"
+                    "reissue it with extendedKeyUsage=serverAuth,clientAuth, or set a separate --{prefix}client-cert-file"
                 );
                 Finding::wrong(text, next)
             }
             Refusal::OfServer(why) => {
-                let text = format!("others call this member {host}, and refuse {certificate}: {why}");
-                Finding::wrong(text, format!("have it made anew with subjectAltName={}; {dates} shows what it has", alternative(host)))
+                let text = format!("{certificate} fails verification for the advertised host {host}: {why}");
+                Finding::wrong(text, format!("reissue it with subjectAltName={}; {dates} shows its current names", alternative(host)))
             }
             Refusal::OfClient(why) => {
-                let text = format!("members with the same flags as this one refuse it when it calls them with {certificate}: {why}");
+                let text = format!("peers with the same flags reject {certificate} as a client certificate: {why}");
                 Finding::wrong(
                     text,
                     format!("{dates}, and compare with --{prefix}cert-allowed-cn, --{prefix}cert-allowed-hostname and --{prefix}crl-file"),
@@ -190,7 +190,7 @@ fn unusable(error: &TlsError, dates: &str) -> String {
             word(key.display())
         ),
         TlsError::LockedKey { path } => {
-            format!("`openssl pkey -in {} -out NEW` asks for the passphrase and writes the key without it", word(path.display()))
+            format!("`openssl pkey -in {} -out NEW` prompts for the passphrase and writes the key unencrypted", word(path.display()))
         }
         TlsError::NobodyToTrust => "--trusted-ca-file=FILE with the CA of your clients".into(),
         _ => dates.to_owned(),
@@ -200,22 +200,22 @@ fn unusable(error: &TlsError, dates: &str) -> String {
 fn judge_dates(flag: &str, path: &Path, one: &Certificate, now_secs: i64) -> Option<Finding> {
     let (begin, end) = one.valid_secs;
     let what = format!("{flag}={}: the certificate {:?}", path.display(), one.common_name);
-    let next = "renew it and put it in the same place; no restart is needed";
+    let next = "renew it at the same path; no restart is needed";
     if now_secs > end {
-        return Some(Finding::wrong(format!("{what} ended on {}, and is refused", date(end)), next));
+        return Some(Finding::wrong(format!("{what} expired on {}", date(end)), next));
     }
     if now_secs < begin {
         return Some(Finding::wrong(
-            format!("{what} is valid only from {} on", date(begin)),
-            "`date -u`: if this clock is right, have the certificate made anew",
+            format!("{what} is not valid before {}", date(begin)),
+            "`date -u`: if this clock is correct, reissue the certificate",
         ));
     }
     let days = (end - now_secs) / DAY_SECS;
-    (days < EARLY_DAYS).then(|| Finding::look(format!("{what} ends in {days} days, on {}", date(end)), next))
+    (days < EARLY_DAYS).then(|| Finding::look(format!("{what} expires in {days} days, on {}", date(end)), next))
 }
 
 /// A day as people write it to each other.
 fn date(secs: i64) -> String {
     chrono::DateTime::from_timestamp(secs, 0)
-        .map_or_else(|| "a day that can't be written".into(), |time| time.format("%Y-%m-%d %H:%M UTC").to_string())
+        .map_or_else(|| "an out-of-range date".into(), |time| time.format("%Y-%m-%d %H:%M UTC").to_string())
 }

@@ -34,13 +34,13 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
         let next = own.map_or_else(String::new, |own| {
             format!("; to start that member, --name={} --initial-advertise-peer-urls={}", own.name, own.peer_urls.join(","))
         });
-        return vec![Finding::wrong(error.to_string(), format!("--data-dir of {:?}{next}", config.name))];
+        return vec![Finding::wrong(error.to_string(), format!("use the --data-dir of {:?}{next}", config.name))];
     }
     let mut findings = Vec::new();
     for (one, reply) in replies(asked).filter(|(_, reply)| reply.cluster_id != stored.cluster_id) {
-        let text = format!("{} belongs to cluster {:x}, and the data dir to cluster {:x}", one.url, reply.cluster_id, stored.cluster_id);
+        let text = format!("cluster ID mismatch: {} belongs to cluster {:x}, the data directory to cluster {:x}", one.url, reply.cluster_id, stored.cluster_id);
         let next =
-            format!("give the --data-dir that belongs to that cluster; `etcdctl member list -w json` on {:?} shows its id", one.name);
+            format!("use the --data-dir that belongs to that cluster; `etcdctl member list -w json` on {:?} shows its ID", one.name);
         findings.push(Finding::wrong(text, next));
     }
     let lists = replies(asked).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
@@ -49,8 +49,8 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
     match lists.iter().copied().flatten().find(|member| member.id == own) {
         None if !lists.is_empty() => {
             let urls = config.advertise_peer_urls.join(",");
-            let text = format!("the others know no member {own:x} any more: it was removed from the cluster");
-            let next = format!("`rusd add {} --peer-urls={urls}`, then start it with an empty data dir", config.name);
+            let text = format!("member {own:x} was removed from the cluster: no peer lists it");
+            let next = format!("`rusd add {} --peer-urls={urls}`, then start it with an empty data directory", config.name);
             findings.push(Finding::wrong(text, next));
         }
         Some(known) => {
@@ -58,16 +58,16 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
             if differ {
                 let (theirs, ours) = (known.peer_urls.join(","), config.advertise_peer_urls.join(","));
                 let text =
-                    format!("the others call this member at {theirs}; --initial-advertise-peer-urls={ours} counts only at a first start");
+                    format!("peer URL mismatch: the cluster has {theirs} for this member; --initial-advertise-peer-urls={ours} applies only to a first start");
                 findings.push(Finding::look(
                     text,
                     format!(
-                        "`etcdctl member update {own:x} --peer-urls={ours}` if it has moved, else --initial-advertise-peer-urls={theirs}"
+                        "`etcdctl member update {own:x} --peer-urls={ours}` if it has moved, otherwise --initial-advertise-peer-urls={theirs}"
                     ),
                 ));
             }
             if !known.name.is_empty() && known.name != config.name && flags.is_set("name") {
-                let text = format!("the others know this member as {:?}, and it would be called {:?} from now on", known.name, config.name);
+                let text = format!("name mismatch: the cluster knows this member as {:?}, and starting it would rename it to {:?}", known.name, config.name);
                 findings.push(Finding::look(text, format!("--name={}", known.name)));
             }
         }
@@ -83,7 +83,7 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
 async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
     let config = &patient.config;
     if let Discovery::Registry(registry) = &config.discovery {
-        let text = "who the other members are is known once this one has entered itself in the registry, which only its start does";
+        let text = "peers not checked: they are unknown until this member starts and registers with the discovery service";
         return Finding::look(
             text,
             format!("`etcdctl --endpoints={} get --prefix --keys-only /_etcd/registry/{}`", registry.endpoints.join(","), registry.token),
@@ -98,13 +98,13 @@ async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
         }
     };
     if found.joins {
-        return Finding::ok(format!("it joins the running cluster {:x} as member {:x}", found.cluster_id, found.member_id));
+        return Finding::ok(format!("will join the running cluster {:x} as member {:x}", found.cluster_id, found.member_id));
     }
     let other = replies(asked).find(|(_, reply)| reply.cluster_id != found.cluster_id);
     match other {
         Some((one, reply)) => differs(config, one, reply),
         None => Finding::ok(format!(
-            "it founds the cluster {:x} with {} member{}",
+            "will bootstrap cluster {:x} with {} member{}",
             found.cluster_id,
             found.founders.len(),
             if found.founders.len() == 1 { "" } else { "s" }
@@ -136,11 +136,11 @@ fn differs(config: &Config, one: &Asked, reply: &Reply) -> Finding {
     let (theirs, ours) = (listed(config, &reply.members), urls::cluster_text(&config.initial_cluster));
     if theirs.is_empty() {
         let text = format!(
-            "{:?} at {} waits for another cluster: its --initial-cluster or --initial-cluster-token isn't that of this member",
+            "{:?} at {} is bootstrapping a different cluster: its --initial-cluster or --initial-cluster-token differs from this member's",
             one.name, one.url
         );
         let token = &config.initial_cluster_token;
-        return Finding::wrong(text, format!("--initial-cluster={ours} --initial-cluster-token={token} on all members, to the letter"));
+        return Finding::wrong(text, format!("--initial-cluster={ours} --initial-cluster-token={token} on all members, exactly as shown"));
     }
     let urls = |cluster: &[(String, Vec<String>)]| {
         let mut urls: Vec<String> = cluster.iter().flat_map(|(_, urls)| urls.clone()).collect();
@@ -148,21 +148,21 @@ fn differs(config: &Config, one: &Asked, reply: &Reply) -> Finding {
         urls
     };
     if urls(&theirs) == urls(&config.initial_cluster) {
-        let text = format!("{:?} at {} has the same members and another --initial-cluster-token, so the two won't meet", one.name, one.url);
+        let text = format!("{:?} at {} has the same members but a different --initial-cluster-token, so the two can't form a cluster", one.name, one.url);
         return Finding::wrong(
             text,
-            format!("--initial-cluster-token={} on all members that are new, with empty data dirs", config.initial_cluster_token),
+            format!("--initial-cluster-token={} on all new members, with empty data directories", config.initial_cluster_token),
         );
     }
     let theirs = urls::cluster_text(&theirs);
-    let text = format!("{:?} at {} has --initial-cluster={theirs}, and this member {ours}", one.name, one.url);
+    let text = format!("{:?} at {} has --initial-cluster={theirs}, but this member has {ours}", one.name, one.url);
     let next = match reply.members.iter().any(|member| !member.client_urls.is_empty()) {
         true => format!(
             "`rusd add {} --peer-urls={}` there, then --initial-cluster-state=existing",
             config.name,
             config.advertise_peer_urls.join(",")
         ),
-        false => format!("--initial-cluster={theirs} here, or the list of this member there"),
+        false => format!("--initial-cluster={theirs} here, or this member's list there"),
     };
     Finding::wrong(text, next)
 }
@@ -185,7 +185,7 @@ fn next(error: &BootstrapError, config: &Config, asked: &[Asked]) -> String {
         BootstrapError::NoLocalName(_) => {
             let mine = config.initial_cluster.iter().find(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             match mine {
-                Some((right, _)) => format!("--name={right}, which has the URL of this member there"),
+                Some((right, _)) => format!("--name={right}, which has this member's URL in --initial-cluster"),
                 None => {
                     let own = config.advertise_peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",");
                     format!("--initial-cluster={},{own} on all members", urls::cluster_text(&config.initial_cluster))
@@ -197,29 +197,29 @@ fn next(error: &BootstrapError, config: &Config, asked: &[Asked]) -> String {
                 config.initial_cluster.iter().filter(|(known, _)| known == name).flat_map(|(_, urls)| urls.clone()).collect();
             format!("--initial-advertise-peer-urls={}, or {name}={advertised} in --initial-cluster on all members", listed.join(","))
         }
-        BootstrapError::DuplicateUrl(_) => "give each member a URL of its own in --initial-cluster".into(),
+        BootstrapError::DuplicateUrl(_) => "give each member a unique URL in --initial-cluster".into(),
         BootstrapError::InitialCluster(_) => format!("--initial-cluster={name}={advertised},OTHER=http://HOST:2380"),
         BootstrapError::AlreadyBootstrapped(id) => {
             format!(
-                "`findmnt` shows whether its disk is mounted. If its data are lost: `rusd replace {id:x}` on a running member, then start this one"
+                "`findmnt` shows whether its disk is mounted. If its data is lost: `rusd replace {id:x}` on a running member, then start this one"
             )
         }
-        BootstrapError::NoPeerAnswers => "start one of the others first; only if the cluster is new, --initial-cluster-state=new".into(),
+        BootstrapError::NoPeerAnswers => "start one of the peers first; use --initial-cluster-state=new only if the cluster is new".into(),
         BootstrapError::CountUnequal(_) | BootstrapError::Unmatched { .. } => {
             let list = replies(asked).map(|(_, reply)| listed(config, &reply.members)).max_by_key(Vec::len).unwrap_or_default();
             let is_in = list.iter().any(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             if is_in {
                 format!("--initial-cluster={}", urls::cluster_text(&list))
             } else {
-                format!("{add}, and then the --initial-cluster that it prints")
+                format!("{add}, then use the --initial-cluster that it prints")
             }
         }
-        BootstrapError::Incompatible => "`etcdctl endpoint status -w table` shows the versions of the others; install that one here".into(),
-        BootstrapError::NotRusd => "change the etcds over first, as docs/operations.md says in \"Come from etcd\"".into(),
-        BootstrapError::NothingToForce(_) => "leave out --force-new-cluster".into(),
-        BootstrapError::Domain(_) => "`dig +short SRV _etcd-server._tcp.DOMAIN` (or _etcd-server-ssl) must name this member".into(),
-        BootstrapError::RegistryOfExisting => "leave out --discovery-token and --discovery-endpoints".into(),
-        _ => "docs/operations.md has a section about members that are added and replaced".into(),
+        BootstrapError::Incompatible => "`etcdctl endpoint status -w table` shows the version of the peers; install the same one here".into(),
+        BootstrapError::NotRusd => "migrate the etcd members first; see docs/migration.md".into(),
+        BootstrapError::NothingToForce(_) => "remove --force-new-cluster".into(),
+        BootstrapError::Domain(_) => "`dig +short SRV _etcd-server._tcp.DOMAIN` (or _etcd-server-ssl) must list this member".into(),
+        BootstrapError::RegistryOfExisting => "remove --discovery-token and --discovery-endpoints".into(),
+        _ => "see docs/membership.md for adding and replacing members".into(),
     }
 }
 
@@ -247,7 +247,7 @@ mod tests {
         let of_a = "--initial-advertise-peer-urls=http://127.0.0.1:1";
         assert_eq!(found(&["--name=a", of_a, CLUSTER], &[]).await.0, Level::Ok);
         for (arguments, next) in [
-            (["--name=c", of_a], "--name=a, which has the URL of this member there"),
+            (["--name=c", of_a], "--name=a, which has this member's URL in --initial-cluster"),
             (
                 ["--name=c", "--initial-advertise-peer-urls=http://127.0.0.1:3"],
                 "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3 on all members",
@@ -271,12 +271,12 @@ mod tests {
         };
         let flags = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", CLUSTER];
         let same = [member(1, "", "http://127.0.0.1:1"), member(2, "b", "http://127.0.0.1:2")];
-        let token = "--initial-cluster-token=etcd-cluster on all members that are new, with empty data dirs";
+        let token = "--initial-cluster-token=etcd-cluster on all new members, with empty data directories";
         assert_eq!(found(&flags, &asked(same.to_vec())).await, (Level::Wrong, String::from(token)));
-        let waiting = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2 --initial-cluster-token=etcd-cluster on all members, to the letter";
+        let waiting = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2 --initial-cluster-token=etcd-cluster on all members, exactly as shown";
         assert_eq!(found(&flags, &asked(Vec::new())).await, (Level::Wrong, String::from(waiting)));
         let other = [member(2, "b", "http://127.0.0.1:2"), member(3, "c", "http://127.0.0.1:3")];
-        let list = "--initial-cluster=b=http://127.0.0.1:2,c=http://127.0.0.1:3 here, or the list of this member there";
+        let list = "--initial-cluster=b=http://127.0.0.1:2,c=http://127.0.0.1:3 here, or this member's list there";
         assert_eq!(found(&flags, &asked(other.to_vec())).await, (Level::Wrong, String::from(list)));
     }
 

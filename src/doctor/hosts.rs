@@ -30,9 +30,9 @@ pub async fn check(patient: &Patient) -> Vec<Finding> {
     let mut findings: Vec<Finding> = own.into_iter().chain(theirs).flatten().collect();
     if findings.is_empty() {
         findings.push(Finding::ok(format!(
-            "{} leads here{}",
+            "{} resolves to this host{}",
             own_peer_urls.join(" and "),
-            if others.is_empty() { "" } else { ", and the others' hosts are found" }
+            if others.is_empty() { "" } else { ", and all peer hosts resolve" }
         )));
     }
     findings
@@ -56,7 +56,7 @@ struct Source {
 impl Source {
     fn given(self, url: &str) -> String {
         match self.member {
-            Some(_) => format!("the others call this member at {url}, which"),
+            Some(_) => format!("this member's registered peer URL {url}"),
             None => format!("--{}={url}", self.flag),
         }
     }
@@ -76,47 +76,47 @@ async fn check_own(source: Source, url: &str, listen: &[Url], far: Option<&str>)
     let reachable =
         || source.instead(&url.replacen(&host, &own_address().map_or_else(|| "ADDRESS".into(), |address| address.to_string()), 1));
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
-        return Some(Finding::wrong(format!("{given} names all addresses of a machine, and nobody can connect to that"), reachable()));
+        return Some(Finding::wrong(format!("{given} is a wildcard address, which other hosts can't connect to"), reachable()));
     }
     if let Some(far) = far.filter(|_| is_near(url)) {
-        let text = format!("{given} leads every machine to itself, and there are others, such as that of {far}");
+        let text = format!("{given} is a loopback address, unreachable from other hosts such as {far}");
         return Some(if source.flag.contains("peer") { Finding::wrong(text, reachable()) } else { Finding::look(text, reachable()) });
     }
     let found = match resolve(&host, port).await {
         Ok(found) => found,
-        Err(error) => return Some(Finding::wrong(format!("{given} leads nowhere: {host} isn't found ({error})"), not_found(&host))),
+        Err(error) => return Some(Finding::wrong(format!("{given} is unreachable: {host} does not resolve ({error})"), not_found(&host))),
     };
     if !found.iter().any(|at| is_ours(at.ip())) {
         let leads = found.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
-        let text = format!("{given} leads to {leads}, which isn't this machine");
-        return Some(Finding::look(text, format!("fine if that passes connections on; if not, {}", reachable())));
+        let text = format!("{given} resolves to {leads}, which is not this host");
+        return Some(Finding::look(text, format!("fine if that address forwards connections here; otherwise {}", reachable())));
     }
     let ports: Vec<u16> = listen.iter().filter_map(Url::port_or_known_default).collect();
     let first = ports.first().filter(|_| !ports.contains(&port) && !ports.contains(&0))?;
-    let text = format!("{given} leads to port {port}, but this member listens at {first}");
+    let text = format!("{given} has port {port}, but this member listens on {first}");
     let right = source.instead(&url.replacen(&format!(":{port}"), &format!(":{first}"), 1));
-    Some(Finding::look(text, format!("fine if something passes connections on; if not, {right}")))
+    Some(Finding::look(text, format!("fine if that port is forwarded; otherwise {right}")))
 }
 
 async fn check_other(other: &Other, url: &str) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
-        let text = format!("{:?} has the URL {url}: {host} means all addresses of a machine, and nobody can connect to that", other.name);
-        return Some(Finding::wrong(text, "give its address in --initial-cluster, and there in --initial-advertise-peer-urls"));
+        let text = format!("{:?} has the URL {url}: {host} is a wildcard address, which other hosts can't connect to", other.name);
+        return Some(Finding::wrong(text, "use its real address in --initial-cluster, and in its own --initial-advertise-peer-urls"));
     }
     let error = resolve(&host, port).await.err()?;
-    Some(Finding::wrong(format!("{host}, the host of member {:?}, isn't found: {error}", other.name), not_found(&host)))
+    Some(Finding::wrong(format!("host {host} of member {:?} does not resolve: {error}", other.name), not_found(&host)))
 }
 
 fn not_found(host: &str) -> String {
-    format!("`getent hosts {host}` must print its address: put it into DNS or /etc/hosts, or correct the name")
+    format!("`getent hosts {host}` must print its address: add it to DNS or /etc/hosts, or correct the name")
 }
 
 async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     match tokio::time::timeout(PATIENCE, dns::resolve(host, port)).await {
-        Ok(Ok(found)) if found.is_empty() => Err("it has no address".into()),
+        Ok(Ok(found)) if found.is_empty() => Err("no address records".into()),
         Ok(found) => found.map_err(|error| error.to_string()),
-        Err(_) => Err("the name server doesn't answer".into()),
+        Err(_) => Err("DNS lookup timed out".into()),
     }
 }
 

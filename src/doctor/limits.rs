@@ -18,13 +18,13 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
     let memory = allowance::memory_bytes();
     let mut findings = Vec::new();
     if files < FILES_ADVISED {
-        let text = format!("a member may open only {files} files here, and each client takes one");
-        let next = "`ulimit -Hn 65536` before the start, or LimitNOFILE=65536 in the unit of systemd";
+        let text = format!("the open file limit is only {files}, and each client connection uses one");
+        let next = "`ulimit -Hn 65536` before starting, or LimitNOFILE=65536 in the systemd unit";
         findings.push(if files < FILES_MIN { Finding::wrong(text, next) } else { Finding::look(text, next) });
     }
     if memory < MEMORY_ADVISED {
-        let text = format!("there are {} of memory for this process; large answers will be refused", size(memory));
-        findings.push(Finding::look(text, format!("give the machine or container {} at least", size(MEMORY_ADVISED))));
+        let text = format!("the memory limit is only {}; large responses will be rejected", size(memory));
+        findings.push(Finding::look(text, format!("give the host or container at least {}", size(MEMORY_ADVISED))));
     }
     if findings.is_empty() {
         findings.push(Finding::ok(format!("{files} open files and {} of memory", size(memory))));

@@ -189,16 +189,16 @@ async fn in_time(name: &'static str, look: impl Future<Output = Vec<Finding>>) -
 }
 
 fn late(name: &'static str) -> Check {
-    let text = format!("this took longer than {} s and was given up", LIMIT.as_secs());
-    Check { name, findings: vec![Finding::look(text, "try it again when the machine is less busy")] }
+    let text = format!("check timed out after {} s", LIMIT.as_secs());
+    Check { name, findings: vec![Finding::look(text, "retry when the host is less busy")] }
 }
 
 fn silent(name: &'static str, directory: &Path) -> Check {
     let directory = directory.display();
     Check::wrong(
         name,
-        format!("{directory} doesn't answer: its disk hangs"),
-        format!("`dmesg | tail` and `findmnt -T {directory}` say which disk it is"),
+        format!("disk hang: access to {directory} timed out"),
+        format!("`dmesg | tail` and `findmnt -T {directory}` identify the disk"),
     )
 }
 
@@ -216,11 +216,11 @@ fn word(path: impl Display) -> String {
 
 /// Writes a size for people.
 fn size(bytes: u64) -> String {
-    let megabytes = bytes as f64 / 1e6;
-    match megabytes {
-        ..1000.0 => format!("{megabytes:.0} MB"),
-        ..10_000.0 => format!("{:.1} GB", megabytes / 1000.0),
-        _ => format!("{:.0} GB", megabytes / 1000.0),
+    let mib = bytes as f64 / 1_048_576.0;
+    match mib {
+        ..1024.0 => format!("{mib:.0} MiB"),
+        ..10_240.0 => format!("{:.1} GiB", mib / 1024.0),
+        _ => format!("{:.0} GiB", mib / 1024.0),
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn numbers_are_short() {
-        assert_eq!([5_000_000, 2_147_483_648, 52_000_000_000].map(size), ["5 MB", "2.1 GB", "52 GB"]);
+        assert_eq!([5_000_000, 2_147_483_648, 52_000_000_000].map(size), ["5 MiB", "2.0 GiB", "48 GiB"]);
         assert_eq!([40, 1234, 56_789].map(|micros| millis(Duration::from_micros(micros))), ["0.0 ms", "1.2 ms", "57 ms"]);
     }
 }

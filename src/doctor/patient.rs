@@ -98,7 +98,7 @@ impl Patient {
         let mut findings: Vec<Finding> = warnings
             .map(|notice| {
                 let next = match flags::find(&notice.subject) {
-                    Some(flag) => format!("leave out --{}", flag.name),
+                    Some(flag) => format!("remove --{}", flag.name),
                     None => format!("change or remove {}", notice.subject),
                 };
                 Finding::look(format!("{}: {}", notice.subject, notice.message), next)
@@ -107,19 +107,19 @@ impl Patient {
         findings.extend(self.check_tokens());
         findings.extend(self.check_logging());
         if self.lacks_flags() {
-            let text = "only --data-dir was given, so ports, names, certificates and the other members weren't looked at";
-            findings.push(Finding::look(text, "put `doctor` between `rusd` and all flags with which this member is started"));
+            let text = "only --data-dir was given, so ports, names, certificates and peers were not checked";
+            findings.push(Finding::look(text, "run `rusd doctor` with all the flags that this member is started with"));
         }
         if self.config.force_new_cluster && self.stored().is_some() {
-            let text = "with --force-new-cluster this member removes all others for ever";
-            findings.push(Finding::look(text, "leave out --force-new-cluster, unless a majority is lost and won't come back"));
+            let text = "--force-new-cluster permanently removes all other members";
+            findings.push(Finding::look(text, "remove --force-new-cluster, unless the quorum is permanently lost"));
         }
         if self.config.unsafe_no_fsync {
-            let text = "with --unsafe-no-fsync a power cut loses what was acknowledged";
-            findings.push(Finding::look(text, "leave out --unsafe-no-fsync, unless all of it can be made anew"));
+            let text = "with --unsafe-no-fsync, a power loss loses acknowledged writes";
+            findings.push(Finding::look(text, "remove --unsafe-no-fsync, unless the data is disposable"));
         }
         if findings.is_empty() {
-            findings.push(Finding::ok(format!("the flags of member {:?} go together", self.config.name)));
+            findings.push(Finding::ok(format!("the flags of member {:?} are consistent", self.config.name)));
         }
         findings
     }
@@ -131,7 +131,7 @@ impl Patient {
         let text = format!("--auth-token={}: {error}", self.config.auth_token);
         Some(Finding::wrong(
             text,
-            "--auth-token=jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256 with files that the member may read, or simple",
+            "--auth-token=jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256 with files that the member can read, or --auth-token=simple",
         ))
     }
 
@@ -139,7 +139,7 @@ impl Patient {
     fn check_logging(&self) -> Option<Finding> {
         let words = ["logger", "log-level", "log-format"].map(|name| format!("--{name}={}", self.flags.text(name)));
         let error = Logging::new(&Flags::read(&words, &[]).ok()?).err()?;
-        Some(Finding::wrong(error.to_string(), "leave out --logger, --log-level and --log-format, or take the words of `rusd --help`"))
+        Some(Finding::wrong(error.to_string(), "remove --logger, --log-level and --log-format, or use the values listed by `rusd --help`"))
     }
 }
 
@@ -171,7 +171,7 @@ pub fn flags_of_running(given: &Flags) -> Option<(String, Flags)> {
 /// Returns what is said in a data dir about why its member must not start.
 pub fn mark(patient: &Patient) -> Option<Finding> {
     let (directory, stored, config) = (&patient.member_dir, patient.stored()?, &patient.config);
-    let then = "then start it with an empty data dir";
+    let then = "then start it with an empty data directory";
     if directory.join("REMOVED").exists() {
         let text =
             format!("member {:x} was removed from its cluster, and can't start on {} again", stored.member_id, config.data_dir.display());

@@ -67,7 +67,7 @@ pub fn check(patient: &Patient, asked: &[Asked]) -> Vec<Finding> {
     let names: BTreeSet<&str> = replies(asked).map(|(one, _)| one.name.as_str()).collect();
     if !names.is_empty() && findings.is_empty() {
         findings.push(Finding::ok(format!(
-            "{} answer{}",
+            "{} respond{}",
             names.iter().copied().collect::<Vec<_>>().join(" and "),
             if names.len() == 1 { "s" } else { "" }
         )));
@@ -79,8 +79,8 @@ fn judge(one: &Asked, patient: &Patient) -> Option<Finding> {
     let Asked { name, url, answer } = one;
     let silence = match answer {
         Ok(reply) if !reply.is_rusd => {
-            let text = format!("{name:?} at {url} is an etcd, and an etcd and a rusd can't be members of the same cluster");
-            return Some(Finding::wrong(text, "change all members over, as docs/operations.md says in \"Come from etcd\""));
+            let text = format!("{name:?} at {url} is an etcd member, and etcd and rusd can't be mixed in one cluster");
+            return Some(Finding::wrong(text, "migrate all members; see docs/migration.md"));
         }
         Ok(reply) => return ends_soon(one, reply),
         Err(silence) => silence,
@@ -95,8 +95,8 @@ fn judge(one: &Asked, patient: &Patient) -> Option<Finding> {
         }
     };
     Some(match silence {
-        Silence::Closed => Finding::look(says, format!("start it; if it runs, `ss -ltn` on {host} must show port {port}")),
-        Silence::Late => Finding::look(says, format!("`nc -vz {host} {port}`: a firewall may be in the way, or the machine is down")),
+        Silence::Closed => Finding::look(says, format!("start it; if it is running, `ss -ltn` on {host} must show port {port}")),
+        Silence::Late => Finding::look(says, format!("`nc -vz {host} {port}`: a firewall may be blocking it, or the host is down")),
         Silence::Unreachable(_) => Finding::look(says, format!("`ip route get {host}`, `ping {host}`")),
         Silence::SpeaksTls => Finding::wrong(says, turned("http:", "https:")),
         Silence::SpeaksPlain => Finding::wrong(says, turned("https:", "http:")),
@@ -107,7 +107,7 @@ fn judge(one: &Asked, patient: &Patient) -> Option<Finding> {
             ),
         ),
         Silence::Stranger(_) => {
-            Finding::wrong(says, format!("`curl {url}/version` says who it is; the URL must lead to --listen-peer-urls of {name}"))
+            Finding::wrong(says, format!("`curl {url}/version` identifies the server; the URL must reach the --listen-peer-urls of {name}"))
         }
     })
 }
@@ -115,8 +115,8 @@ fn judge(one: &Asked, patient: &Patient) -> Option<Finding> {
 fn ends_soon(one: &Asked, reply: &Reply) -> Option<Finding> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
     let left = reply.certificate_ends? - now;
-    let text = format!("the certificate of {:?} at {} ends in {} days", one.name, one.url, left / (24 * 60 * 60));
-    (left < EARLY_SECS).then(|| Finding::look(text, "renew it there; no restart is needed"))
+    let text = format!("the certificate of {:?} at {} expires in {} days", one.name, one.url, left / (24 * 60 * 60));
+    (left < EARLY_SECS).then(|| Finding::look(text, "renew it on that host; no restart is needed"))
 }
 
 /// Compares the clocks. If all others agree with each other, it is this one that is wrong.
@@ -129,11 +129,11 @@ pub fn check_clocks(asked: &[Asked]) -> Vec<Finding> {
     let next = |host: &str| format!("`timedatectl set-ntp true`, or `chronyc makestep`, {host}");
     let found = |secs: i64, text: String, next: String| match secs.abs() {
         ..CLOCKS_WRONG_SECS => Finding::look(text, next),
-        _ => Finding::wrong(text + ": tokens and certificates are refused", next),
+        _ => Finding::wrong(text + ": tokens and certificates will be rejected", next),
     };
     let direction = |secs: i64| if secs > 0 { "ahead of" } else { "behind" };
     if is_off(first) && is_off(last) && !is_off(last - first) {
-        let text = format!("this clock is {} s {} that of {}", first.abs(), direction(-first), others(&clocks));
+        let text = format!("clock skew: this host is {} s {} {}", first.abs(), direction(-first), others(&clocks));
         return vec![found(first, text, next("here"))];
     }
     let off: Vec<Finding> = clocks
@@ -141,16 +141,16 @@ pub fn check_clocks(asked: &[Asked]) -> Vec<Finding> {
         .filter(|(_, secs)| is_off(*secs))
         .map(|(url, secs)| {
             let host = urls::host_and_port(url).map_or_else(|| (*url).to_owned(), |(host, _)| host);
-            found(*secs, format!("the clock of {url} is {} s {} this one", secs.abs(), direction(*secs)), next(&format!("on {host}")))
+            found(*secs, format!("clock skew: {url} is {} s {} this host", secs.abs(), direction(*secs)), next(&format!("on {host}")))
         })
         .collect();
-    if off.is_empty() { vec![Finding::ok(format!("the same as that of {}", others(&clocks)))] } else { off }
+    if off.is_empty() { vec![Finding::ok(format!("in sync with {}", others(&clocks)))] } else { off }
 }
 
 fn others(clocks: &[(&str, i64)]) -> String {
     match clocks {
         [(url, _)] => (*url).to_owned(),
-        all => format!("{} others", all.len()),
+        all => format!("{} peers", all.len()),
     }
 }
 
@@ -174,9 +174,9 @@ mod tests {
             check_clocks(&asked).into_iter().map(|finding| (finding.level, finding.text)).collect::<Vec<_>>()
         };
         assert!(found(&[]).is_empty());
-        assert_eq!(found(&[1, -1]), [(Level::Ok, String::from("the same as that of 2 others"))]);
-        assert_eq!(found(&[20, 21]), [(Level::Look, String::from("this clock is 20 s behind that of 2 others"))]);
-        assert_eq!(found(&[0, -20]), [(Level::Look, String::from("the clock of http://h1:1 is 20 s behind this one"))]);
+        assert_eq!(found(&[1, -1]), [(Level::Ok, String::from("in sync with 2 peers"))]);
+        assert_eq!(found(&[20, 21]), [(Level::Look, String::from("clock skew: this host is 20 s behind 2 peers"))]);
+        assert_eq!(found(&[0, -20]), [(Level::Look, String::from("clock skew: http://h1:1 is 20 s behind this host"))]);
         assert_eq!(found(&[-4000]).first().map(|found| found.0), Some(Level::Wrong));
     }
 }

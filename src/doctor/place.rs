@@ -21,7 +21,7 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
         let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
         if let Some(point) = mounts::missing(&mounts, &absolute) {
             let text = format!(
-                "/etc/fstab has a disk for {}, and it isn't mounted: --{flag}={} would lie on another disk, and the member's data may be on the missing one",
+                "{} is in /etc/fstab but not mounted: --{flag}={} would be on a different disk, and the member's data may be on the missing one",
                 point.display(),
                 directory.display()
             );
@@ -47,9 +47,9 @@ pub fn directories(patient: &Patient) -> Vec<(&'static str, &Path)> {
 fn whose(patient: &Patient) -> String {
     let directory = patient.config.data_dir.display();
     match (patient.stored(), &patient.runs) {
-        (Some(stored), Some(process)) => format!("{directory} is that of member {:x}, which runs as {process}", stored.member_id),
-        (Some(stored), None) => format!("{directory} is that of member {:x} of cluster {:x}", stored.member_id, stored.cluster_id),
-        (None, _) => format!("{directory} is free for a new member"),
+        (Some(stored), Some(process)) => format!("{directory} belongs to member {:x}, running as {process}", stored.member_id),
+        (Some(stored), None) => format!("{directory} belongs to member {:x} of cluster {:x}", stored.member_id, stored.cluster_id),
+        (None, _) => format!("{directory} is available for a new member"),
     }
 }
 
@@ -58,22 +58,22 @@ fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
     let (shown, above) = (word(directory.display()), word(existing.display()));
     let me = user_name(effective_user());
     if !existing.is_dir() {
-        let text = format!("{above} is a file where --{flag}={shown} needs a directory");
+        let text = format!("{above} is a file, but --{flag}={shown} needs a directory");
         return vec![Finding::wrong(text, format!("`mv {above} {above}.old`, or choose another --{flag}"))];
     }
     if let Err(error) = may_write(existing) {
-        let text = format!("{me} may not write to {above}, which --{flag}={shown} needs: {error}");
+        let text = format!("{me} can't write to {above}, which --{flag}={shown} needs: {error}");
         return vec![Finding::wrong(text, format!("`chown -R {me} {above}`, or run this as the member's user"))];
     }
     let Ok(own) = fs::metadata(directory) else { return Vec::new() };
     let mut findings = Vec::new();
     if let Some((path, owner)) = strangers(directory, own.uid()) {
         let (owner, right) = (user_name(owner), user_name(own.uid()));
-        let text = format!("{shown} belongs to {right}, and {} to {owner}: somebody has started the member as {owner}", path.display());
+        let text = format!("mixed ownership: {shown} is owned by {right}, but {} by {owner}; the member was started as {owner}", path.display());
         findings.push(Finding::wrong(text, format!("`chown -R {right} {shown}`")));
     }
     if flag == "data-dir" && own.mode() & 0o777 != 0o700 {
-        let text = format!("others than its owner may look into {shown} (mode {:03o})", own.mode() & 0o777);
+        let text = format!("{shown} is accessible to users other than its owner (mode {:03o})", own.mode() & 0o777);
         findings.push(Finding::look(text, format!("`chmod 700 {shown}`")));
     }
     findings
@@ -137,20 +137,20 @@ fn check_kind(flag: &str, directory: &Path, mount: &mounts::Mount) -> Option<Fin
     let (shown, kind) = (word(directory.display()), mount.kind.as_str());
     let (why, next) = match kind {
         _ if mount.is_read_only => {
-            let text = format!("--{flag}={shown} lies on {}, which is mounted read-only", mount.point.display());
+            let text = format!("--{flag}={shown} is on {}, which is mounted read-only", mount.point.display());
             let next =
-                format!("`dmesg | tail` says whether the disk has failed; if not, `mount -o remount,rw {}`", word(mount.point.display()));
+                format!("`dmesg | tail` shows whether the disk has failed; if not, `mount -o remount,rw {}`", word(mount.point.display()));
             return Some(Finding::wrong(text, next));
         }
-        "tmpfs" | "ramfs" => ("memory: all of it is gone after a reboot", "choose a directory on a disk"),
-        "overlay" | "aufs" => ("the layers of a container: all of it is gone with the container", "mount a volume there"),
+        "tmpfs" | "ramfs" => ("in memory: all data is lost on reboot", "choose a directory on a disk"),
+        "overlay" | "aufs" => ("a container's writable layer: all data is lost with the container", "mount a volume there"),
         "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "glusterfs" => {
-            ("the network: writes wait for another machine, and locks and syncs may not hold what they promise", "choose a local disk")
+            ("a network file system: it adds write latency, and locks and fsync may be unreliable", "choose a local disk")
         }
-        _ if kind.starts_with("fuse") => ("a file system that another program serves, and may not sync", "choose a local disk"),
+        _ if kind.starts_with("fuse") => ("a user-space file system: it may ignore fsync", "choose a local disk"),
         _ => return None,
     };
-    Some(Finding::look(format!("--{flag}={shown} lies on {kind}, which is {why}"), format!("{next}, and give it with --{flag}")))
+    Some(Finding::look(format!("--{flag}={shown} is on {kind}, which is {why}"), format!("{next}, and set --{flag} to it")))
 }
 
 /// Says what the directory holds, if that is a surprise.
@@ -159,44 +159,44 @@ fn check_content(patient: &Patient) -> Option<Finding> {
     let shown = word(data_dir.display());
     match &patient.identity {
         Err(error @ IdentityError::UnknownFormat { .. }) => {
-            return Some(Finding::wrong(error.to_string(), "`rusd version` tells which one this is; install the newer one"));
+            return Some(Finding::wrong(error.to_string(), "`rusd version` shows the installed version; install the newer one"));
         }
         Err(error @ IdentityError::Damaged { .. }) => {
             let next = format!(
-                "`findmnt -T {shown}` says whether the right disk is mounted; `etcdctl member list` on the others names this member's id"
+                "`findmnt -T {shown}` shows whether the right disk is mounted; `etcdctl member list` on a peer shows this member's ID"
             );
             return Some(Finding::wrong(error.to_string(), next));
         }
         Err(error) => {
-            return Some(Finding::wrong(error.to_string(), format!("`ls -la {}` shows who may read it", word(member.display()))));
+            return Some(Finding::wrong(error.to_string(), format!("`ls -la {}` shows its permissions", word(member.display()))));
         }
         Ok(Some(_)) => return mark(patient),
         Ok(None) => {}
     }
     let database = member.join("snap/db");
     if data_dir.join("proxy").is_dir() {
-        return Some(Finding::wrong(format!("{shown} was used by a proxy of etcd 2"), "choose another --data-dir"));
+        return Some(Finding::wrong(format!("{shown} was used by an etcd v2 proxy"), "choose another --data-dir"));
     }
     if !database.is_file() {
         let wal = patient.config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         let is_log = |entry: fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
         let has_log = fs::read_dir(&wal).into_iter().flatten().flatten().any(is_log);
-        let text = format!("{} has the log of an etcd whose database isn't there, so nothing can be taken over", wal.display());
+        let text = format!("{} has an etcd write-ahead log without its database, so it can't be migrated", wal.display());
         return has_log.then(|| Finding::wrong(text, "`rusd snapshot restore FILE --data-dir NEW`, or choose another --data-dir"));
     }
     Some(match processes::who_locks(&database) {
         Some(process) if !patient.config.take_over => Finding::wrong(
-            format!("an etcd runs on {shown}: {process}"),
-            "stop it first; or give --rusd-take-over, and the member goes on in its place when it ends",
+            format!("etcd is running on {shown}: {process}"),
+            "stop it first, or set --rusd-take-over so that the member takes over when etcd exits",
         ),
         running => {
-            let now = running.map_or_else(String::new, |process| format!(", which runs as {process}"));
+            let now = running.map_or_else(String::new, |process| format!(", in use by {process}"));
             Finding::look(
                 format!(
-                    "{shown} has the data of an etcd{now}: the member takes them over at its start, and keeps the old files as member.etcd"
+                    "{shown} holds etcd data{now}: the member migrates it at startup and keeps the old files as member.etcd"
                 ),
                 format!(
-                    "to keep a copy of your own: `etcdutl snapshot status {}`, then `cp -a {shown} {shown}.copy`",
+                    "to keep your own backup: `etcdutl snapshot status {}`, then `cp -a {shown} {shown}.copy`",
                     word(database.display())
                 ),
             )

@@ -25,7 +25,7 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
     for (flag, url) in flags.iter().flat_map(|(flag, urls)| urls.iter().map(move |url| (*flag, url))) {
         let at = address(url).filter(|at| at.port() != 0);
         if let Some((at, other)) = at.and_then(|at| taken.iter().find(|(known, other)| *known == at && *other != flag)) {
-            findings.push(Finding::wrong(format!("--{other} and --{flag} both want {at}"), format!("give --{flag} another port")));
+            findings.push(Finding::wrong(format!("port conflict: --{other} and --{flag} both bind {at}"), format!("give --{flag} another port")));
             continue;
         }
         taken.extend(at.map(|at| (at, flag)));
@@ -94,28 +94,28 @@ fn refused(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process>) ->
         ErrorKind::AddrInUse if urls::is_unix(url.scheme()) => {
             let file = word(urls::unix_path(url).display());
             Finding::wrong(
-                format!("somebody serves --{flag}={url_text} already"),
-                format!("`ss -lxp src {file}` names the process; stop it"),
+                format!("--{flag}={url_text}: the socket is already in use"),
+                format!("`ss -lxp src {file}` shows the process; stop it"),
             )
         }
         ErrorKind::AddrInUse => {
             let by = owner.map_or_else(|| "another process".into(), ToString::to_string);
             let next = match owner.filter(|process| process.pid != 0) {
                 Some(process) => format!("`kill {}` if it isn't needed, or give --{flag} another port", process.pid),
-                None => format!("`ss -ltnp sport = :{port}`, as root, names it; stop it, or give --{flag} another port"),
+                None => format!("`ss -ltnp sport = :{port}`, run as root, shows the process; stop it, or give --{flag} another port"),
             };
-            Finding::wrong(format!("--{flag}={url_text}: {by} has port {port}"), next)
+            Finding::wrong(format!("--{flag}={url_text}: port {port} is in use by {by}"), next)
         }
         ErrorKind::AddrNotAvailable => {
             let any = if url.host_str().is_some_and(|host| host.starts_with('[')) { "[::]" } else { "0.0.0.0" };
-            let text = format!("--{flag}={url_text}: this machine doesn't have that address");
-            Finding::wrong(text, format!("`ip -brief address` lists those it has; --{flag}={}://{any}:{port} takes all", url.scheme()))
+            let text = format!("--{flag}={url_text}: not an address of this host");
+            Finding::wrong(text, format!("`ip -brief address` lists its addresses; --{flag}={}://{any}:{port} binds all of them", url.scheme()))
         }
         ErrorKind::PermissionDenied => {
-            let text = format!("--{flag}={url_text}: this user may not have port {port}");
+            let text = format!("--{flag}={url_text}: permission denied for port {port}");
             Finding::wrong(text, format!("give --{flag} a port above 1023, or `setcap cap_net_bind_service=+ep $(command -v rusd)`"))
         }
-        _ => Finding::wrong(format!("--{flag}={url_text} can't be bound: {error}"), format!("give --{flag} another address")),
+        _ => Finding::wrong(format!("failed to bind --{flag}={url_text}: {error}"), format!("give --{flag} another address")),
     }
 }
 

@@ -18,7 +18,7 @@ impl fmt::Display for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match fs::read_to_string(self.file("comm")) {
             Ok(name) => write!(f, "process {} ({})", self.pid, name.trim_end()),
-            Err(_) if self.pid == 0 => write!(f, "a process of another container"),
+            Err(_) if self.pid == 0 => write!(f, "a process in another container"),
             Err(_) => write!(f, "process {}", self.pid),
         }
     }

@@ -34,32 +34,32 @@ fn used(directory: &Path, depth: usize) -> u64 {
 fn judge(space: Space, store: u64, quota: Option<u64>, place: &Path) -> Finding {
     let (free, place) = (size(space.free), super::word(place.display()));
     if space.is_low() {
-        let text = format!("only {free} are free, so the member refuses writes (NOSPACE); it needs {} at least", size(space.low()));
-        return Finding::wrong(text, format!("`df -h {place}`, then make room on that disk or enlarge it"));
+        let text = format!("low disk space: only {free} free, so the member rejects writes (NOSPACE); it needs at least {}", size(space.low()));
+        return Finding::wrong(text, format!("`df -h {place}`, then free up space on that disk or enlarge it"));
     }
     // While the store is copied its old files stay.
     let copy = store + space.beside_a_copy();
     if space.free < copy {
         let text = format!(
-            "{free} are free: too little for a copy of the {} here, which a defragmentation or a snapshot of the leader needs",
+            "{free} free: not enough for a copy of the {} store, which defragmentation or a snapshot from the leader needs",
             size(store)
         );
-        return Finding::look(text, format!("`df -h {place}`, then make room on that disk or enlarge it"));
+        return Finding::look(text, format!("`df -h {place}`, then free up space on that disk or enlarge it"));
     }
-    let Some(quota) = quota else { return Finding::ok(format!("{free} are free, and there is no quota")) };
+    let Some(quota) = quota else { return Finding::ok(format!("{free} free; no quota is set")) };
     let own = store + space.free;
     let wanted = 2 * quota + space.low();
     if own >= wanted {
-        return Finding::ok(format!("{free} are free, enough for the quota of {} and a copy", size(quota)));
+        return Finding::ok(format!("{free} free, enough for the {} quota and a copy", size(quota)));
     }
     let fits = own.saturating_sub(space.low()) / 2 / STEP * STEP;
     let text = format!(
-        "{free} are free; the quota lets the store grow to {}, and a defragmentation or a snapshot needs as much again: {} in all",
+        "{free} free; the quota lets the store grow to {}, and defragmentation or a snapshot needs as much again: {} in total",
         size(quota),
         size(wanted)
     );
     let next =
-        if fits == 0 { "take a larger disk".into() } else { format!("--quota-backend-bytes={fits} on all members, or a larger disk") };
+        if fits == 0 { "use a larger disk".into() } else { format!("--quota-backend-bytes={fits} on all members, or a larger disk") };
     Finding::look(text, next)
 }
 
@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(judge(5 << 30, 0, Some(2 << 30)).level, Level::Ok);
         assert_eq!(judge(1 << 30, 0, None).level, Level::Ok);
         assert_eq!(judge(100 << 20, 0, Some(2 << 30)).level, Level::Wrong);
-        assert!(judge(1 << 30, 2 << 30, Some(2 << 30)).text.contains("for a copy of the 2.1 GB"));
+        assert!(judge(1 << 30, 2 << 30, Some(2 << 30)).text.contains("for a copy of the 2.0 GiB"));
         assert_eq!(
             next(judge(3 << 30, 0, Some(2 << 30))),
             format!("--quota-backend-bytes={} on all members, or a larger disk", 1472 << 20)

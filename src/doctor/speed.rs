@@ -78,14 +78,14 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
 fn check_one(flag: &str, place: &Path, config: &Config, is_alone: bool) -> Finding {
     let shown = word(place.display());
     if let Some(space) = disk_space(place).filter(|space| space.free < 16 * FILE_BYTES_MAX as u64) {
-        let text = format!("the disk of {shown} has only {} free, so its speed wasn't measured", super::size(space.free));
-        return Finding::look(text, format!("`df -h {shown}`, then make room there"));
+        let text = format!("fsync latency not measured: the disk of {shown} has only {} free", super::size(space.free));
+        return Finding::look(text, format!("`df -h {shown}`, then free up space on that disk"));
     }
     match measure(place, TIME) {
         Ok(times) => judge(flag, place, &times, config, is_alone),
         Err(error) => {
-            let text = format!("no file can be written and synced in {shown}: {error}");
-            Finding::wrong(text, format!("`df -h {shown}; df -i {shown}; dmesg | tail` say whether the disk is full or broken"))
+            let text = format!("failed to write and fsync a file in {shown}: {error}");
+            Finding::wrong(text, format!("`df -h {shown}; df -i {shown}; dmesg | tail` show whether the disk is full or failing"))
         }
     }
 }
@@ -163,23 +163,23 @@ fn measure(directory: &Path, time: Duration) -> io::Result<Times> {
 fn judge(flag: &str, place: &Path, times: &Times, config: &Config, is_alone: bool) -> Finding {
     let (half, most, worst) = (times.percentile(50), times.percentile(99), times.percentile(100));
     let (heartbeat, election) = (config.heartbeat_interval, config.election_timeout);
-    let measured = format!("an fdatasync in {} takes {} (p50) to {} (p99)", place.display(), millis(half), millis(most));
+    let measured = format!("fdatasync latency in {} is {} (p50), {} (p99)", place.display(), millis(half), millis(most));
     let (wanted_heartbeat, wanted_election) = proposal(most);
-    let faster = format!("put --{flag} on an SSD that nobody else writes to");
+    let faster = format!("put --{flag} on a dedicated SSD");
     let slower =
         format!("{faster}; until then --heartbeat-interval={wanted_heartbeat} --election-timeout={wanted_election} on all members");
     let finding = if most <= ADVISED {
         Finding::ok(format!("{measured}: fast enough for a leader"))
     } else if is_alone || (most <= heartbeat && worst < election / 2) {
-        Finding::look(format!("{measured}, and every write waits for it; etcd's advice is 10 ms at most"), faster)
+        Finding::look(format!("{measured}: every write waits for it, and etcd recommends at most 10 ms"), faster)
     } else if worst < election / 2 {
         Finding::look(
-            format!("{measured}: longer than a heartbeat ({}), so a leader here is late with everything", millis(heartbeat)),
+            format!("{measured}: above the heartbeat interval ({}), so a leader on this disk would be slow", millis(heartbeat)),
             slower,
         )
     } else {
         let text =
-            format!("{measured}, once {}: with --election-timeout={} a leader here loses its place", millis(worst), election.as_millis());
+            format!("{measured}, {} (max): with --election-timeout={} a leader on this disk would lose leadership", millis(worst), election.as_millis());
         Finding::wrong(text, slower)
     };
     let value = |time: Duration| time.as_secs_f64() * 1000.0;
@@ -209,7 +209,7 @@ mod tests {
     fn a_slow_disk_costs_a_leader_its_place() {
         let judged = |millis: &[u64]| judged(millis, false);
         assert_eq!(judged(&[1, 2, 9]).level, Level::Ok);
-        assert_eq!(judged(&[1, 2, 60]).next.as_deref(), Some("put --data-dir on an SSD that nobody else writes to"));
+        assert_eq!(judged(&[1, 2, 60]).next.as_deref(), Some("put --data-dir on a dedicated SSD"));
         let slow = judged(&[100, 120, 230]);
         assert_eq!(slow.level, Level::Look);
         assert!(slow.next.as_ref().is_some_and(|next| next.contains("--heartbeat-interval=250 --election-timeout=2500")), "{slow:?}");

@@ -17,21 +17,20 @@ pub fn check(config: &Config, asked: &[Asked]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = different
         .map(|(url, (heartbeat, election))| {
             let text = format!(
-                "this member has --heartbeat-interval={} --election-timeout={}, and {url} has {heartbeat} and {election}: the one with less takes leadership \
-                 from the others",
+                "timeout mismatch: this member has --heartbeat-interval={} --election-timeout={}, but {url} has {heartbeat} and {election}; the member with shorter timeouts takes leadership from the others",
                 own.0, own.1
             );
-            Finding::wrong(text, format!("--heartbeat-interval={heartbeat} --election-timeout={election} here, or the same change on all others"))
+            Finding::wrong(text, format!("--heartbeat-interval={heartbeat} --election-timeout={election} here, or the same change on all peers"))
         })
         .collect();
     if config.election_timeout < slowest * ROUND_TRIPS {
         let heartbeat = (ms(slowest) + 1).next_multiple_of(10).clamp(100, 4900);
-        let text = format!("an answer takes {}, and --election-timeout={} is less than {ROUND_TRIPS} times that", millis(slowest), own.1);
+        let text = format!("the round-trip time is {}, and --election-timeout={} is less than {ROUND_TRIPS} times that", millis(slowest), own.1);
         findings
             .push(Finding::wrong(text, format!("--heartbeat-interval={heartbeat} --election-timeout={} on all members", heartbeat * 10)));
     }
     if findings.is_empty() {
-        let text = format!("an answer takes {} at most, which suits --election-timeout={}", millis(slowest), own.1);
+        let text = format!("the round-trip time is at most {}, which suits --election-timeout={}", millis(slowest), own.1);
         findings.push(Finding::ok(text).with("round_trip_ms", slowest.as_secs_f64() * 1000.0));
     }
     findings
@@ -58,7 +57,7 @@ mod tests {
         };
         assert_eq!(found(1, None), [(Level::Ok, String::new())]);
         assert_eq!(found(1, Some((100, 1000))), [(Level::Ok, String::new())]);
-        let next = "--heartbeat-interval=500 --election-timeout=5000 here, or the same change on all others";
+        let next = "--heartbeat-interval=500 --election-timeout=5000 here, or the same change on all peers";
         assert_eq!(found(1, Some((500, 5000))), [(Level::Wrong, String::from(next))]);
         assert_eq!(found(250, None), [(Level::Wrong, String::from("--heartbeat-interval=260 --election-timeout=2600 on all members"))]);
     }
