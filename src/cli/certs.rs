@@ -1,13 +1,15 @@
-//! `rusd certs`: a CA of one's own in a directory, and certificates for members and clients.
+//! `rusd certs`: a minimal certificate authority (CA) in a directory, which issues TLS certificates
+//! for members and clients.
 //!
-//! | in the directory | then |
+//! | the directory has | result |
 //! |---|---|
-//! | no certificate, and perhaps `ca.key` | what is missing is made: a call was interrupted |
-//! | other certificates, but no `ca.crt` | refused: a new CA would have another name than theirs |
-//! | both | they stay; with `--renew` the key gets a new certificate |
-//! | a certificate without its key | refused: the key may only be elsewhere |
+//! | no certificate, perhaps `ca.key` | missing files are created: a run was interrupted |
+//! | other certificates, but no `ca.crt` | error: a new CA's name would differ from their issuer's |
+//! | a certificate and its key | both are kept; `--renew` reissues the certificate |
+//! | a certificate without its key | error: the key may just be elsewhere |
 //!
-//! A key that `--ca-key` names has its certificate elsewhere, too. No key is ever written over.
+//! A key named by `--ca-key` implies that its certificate exists somewhere. No key is ever
+//! overwritten.
 
 use super::{FAILED, MISUSED, print, tell};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -19,10 +21,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const CA: &str = "ca";
-/// What the files of members begin with, and their common names, so that no member is taken for a
-/// user.
+/// Prefix of members' file names and common names, so that no member is mistaken for a user.
 const MEMBER: &str = "member-";
-/// A CA outlives what it has signed.
+/// A CA must outlive the certificates that it signs.
 const CA_DAYS: &str = "3650";
 const DAYS: &str = "365";
 
@@ -58,7 +59,7 @@ pub fn command() -> Command {
         )
 }
 
-/// Why there is no certificate.
+/// Why a certificate can't be issued.
 #[derive(Debug, thiserror::Error)]
 enum CertsError {
     #[error(transparent)]
@@ -79,7 +80,7 @@ enum CertsError {
     Nothing(PathBuf),
 }
 
-/// What is done, in lines.
+/// Issues certificates into a directory and collects the lines to print.
 struct Shop {
     directory: PathBuf,
     authority: Authority,
@@ -105,13 +106,13 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     }
 }
 
-/// Reads for whom there are to be certificates.
+/// Parses `--member` and `--client` into certificate owners.
 fn owners(matches: &ArgMatches) -> Result<Vec<Owner>, String> {
     let given = |name: &str| matches.get_many::<String>(name).into_iter().flatten().cloned().collect::<Vec<_>>();
     let mut owners = Vec::new();
     for member in given("member") {
         let (name, hosts) = member.split_once('=').unwrap_or((&member[..], ""));
-        // A URL has them in brackets.
+        // IPv6 addresses copied from a URL have brackets.
         let hosts = hosts.split(',').map(|host| host.trim().trim_matches(['[', ']']).to_owned());
         let hosts: Vec<String> = hosts.filter(|host| !host.is_empty()).collect();
         if hosts.is_empty() {
@@ -138,7 +139,7 @@ fn work(matches: &ArgMatches, owners: &[Owner]) -> Result<String, CertsError> {
     std::fs::create_dir_all(&directory).map_err(|error| CertsError::Io { path: directory.clone(), error })?;
     let own = PairFiles { certificate: directory.join("ca.crt"), key: directory.join("ca.key") };
     let named = matches.get_one::<PathBuf>("ca-key").cloned();
-    // Only a key in this directory can be what an interrupted call has left.
+    // Only a key in this directory can be left over from an interrupted run.
     let brought = named.clone().filter(|key| *key != own.key && key.exists());
     let files = PairFiles { certificate: own.certificate, key: named.unwrap_or(own.key) };
     let mut said = String::new();
@@ -165,7 +166,7 @@ fn work(matches: &ArgMatches, owners: &[Owner]) -> Result<String, CertsError> {
 }
 
 impl Shop {
-    /// Makes a certificate for an owner, if there is none or it is to be renewed.
+    /// Issues a certificate for an owner, if it has none or `--renew` is set.
     fn serve(&mut self, wanted: &Owner) -> Result<(), CertsError> {
         let file = |end: &str| self.directory.join(format!("{}.{end}", wanted.name));
         let (certificate, key_file) = (file("crt"), file("key"));
@@ -189,8 +190,8 @@ impl Shop {
         Ok(())
     }
 
-    /// The owners of all certificates in the directory that have a key there, and that this CA has
-    /// signed.
+    /// Returns the owners of all certificates in the directory that this CA signed and whose key is
+    /// present.
     fn signed(&self) -> Result<Vec<Owner>, CertsError> {
         let failed = |error| CertsError::Io { path: self.directory.clone(), error };
         let mut names = Vec::new();
@@ -203,7 +204,7 @@ impl Shop {
         let issuer = self.authority.certificate().subject();
         let owner = |name: &String| {
             let there = Certificate::of_file(&self.directory.join(format!("{name}.crt"))).ok()?;
-            // One that says more than these was made by somebody else, who knows what for.
+            // A certificate with more in its subject was issued by another tool, so leave it alone.
             let is_ours = there.issuer() == issuer && there.subject() == format!("CN={name}");
             is_ours.then(|| Owner::of(&there))
         };
@@ -224,7 +225,7 @@ fn certificate_in(directory: &Path) -> Result<Option<PathBuf>, CertsError> {
     Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "crt")).min())
 }
 
-/// Returns the key in a file, and makes it if there is none.
+/// Loads a key, creating it if the file doesn't exist.
 fn key_in(path: &Path) -> Result<PrivateKey, CertsError> {
     if path.exists() {
         return Ok(PrivateKey::open(path)?);
@@ -234,16 +235,16 @@ fn key_in(path: &Path) -> Result<PrivateKey, CertsError> {
     Ok(key)
 }
 
-/// Puts a key into its place as a whole, but never into that of another one.
+/// Writes a key atomically, never replacing an existing one.
 fn write_key(path: &Path, text: &str) -> io::Result<()> {
     let create = |path: &Path| std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let new = path.with_extension(format!("key.{}", std::process::id()));
-    // An interrupted call may have left it, perhaps as a second name of a key that is in use. So it
-    // is removed, and not written over.
+    // An interrupted run may have left this file, possibly as a hard link to a key in use, so
+    // unlink it rather than overwrite it.
     let _ = std::fs::remove_file(&new);
     let written = create(&new).and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
     let placed = written.and_then(|()| match std::fs::hard_link(&new, path) {
-        // Not every file system has links. There an empty file takes the name first.
+        // On file systems without hard links, claim the name with an empty file first.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
             create(path)?;
             std::fs::rename(&new, path).inspect_err(|_| drop(std::fs::remove_file(path)))
@@ -254,7 +255,7 @@ fn write_key(path: &Path, text: &str) -> io::Result<()> {
     placed
 }
 
-/// Puts a certificate into its place as a whole, for a member may read it at any moment.
+/// Writes a certificate atomically, since a member may reload it at any time.
 fn write(path: &Path, text: &str) -> Result<(), CertsError> {
     let new = path.with_extension("new");
     let write = || {
@@ -277,7 +278,7 @@ mod tests {
     fn a_key_is_written_as_a_whole_and_once() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("ca.key");
-        // This is what a call leaves that is killed.
+        // Simulate the leftover of a killed run.
         std::fs::write(directory.path().join(format!("ca.key.{}", std::process::id())), "-----BEG").expect("it writes");
         write_key(&path, "first").expect("the name is free");
         let error = write_key(&path, "second").expect_err("it is taken");

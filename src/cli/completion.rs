@@ -1,5 +1,4 @@
-//! `rusd completion SHELL`: a script with which a shell completes sub-commands, flags
-//! and their values.
+//! `rusd completion SHELL`: generates a shell completion script for subcommands, flags and values.
 
 use super::{print, proxy, status};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -26,7 +25,7 @@ fn script(shell: Shell) -> String {
         .mut_args(for_shells)
         .mut_subcommand("grpc-proxy", |_| proxy::offered())
         .mut_subcommand("status", |_| status::offered());
-    // These take the flags of a member, though clap doesn't read them.
+    // These accept member flags, although clap doesn't parse them.
     let flags: Vec<Arg> = command.get_arguments().cloned().collect();
     for name in ["doctor", "restore"] {
         command = command.mut_subcommand(name, |subcommand| subcommand.args(flags.clone()));
@@ -37,13 +36,12 @@ fn script(shell: Shell) -> String {
 }
 
 const PREVIOUS: &str = "prev=\"$3\"\n";
-/// In bash the equals sign of `--log-level=in` is a word of its own. The word before it says
-/// which values fit.
+/// bash splits `--log-level=in` at the equals sign, so the flag is one word further back.
 const PREVIOUS_WITH_EQUALS: &str = "prev=\"$3\"\n    [[ \"$prev\" == \"=\" ]] && prev=\"${COMP_WORDS[COMP_CWORD-2]}\"\n";
 
-/// Changes a flag for shells. They show one line for each flag, so only the first sentence of its
-/// help is kept. A boolean's value may only follow after `=`, but shells would offer it as the next
-/// word, which Go refuses; so no value is offered.
+/// Adapts a flag for completion. Shells show one line per flag, so only the first sentence of its
+/// help is kept. Booleans offer no values: shells would complete them as a separate argument, but
+/// Go's syntax requires `=`.
 fn for_shells(argument: Arg) -> Arg {
     let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
     let first = help.split_once(". ").map_or(help.as_str(), |(first, _)| first).to_owned();
@@ -75,7 +73,7 @@ mod tests {
         }
     }
 
-    /// A bash that knows the script is asked as when somebody types a line and presses Tab.
+    /// Runs the script in bash as if Tab were pressed at the end of each line.
     #[test]
     fn bash_completes_flags_values_and_commands() {
         const LINES: [(&str, &str); 9] = [
@@ -93,7 +91,7 @@ mod tests {
         else {
             return eprintln!("SKIPPED: there is no bash");
         };
-        // `compopt` works only where somebody really types.
+        // `compopt` works only during interactive completion.
         let mut input = format!("{}\ncompopt() {{ :; }}\n", script(Shell::Bash));
         for (line, _) in LINES {
             let words: Vec<&str> = line.split(' ').collect();

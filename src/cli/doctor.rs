@@ -1,5 +1,5 @@
-//! `rusd doctor`: it takes the flags of a member, so that people can write `doctor` into the
-//! command line of their unit and see what is wrong.
+//! `rusd doctor`: argument handling and output. It accepts a member's flags, so an operator can
+//! insert `doctor` into the unit's command line to diagnose it.
 
 use super::{FAILED, MISUSED, help, print};
 use crate::boot;
@@ -29,7 +29,7 @@ pub fn command() -> Command {
         )
 }
 
-/// What to write.
+/// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     Simple,
@@ -59,7 +59,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     }
 }
 
-/// Takes `-w` out of the flags. The value of another flag is never taken for it.
+/// Extracts `-w` from the arguments, without mistaking another flag's value for it.
 fn split(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
     let (mut format, mut rest, mut words) = (Format::Simple, Vec::new(), given.into_iter());
     while let Some(word) = words.next() {
@@ -85,7 +85,7 @@ fn split(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
     Ok((format, rest))
 }
 
-/// A member with these flags wouldn't start.
+/// Reports flags that don't parse.
 fn unreadable(error: &ParseError) -> Check {
     let sentence = error.to_string();
     let advice = match error {
@@ -98,7 +98,7 @@ fn unreadable(error: &ParseError) -> Check {
     Check::wrong("flags", sentence, advice.unwrap_or_else(|| "`rusd --help` lists the valid values of each flag".into()))
 }
 
-/// Returns the right values for flags that can't go together.
+/// Suggests valid values for inconsistent flags.
 fn together(error: &ConfigError, flags: &Flags) -> String {
     match error {
         ConfigError::ElectionTooShort(_, heartbeat) => format!("--election-timeout={}", heartbeat.saturating_mul(10).min(49_999)),
@@ -120,7 +120,7 @@ fn together(error: &ConfigError, flags: &Flags) -> String {
     }
 }
 
-/// Looks at a member with these flags; `None` if it was interrupted.
+/// Runs the checks for a member with these flags; `None` if interrupted.
 fn examine(flags: Flags) -> Option<Vec<Check>> {
     let (running, flags) = doctor::flags_of_running(&flags).map_or((None, flags), |(process, flags)| (Some(process), flags));
     let (mut checks, config, scope) = match Config::new(&flags) {
@@ -144,7 +144,7 @@ fn examine(flags: Flags) -> Option<Vec<Check>> {
         stop.run_until_cancelled(doctor::examine(flags, config, scope)).await
     });
     doctor::clean_up();
-    // A thread may wait for a disk that hangs.
+    // A thread may be blocked on a hung disk.
     runtime.shutdown_background();
     checks.extend(found?);
     Some(checks)
@@ -186,7 +186,8 @@ fn lines(checks: &[Check]) -> String {
     text + "\n" + &verdict + "\n"
 }
 
-/// Names come from other machines, too, and a terminal obeys what they may hold.
+/// Escapes control characters: names come from other hosts and could contain terminal escape
+/// sequences.
 fn harmless(text: &str) -> String {
     text.chars().map(|letter| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() }).collect()
 }
@@ -212,7 +213,7 @@ mod tests {
         assert_eq!(split(words("-w yaml")), Err("yaml".into()));
     }
 
-    /// clap takes nothing away, in whatever way a flag is written.
+    /// clap passes every argument through, however a flag is spelled.
     #[test]
     fn every_word_reaches_the_reader_of_flags() {
         for line in ["-heartbeat-interval 100 --name=x -w json", "--name x -h", "-w json -name x"] {

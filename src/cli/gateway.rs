@@ -1,4 +1,5 @@
-//! `rusd gateway start`: flags, words and codes are those of `etcd gateway`.
+//! `rusd gateway start`: the command line of the TCP proxy. Flags, messages and exit codes match
+//! `etcd gateway`.
 
 use super::proxy::{members, sought, start};
 use super::{log_at, print};
@@ -55,7 +56,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         };
         let bound = gateway.bind().await?;
         notify::ready();
-        // Connections can't be asked to end, so they are cut off.
+        // TCP connections can't be drained gracefully, so they are dropped.
         stop.run_until_cancelled(bound.serve()).await;
         Ok::<_, GatewayError>(())
     })

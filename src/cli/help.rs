@@ -1,10 +1,10 @@
-//! `rusd help`, `--help`, and the advice for users who mistype something.
+//! `rusd help`, `--help`, and suggestions for mistyped arguments.
 
 use super::{print, tell};
 use crate::config::{Refusal, meant, value};
 use std::process::ExitCode;
 
-/// Explains how to start rusd. It is printed after a wrong flag, too.
+/// Usage summary. It is also printed after an invalid flag.
 const USAGE: &str = "Usage:
 
   rusd [flags]
@@ -27,8 +27,8 @@ const USAGE: &str = "Usage:
     Run a subcommand instead of starting a member.
 ";
 
-/// Returns the usage of the program that was called. A link of the name `etcd` is a member like any
-/// other, and says so.
+/// Returns the usage summary. When invoked through a link named `etcd`, it uses that name and notes
+/// that this is rusd.
 pub fn usage() -> String {
     let program = std::env::args_os().next().unwrap_or_default();
     match std::path::Path::new(&program).file_name().is_some_and(|name| name == "etcd") {
@@ -43,29 +43,28 @@ pub fn show() -> ExitCode {
     print(&format!("\n{}", flags(None)))
 }
 
-/// Returns the help of all commands and flags, as wide as the terminal unless told otherwise.
+/// Renders the help for all commands and flags, at the terminal's width unless `width` is given.
 fn flags(width: Option<usize>) -> String {
     let mut command = super::command().help_template("{all-args}").next_line_help(true);
     if let Some(width) = width {
         command = command.term_width(width);
     }
-    // clap adds its own flag `help` only here.
+    // clap adds its `help` flag only in this step.
     command.build();
     let mut command = command.mut_arg("help", |help| help.help("Show all commands and flags.").help_heading("Other"));
     let text = command.render_help().to_string();
-    // In etcd's help a space follows every name, and scripts look for names in that form.
+    // In etcd's help a space follows every flag name, and scripts grep for that.
     format!("{}\n", text.replace("[=<", " [=<").trim_end())
 }
 
-/// Returns what is said to a wrong flag or value: etcd's sentence, and the usage, as with etcd.
-/// Whoever starts servers shows only the last lines of what they say, so the reason stands there
-/// once more, with what was probably meant.
+/// Formats an invalid flag or value as etcd does: the error, then the usage. Service managers show
+/// only the last lines of output, so the error is repeated at the end, with a suggestion.
 pub fn misuse(refusal: &Refusal) -> String {
     let advice = refusal.advice.as_ref().map(|advice| format!("; {advice}")).unwrap_or_default();
     format!("{0}\n{1}\n{0}{advice}\n", refusal.sentence, usage())
 }
 
-/// Returns what to write in place of a word that is neither a flag nor a sub-command.
+/// Returns a suggestion for an argument that is neither a flag nor a subcommand.
 pub fn advice(sentence: &str) -> Option<String> {
     let word = sentence.strip_suffix(" is not a valid flag")?.trim_matches('"');
     if value::boolean(word).is_some() {
@@ -98,7 +97,7 @@ mod tests {
         assert!(misuse(&"no".into()).ends_with("\nno\n"));
     }
 
-    /// Each has a line of its own, in its group, and below it its text, whole.
+    /// Each flag has its own line in its group, followed by its complete help text.
     #[test]
     fn help_has_every_flag_once_at_any_width() {
         for width in [80, 200] {
@@ -121,7 +120,7 @@ mod tests {
         }
     }
 
-    /// One or two whole sentences, so that nobody reads half of one.
+    /// Each help text is one or two complete sentences.
     #[test]
     fn texts_are_sentences() {
         for flag in flags::all() {

@@ -1,22 +1,21 @@
-//! `rusd join` and `rusd keep`: members that come and go with the pods of a Kubernetes StatefulSet,
-//! where nobody types `member add`. They are for the chart in `packaging/chart`, whose README tells
-//! of them; the general help doesn't.
+//! `rusd join` and `rusd keep`: automatic membership changes for a Kubernetes StatefulSet, where no
+//! operator runs `member add`. They are hidden from `--help` and documented with the Helm chart in
+//! `packaging/chart`.
 //!
-//! | who | has data | the cluster | then |
+//! | command | has data | the cluster | action |
 //! |---|---|---|---|
-//! | `join FLAGS` | yes | isn't asked | a member as without `join` |
-//! | | of a removed member | | sets them aside, and goes on without |
-//! | | no | never ran, as far as one can tell | founds it once all founders are there, empty |
-//! | | no | can't be reached | waits, and says for what |
-//! | | no | knows nobody with these peer URLs | adds this member, and starts it |
-//! | | no | knows it as started, so its volume was lost | removes it, adds it again, starts it |
-//! | `keep NAME...` | | | removes all members with other names, or fails |
+//! | `join FLAGS` | yes | isn't queried | starts as without `join` |
+//! | | of a removed member | | moves it aside, continues without data |
+//! | | no | appears never to have run | bootstraps once all initial members are up, empty |
+//! | | no | is unreachable | waits, and logs why |
+//! | | no | doesn't list these peer URLs | adds this member and starts it |
+//! | | no | lists it as started (volume lost) | removes it, adds it again, starts it |
+//! | `keep NAME...` | | | removes all other members, or fails |
 //!
-//! Whoever mistypes `--data-dir` has no data either. So a member is replaced only if nothing
-//! answers at its URLs, and the chart allows it.
+//! A mistyped `--data-dir` also looks like lost data, so a member is replaced only if nothing
+//! listens at its URLs and the chart allows it.
 //!
-//! The cluster is asked with this program's own `etcdctl`, so `ETCDCTL_*` variables
-//! say where it is.
+//! Requests go through the built-in `etcdctl`, so `ETCDCTL_*` variables locate the cluster.
 
 use super::{FAILED, member, print};
 use crate::config::{Config, Flags};
@@ -38,31 +37,31 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// How long the cluster may refuse a change, as it does right after another one. Then whoever
-/// started this program tries again.
+/// How long to retry a membership change, which the cluster rejects right after another one. After
+/// that the orchestrator restarts this process.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
-/// A store that is only looked at needs no values in memory.
+/// A store that is only inspected needs no value cache.
 const MEMORY_BYTES: u64 = 64 << 20;
-/// How long a cluster that takes connections may be busy. A member without data that takes it for
-/// none would found another one, and be refused.
+/// How long a cluster may accept connections without responding. A member without data that gave up
+/// sooner would bootstrap a second cluster and be rejected.
 const BUSY: Duration = Duration::from_secs(30);
-/// How long a connection may take.
+/// Timeout for a TCP connection.
 const REACH: Duration = Duration::from_secs(2);
-/// How long ago a member must have been removed before it comes back. `keep` removes members whose
-/// pods still run, and these must not join again before they are ended.
+/// Minimum time between a member's removal and its rejoin. `keep` removes members whose pods are
+/// still running, and they must not rejoin before they are terminated.
 const LEAVING: Duration = Duration::from_secs(120);
 
-/// The chart sets it to `true`: whoever has these flags is the only one, so a member without data
-/// has lost them and may be replaced.
+/// Set to `true` by the chart, which guarantees that only one process has these flags: a member
+/// without data has lost it and may be replaced.
 const REPLACES: &str = "RUSD_JOIN_REPLACES";
-/// The chart sets it to `true` once it knows that the cluster has run. Then not even the loss of
-/// all volumes founds another one.
+/// Set to `true` by the chart once the cluster has run. After that, not even losing all volumes
+/// bootstraps a new one.
 const FOUNDED: &str = "RUSD_FOUNDED";
-/// A file in the data dir of a member that began without having met a cluster. If there is one, it
-/// refuses the member, whose data are worth nothing then.
+/// Marker file in the data directory of a member that started without finding a cluster. If a
+/// cluster does exist, it rejects the member, whose data is then worthless.
 const FOUNDING: &str = "FOUNDING";
-/// Where the data of a removed member are kept, in the data dir.
+/// Subdirectory of the data directory to which a removed member's data is moved.
 const ASIDE: &str = "member.removed";
 
 pub fn join_command() -> Command {
@@ -96,7 +95,7 @@ pub fn join(matches: &ArgMatches) -> ExitCode {
     let flags = words(matches, "flags");
     let environment: Vec<(String, String)> =
         std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
-    // What is wrong with the flags is told by the member.
+    // Invalid flags are reported by `member::run`.
     if let Some(config) = Flags::read(&flags, &environment).ok().and_then(|flags| Config::new(&flags).ok())
         && let Err(sentence) = prepare_unless_stopped(config)
     {
@@ -117,7 +116,7 @@ pub fn keep(matches: &ArgMatches) -> ExitCode {
     }
 }
 
-/// Whoever calls this ends pods when it succeeds, so it must be sure that none of them votes.
+/// The caller terminates pods on success, so none of them may still be a voter.
 fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     let members = members_in_time()?;
     for member in leaving(&members, names)? {
@@ -130,7 +129,7 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     if left.is_empty() { Ok(()) } else { Err(format!("{} rejoined in the meantime", left.join(", "))) }
 }
 
-/// What `member list` says of one.
+/// One entry of `member list`.
 #[derive(Clone, Debug, Deserialize)]
 struct Listed {
     #[serde(rename = "ID")]
@@ -143,7 +142,8 @@ struct Listed {
     client_urls: Vec<String>,
 }
 
-/// The name of a member's pod. A member has no name before it has started, but votes all the same.
+/// Returns the name of a member's pod. An unstarted member has no name yet, but still counts as a
+/// voter.
 fn pod(member: &Listed) -> &str {
     if !member.name.is_empty() {
         return &member.name;
@@ -152,10 +152,11 @@ fn pod(member: &Listed) -> &str {
     host.split(['.', ':']).next().unwrap_or_default()
 }
 
-/// Returns the members that are to go, the last one first, as a StatefulSet ends its pods.
+/// Returns the members to remove, highest ordinal first, the order in which a StatefulSet
+/// terminates pods.
 ///
 /// # Errors
-/// Nobody is to stay, so the names are those of another cluster.
+/// No member would remain, so the names belong to another cluster.
 fn leaving<'m>(members: &'m [Listed], names: &BTreeSet<String>) -> Result<Vec<&'m Listed>, String> {
     let (staying, mut leaving): (Vec<&Listed>, Vec<&Listed>) = members.iter().partition(|member| names.contains(pod(member)));
     if staying.is_empty() {
@@ -165,8 +166,8 @@ fn leaving<'m>(members: &'m [Listed], names: &BTreeSet<String>) -> Result<Vec<&'
     Ok(leaving)
 }
 
-/// Prepares a member, which may take long. The first process of a container must ask for SIGTERM,
-/// or else it doesn't get it.
+/// Prepares a member, which may take long. PID 1 of a container receives SIGTERM only if it
+/// installs a handler.
 fn prepare_unless_stopped(config: Config) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
     runtime.block_on(prepared_or_stopped(config))
@@ -190,11 +191,10 @@ fn is_true(variable: &str) -> bool {
     std::env::var(variable).is_ok_and(|value| value == "true")
 }
 
-/// Makes way for a new member where a removed one has left its data, as happens when a StatefulSet
-/// gets its former size again.
+/// Moves a removed member's data aside, as is needed when a StatefulSet is scaled back up.
 fn set_aside_removed(config: &Config) -> Result<(), String> {
     let member = member_dir(config);
-    // Without the chart the member says that it was removed, and ends.
+    // Without the chart, the member reports its removal and exits.
     let Some(mark) = fs::metadata(member.join("REMOVED")).ok().filter(|_| is_true(REPLACES)) else { return Ok(()) };
     let age = mark.modified().ok().and_then(|at| at.elapsed().ok()).unwrap_or(LEAVING);
     let rest = LEAVING.saturating_sub(age);
@@ -216,9 +216,9 @@ fn set_aside_removed(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether there is anything in the data dir that a member could go on with.
+/// Whether the data directory holds anything that a member could resume from.
 fn has_data(config: &Config) -> bool {
-    // What can't be read may be anything.
+    // An unreadable directory may hold data.
     let holds_anything = |directory: &Path| match fs::read_dir(directory) {
         Ok(mut entries) => entries.next().is_some(),
         Err(error) => error.kind() != ErrorKind::NotFound,
@@ -228,19 +228,19 @@ fn has_data(config: &Config) -> bool {
         return holds_anything(&successor);
     }
     let mark = config.data_dir.join(FOUNDING);
-    // A part of the store lies elsewhere with --wal-dir, and only the member opens both.
+    // With --wal-dir part of the store is elsewhere, and only the member opens both parts.
     if !mark.exists() || config.wal_dir.is_some() {
         return true;
     }
     if has_promised_nothing(&member) {
         return false;
     }
-    // From now on nobody need look any more. If the file stays, the next start looks again.
+    // Skip this check on later starts. If the removal fails, it just runs again.
     let _ = fs::remove_file(&mark);
     true
 }
 
-/// Whether a founder has never taken part in a cluster. Its data are as good as none.
+/// Whether an initial member has never voted or applied an entry, so that its data can be ignored.
 fn has_promised_nothing(member: &Path) -> bool {
     struct Nobody;
     impl raft::ResultSink for Nobody {
@@ -252,16 +252,16 @@ fn has_promised_nothing(member: &Path) -> bool {
         Ok(None) => return true,
         _ => return false,
     }
-    // Opening rewrites the commit position, which the member needs afterwards.
+    // Opening rewrites the commit index, which the member needs afterwards.
     let engine = engine::Options { newest_commit: true, ..engine::Options::default() };
     let options = raft::Options { memory_bytes: MEMORY_BYTES, engine, ..raft::Options::default() };
-    // The member itself tells what is wrong with a store that doesn't open.
+    // If the store doesn't open, the member reports why.
     let Ok(opened) = raft::open(member, options, Arc::new(Nobody)) else { return false };
     let is_untouched = !opened.has_vote && opened.state.applied().is_none();
     opened.engine.close().is_ok() && is_untouched
 }
 
-/// Makes the cluster keep a place for a member without data, if it runs.
+/// Adds or replaces this member, which has no data, if the cluster is running.
 fn take_place(config: &Config) -> Result<(), String> {
     let name = &config.name;
     let Some(members) = find_cluster(config) else {
@@ -270,11 +270,11 @@ fn take_place(config: &Config) -> Result<(), String> {
     };
     let urls: BTreeSet<String> = config.advertise_peer_urls.iter().cloned().collect();
     let former = members.iter().find(|member| member.peer_urls == urls);
-    // It was added, and has never started.
+    // Already added, but never started.
     if former.is_some_and(|former| former.client_urls.is_empty()) {
         return Ok(());
     }
-    // It couldn't start, but would count as a member.
+    // It would fail to start, yet count as a member.
     if !config.initial_cluster.is_empty() && config.initial_cluster.iter().all(|(other, _)| other != name) {
         return Err(format!(
             "--initial-cluster doesn't name {name}, so it was not added. Use `helm upgrade` to change the number of members"
@@ -302,17 +302,17 @@ fn take_place(config: &Config) -> Result<(), String> {
     until_done(&["member", "add", name, &urls_flag], |members| members.iter().any(|member| member.peer_urls == urls))
 }
 
-/// Leaves word that this member has met no cluster. Without the chart nobody would read it.
+/// Records that this member found no cluster. The marker is only used under the chart.
 fn mark_founding(data_dir: &Path) {
     if is_true(REPLACES) {
-        // If the directory can't be written to, the member tells it.
+        // If the directory isn't writable, the member reports that.
         let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir).and_then(|()| fs::write(data_dir.join(FOUNDING), b""));
     }
 }
 
-/// Returns the members of the running cluster; `None` if there seems to be none, so that this
-/// member may found it. A pod may start before its network and its names, and then others only
-/// seem to be away.
+/// Returns the members of the running cluster, or `None` if there appears to be none and this
+/// member may bootstrap it. A pod may start before its network and DNS are ready, which makes peers
+/// only seem absent.
 fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
     let own: Vec<&str> = config.advertise_client_urls.iter().map(|url| host_and_port(url)).collect();
     let endpoints = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:2379".into());
@@ -348,8 +348,8 @@ fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
     }
 }
 
-/// Repeats a change until the list of members shows it. A call that fails may have done
-/// it all the same.
+/// Retries a membership change until the member list shows it. A failed request may still have
+/// taken effect.
 fn until_done(words: &[&str], is_done: impl Fn(&[Listed]) -> bool) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -364,12 +364,12 @@ fn until_done(words: &[&str], is_done: impl Fn(&[Listed]) -> bool) -> Result<(),
     }
 }
 
-/// What is found at a URL.
+/// Result of connecting to a URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
     Listens,
     Silent,
-    /// Its host's name has no address, or nobody can be asked for it.
+    /// The host name has no address, or DNS is unavailable.
     Nameless,
 }
 
@@ -382,7 +382,7 @@ fn host_and_port(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, host)| host).trim_end_matches('/')
 }
 
-/// The members, if a majority of them can be asked.
+/// Returns the member list, which requires a quorum.
 fn members() -> Result<Vec<Listed>, String> {
     #[derive(Deserialize)]
     struct Answer {
@@ -392,7 +392,7 @@ fn members() -> Result<Vec<Listed>, String> {
     serde_json::from_str::<Answer>(&answer).map(|answer| answer.members).map_err(|error| error.to_string())
 }
 
-/// Asks for the members until the cluster answers, or patience ends.
+/// Requests the member list until the cluster responds or the timeout expires.
 fn members_in_time() -> Result<Vec<Listed>, String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -406,8 +406,8 @@ fn members_in_time() -> Result<Vec<Listed>, String> {
     }
 }
 
-/// Runs this program as `etcdctl`, with these variables besides its own. Returns what it prints,
-/// or why it failed.
+/// Runs this binary as `etcdctl` with extra environment variables. Returns its stdout, or the
+/// error.
 fn etcdctl(words: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
     let run = std::env::current_exe()
         .and_then(|program| std::process::Command::new(program).arg("ctl").args(words).envs(variables.iter().copied()).output());
@@ -428,7 +428,7 @@ mod tests {
             peer_urls: [format!("https://etcd-{id}.peers:2380")].into(),
             client_urls: Vec::new(),
         };
-        // The last one was added, and has never started. It votes all the same.
+        // The last member was added but never started. It still counts as a voter.
         let members: Vec<Listed> = (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
         let leaving = |kept: &[String]| {
             let kept: BTreeSet<String> = kept.iter().cloned().collect();
@@ -448,7 +448,7 @@ mod tests {
         assert!(!has_data(&config));
         fs::create_dir(directory.path().join("member")).expect("it makes");
         assert!(!has_data(&config), "an empty directory");
-        // A member that has taken the place of an etcd begins there.
+        // A member that took over from etcd starts in this directory.
         fs::create_dir_all(directory.path().join("member.new/x")).expect("it makes");
         assert!(has_data(&config));
         fs::remove_dir_all(directory.path().join("member.new")).expect("it goes");

@@ -1,5 +1,6 @@
-//! `rusd limit`: what keys, users and clients may use of a cluster. `rusd-ctl` does it, with the
-//! flags and variables of `etcdctl`; here they are listed for help and completion.
+//! `rusd limit`: size, rate and concurrency limits for prefixes, users and clients. `rusd-ctl`
+//! implements it, with `etcdctl`'s flags and variables; this file declares them for help and
+//! completion.
 
 use super::undo::{arguments, typed, words};
 use clap::{ArgMatches, Command};

@@ -1,4 +1,5 @@
-//! `rusd` without a sub-command: a member, from its flags to its end.
+//! `rusd` without a subcommand: parses the flags, runs a member, and maps its errors to log lines
+//! and exit codes.
 
 use super::{FAILED, MISUSED, help, log_without_flags, print, refuse, tell, version};
 use crate::boot::{self, BootError};
@@ -8,7 +9,7 @@ use crate::logging::{Logging, LoggingError};
 use crate::names::{FOR_PEOPLE, FOR_PROGRAMS};
 use std::process::ExitCode;
 
-/// Reads the flags and serves until the member ends. `is_orchestrated` is for `rusd join`.
+/// Parses the flags and serves until the member exits. `is_orchestrated` is set by `rusd join`.
 pub fn run(arguments: &[String], environment: &[(String, String)], is_orchestrated: bool) -> ExitCode {
     match Flags::read(arguments, environment) {
         Ok(flags) => serve(&flags, is_orchestrated),
@@ -35,15 +36,15 @@ pub fn run(arguments: &[String], environment: &[(String, String)], is_orchestrat
 fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
     match Logging::new(flags) {
         Ok(logging) => {
-            // What is wrong with a configuration file is told on stderr, wherever the file wants
-            // the log, as with etcd.
+            // As in etcd, errors in a configuration file go to stderr, wherever the file directs
+            // the log.
             if let Some(error) = Config::new(flags).err().filter(|error| flags.from_file && !error.ends_start()) {
                 return refuse(&error.to_string(), error.advice().as_deref());
             }
             logging.install();
         }
-        // etcd notices this bad value too late to report it like the others, but exits
-        // with the same code.
+        // etcd detects this value too late to report it like the others, but exits with the same
+        // code.
         Err(error @ LoggingError::Level(_)) => {
             tell(&format!("{error}; {}\n", meant::value("log-level", kind("log-level"), flags.text("log-level"))));
             return ExitCode::from(MISUSED);
@@ -73,7 +74,7 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             match error {
-                // etcd logs this message for everything that keeps a member from starting.
+                // etcd logs this message for every startup failure.
                 BootError::Port(ref port) => {
                     tracing::error!(target: FOR_PROGRAMS, fatal = true, flag = port.flag, %error, advice = port.advice(), "discovery failed");
                     let advice = port.advice().map(|advice| format!(": {advice}")).unwrap_or_default();
@@ -121,14 +122,14 @@ fn warn_of_defaults(flags: &Flags, config: &Config) {
     if flags.text("data-dir").is_empty() {
         tracing::warn!(target: FOR_PROGRAMS, data_dir = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
-    // etcd takes any other word for `basic`, so it is no reason to refuse the start.
+    // etcd treats any other value as `basic`, so it must not prevent startup.
     if !["", "basic", "extensive"].contains(&flags.text("metrics")) {
         tracing::warn!(metrics = flags.text("metrics"), "unknown --metrics level, using basic; valid levels are basic and extensive");
     }
 }
 
-/// Raises the limit of open files as far as the system allows. Each client takes one, and the limit
-/// of many shells is 1024.
+/// Raises the open file limit to the hard limit. Each client connection uses a descriptor, and many
+/// shells default to 1024.
 pub(super) fn raise_file_limit() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: both calls get a valid pointer to an rlimit of ours and keep nothing.

@@ -1,5 +1,5 @@
-//! `rusd add` and `rusd replace`: members come, and take the place of dead ones. `rusd-ctl` does
-//! it, with the flags and variables of `etcdctl`; here they are listed for help and completion.
+//! `rusd add` and `rusd replace`: guided membership changes. `rusd-ctl` implements them, with
+//! `etcdctl`'s flags and variables; this file declares them for help and completion.
 
 use super::undo::{arguments, typed, words};
 use clap::{ArgMatches, Command};
@@ -40,7 +40,7 @@ pub fn run_replace(_: &ArgMatches) -> ExitCode {
 mod tests {
     use super::*;
 
-    /// clap looks at the words first, so it must take whatever means something.
+    /// clap sees the arguments first, so it must accept everything that `rusd-ctl` does.
     #[test]
     fn what_etcdctl_takes_is_taken() {
         for (command, words) in [

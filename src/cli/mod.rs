@@ -1,16 +1,16 @@
-//! The command line: what a process says and with which code it ends. Without a sub-command it is a
-//! member (`member.rs`), so that `rusd --flags` stands in for `etcd --flags`. A sub-command is the
-//! first word, has a file of its own, and a row in `SUBCOMMANDS`.
+//! Command-line entry point: subcommand dispatch, output and exit codes. Without a subcommand the
+//! process runs a member (`member.rs`), so `rusd --flags` is a drop-in for `etcd --flags`. A
+//! subcommand is the first argument, and has its own file and a row in `SUBCOMMANDS`.
 //!
-//! | outcome | stdout | stderr | code |
+//! | outcome | stdout | stderr | exit code |
 //! |---|---|---|---|
 //! | `--help`, `--version` | the text | usage, with `--help` | 0 |
-//! | a flag or value that Go's `flag` refuses | | its sentence, the usage, what was meant | 2 |
-//! | flags that contradict each other | | a log line `failed to verify flags` | 1 |
-//! | a member that can't start or go on | | a log line of level `fatal` | 1 |
+//! | a flag or value that Go's `flag` rejects | | its error, the usage, a suggestion | 2 |
+//! | inconsistent flags | | the log line `failed to verify flags` | 1 |
+//! | a member fails to start or to continue | | a log line at level `fatal` | 1 |
 //! | SIGTERM, SIGINT | | | 0 |
-//! | a sub-command | what it is for | why it can't | 0, 1, or 2 for wrong arguments |
-//! | `gateway`, `grpc-proxy` | | log lines, or why it can't | 1, also for wrong arguments |
+//! | a subcommand | its result | errors | 0, 1, or 2 for invalid arguments |
+//! | `gateway`, `grpc-proxy` | | log lines and errors | 1, also for invalid arguments |
 
 mod certs;
 mod completion;
@@ -44,7 +44,7 @@ use std::process::ExitCode;
 const FAILED: u8 = 1;
 const MISUSED: u8 = 2;
 
-/// How clap is told of a sub-command, and the function that runs it. clap adds `help` by itself.
+/// A subcommand's clap definition and the function that runs it. clap adds `help` itself.
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> ExitCode);
 
 const SUBCOMMANDS: &[Subcommand] = &[
@@ -69,7 +69,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (completion::command, completion::run),
 ];
 
-/// The whole program.
+/// Entry point of the binary.
 pub fn main() -> ExitCode {
     signals::ignore();
     if utl::is_called() {
@@ -85,13 +85,12 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// rusd as clap knows it: the flags of a member, and all sub-commands.
+/// The full clap definition: member flags and all subcommands.
 fn command() -> Command {
     arguments::command().bin_name("rusd").subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
 }
 
-/// Makes the command line without the sub-commands that only programs call. Shells and advice offer
-/// what is here.
+/// The clap definition without hidden subcommands, for completion and suggestions.
 fn offered() -> Command {
     let offered = SUBCOMMANDS.iter().map(|(command, _)| command()).filter(|command| !command.is_hide_set());
     arguments::command().bin_name("rusd").subcommands(offered)
@@ -105,7 +104,7 @@ fn run(arguments: &[String]) -> ExitCode {
     let matches = match command().try_get_matches_from(start_first(arguments)) {
         Ok(matches) => matches,
         Err(error) => {
-            // An error means that stderr is gone, so nobody can be told.
+            // An error means that stderr is closed, so there is nowhere to report it.
             let _ = error.print();
             if let Some(wrong) = error.source().and_then(|source| source.downcast_ref::<DurationError>()) {
                 tell(&format!("rusd: {}\n", meant::period(wrong.text())));
@@ -114,13 +113,13 @@ fn run(arguments: &[String]) -> ExitCode {
             return ExitCode::from(if error.use_stderr() { misused } else { 0 });
         }
     };
-    let (name, matches) = matches.subcommand().expect("the first word is one");
-    let (_, run) = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name).expect("clap knows them from there");
+    let (name, matches) = matches.subcommand().expect("the first argument is a subcommand");
+    let (_, run) = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name).expect("clap's subcommands come from SUBCOMMANDS");
     run(matches)
 }
 
-/// etcd takes the flags of `gateway start` and `grpc-proxy start` before the word `start`, too.
-/// Here that word comes first.
+/// Moves `start` before the flags of `gateway` and `grpc-proxy`. etcd accepts flags on either side
+/// of it.
 fn start_first(arguments: &[String]) -> Vec<String> {
     let mut sorted = arguments.to_vec();
     let is_value = |at: usize| sorted[at - 1].starts_with('-') && !sorted[at - 1].contains('=');
@@ -131,8 +130,7 @@ fn start_first(arguments: &[String]) -> Vec<String> {
     sorted
 }
 
-/// Prints to stdout. If the reader has gone, as `head` does, it has read enough, and
-/// that is no error.
+/// Prints to stdout. A broken pipe, as with `head`, is not an error.
 fn print(text: &str) -> ExitCode {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -143,26 +141,25 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// Prints to stderr. `eprint!` panics if the reader has gone, and then the process would end
-/// with another code.
+/// Prints to stderr. `eprint!` would panic on a broken pipe and change the exit code.
 fn tell(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
-/// Starts logging before the flags are known, or when they are wrong. If their own logging is
-/// installed already, this does nothing.
+/// Installs default logging before the flags are known or when they are invalid. Does nothing if
+/// logging is already installed.
 fn log_without_flags() {
     log_at("info");
 }
 
-/// Starts logging for a command that has no flags for it but the level.
+/// Installs logging for a command whose only log setting is the level.
 fn log_at(level: &str) {
     let flags = Flags::read(&[format!("--log-level={level}")], &[]).unwrap_or_default();
     Logging::new(&flags).unwrap_or_else(|_| Logging::early()).install();
 }
 
-/// Reports a configuration that is refused: with a sentence for people, and with etcd's
-/// line for programs.
+/// Reports an invalid configuration, both as a human-readable message and as etcd's structured log
+/// line.
 fn refuse(sentence: &str, advice: Option<&str>) -> ExitCode {
     log_without_flags();
     tracing::warn!(target: FOR_PROGRAMS, error = sentence, advice, "failed to verify flags");

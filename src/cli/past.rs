@@ -1,5 +1,5 @@
-//! `rusd history` and `rusd diff`: what keys were, on a running cluster. `rusd-ctl` does it, with
-//! the flags and variables of `etcdctl`.
+//! `rusd history` and `rusd diff`: past revisions of keys in a running cluster. `rusd-ctl`
+//! implements them, with `etcdctl`'s flags and variables.
 
 use super::undo::{arguments, typed, words};
 use clap::{ArgMatches, Command};

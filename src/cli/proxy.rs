@@ -1,6 +1,5 @@
-//! `rusd grpc-proxy start`, and what it has in common with `gateway.rs`. Flags are those
-//! of `etcd grpc-proxy`; what this proxy can't do is refused with a sentence that says
-//! what to do instead.
+//! `rusd grpc-proxy start`, and the code that it shares with `gateway.rs`. The flags match `etcd
+//! grpc-proxy`; unsupported ones are rejected with a suggested alternative.
 
 use super::{FAILED, log_at, member, print, tell};
 use crate::boot;
@@ -17,8 +16,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Flags about clients, with what they are called for a member, and a help if that of the
-/// member doesn't fit.
+/// Client-facing flags: the name here, the equivalent member flag, and a help text if the member's
+/// doesn't fit.
 const LIKE_MEMBERS: &[(&str, &str, &str)] = &[
     ("cert-file", "cert-file", ""),
     ("key-file", "key-file", ""),
@@ -46,7 +45,7 @@ const LIKE_MEMBERS: &[(&str, &str, &str)] = &[
     ("grpc-keepalive-timeout", "grpc-keepalive-timeout", ""),
 ];
 
-/// Flags that ask for what this proxy can't do, and what to do instead.
+/// Flags for unsupported features, each with an alternative.
 const NOT_BUILT: &[(&str, &str)] = &[
     ("resolver-prefix", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
     ("resolver-ttl", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
@@ -67,7 +66,7 @@ fn duration(name: &'static str, default: &'static str, help: &'static str) -> Ar
     text(name, "DURATION", help).default_value(default).value_parser(value::duration)
 }
 
-/// A boolean as Go's: its value may only follow after an equals sign.
+/// A Go-style boolean flag, which takes a value only after an equals sign.
 fn switch(name: &'static str, help: &'static str) -> Arg {
     let switch = text(name, "BOOL", help).num_args(0..=1).require_equals(true).default_missing_value("true");
     switch.value_parser(|text: &str| value::boolean(text).ok_or("parse error"))
@@ -77,7 +76,7 @@ fn is_on(matches: &ArgMatches, name: &str) -> bool {
     matches.get_one::<bool>(name).copied().unwrap_or_default()
 }
 
-/// The flags that say where the members are.
+/// The flags that locate the members.
 pub fn members() -> [Arg; 4] {
     [
         text("endpoints", "HOST:PORT,...", "Client addresses of the members.")
@@ -94,12 +93,12 @@ pub fn members() -> [Arg; 4] {
     ]
 }
 
-/// Reads these flags. `trusted_ca` is the name of the one for the CA file.
+/// Parses the flags that locate the members. `trusted_ca` names the CA file flag.
 pub fn sought(matches: &ArgMatches, trusted_ca: &str) -> Sought {
     let text = |name: &str| matches.get_one::<String>(name).cloned().unwrap_or_default();
     let endpoints: Vec<String> = matches.get_many("endpoints").into_iter().flatten().cloned().collect();
     Sought {
-        // An empty flag means none, as in etcd.
+        // An empty flag means no endpoints, as in etcd.
         endpoints: if endpoints == [""] { Vec::new() } else { endpoints },
         domain: text("discovery-srv"),
         cluster: text("discovery-srv-name"),
@@ -108,7 +107,7 @@ pub fn sought(matches: &ArgMatches, trusted_ca: &str) -> Sought {
     }
 }
 
-/// Runs until `work` ends, which gets a token that SIGTERM and SIGINT cancel.
+/// Runs `work` to completion, with a token that SIGTERM and SIGINT cancel.
 pub fn start<E: ToString>(work: impl AsyncFnOnce(CancellationToken) -> Result<(), E>) -> ExitCode {
     member::raise_file_limit();
     let run = || {
@@ -134,7 +133,7 @@ pub fn command() -> Command {
     offered().mut_subcommand("start", |start| start.args(NOT_BUILT.iter().map(not_built)))
 }
 
-/// The command without the flags that are only known to be refused. Shells aren't to offer those.
+/// The command without its unsupported flags, which completion must not offer.
 pub fn offered() -> Command {
     let like_member = |(name, member, help): &(&'static str, &'static str, &'static str)| {
         let flag = flags::find(member).unwrap_or_else(|| panic!("--{member} is not in the table"));
@@ -211,7 +210,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<Proxy, ProxyError> {
     for &(flag, instead) in NOT_BUILT {
-        // These values ask for nothing.
+        // These values leave the feature disabled.
         if matches.get_one::<String>(flag).is_some_and(|text| !matches!(text.as_str(), "" | "0" | "0s" | "false")) {
             return Err(ProxyError::NotBuilt { flag, instead });
         }
@@ -236,7 +235,7 @@ fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<Proxy, ProxyError> 
     })
 }
 
-/// Returns the flags of a member that serves its clients as this proxy is to serve its own.
+/// Translates the proxy's client-facing flags into the equivalent member flags.
 fn of_member(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, ProxyError> {
     let given = |name: &str| matches.get_many::<String>(name).and_then(Iterator::last).map_or("", String::as_str);
     let has_tls = ["cert-file", "key-file", "trusted-ca-file"].iter().any(|name| !given(name).is_empty());
@@ -251,7 +250,7 @@ fn of_member(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, ProxyErr
     Ok(Flags::read(&fixed.into_iter().chain(likewise).collect::<Vec<_>>(), &[])?)
 }
 
-/// Returns what the flags say of TLS with the members; `None` if they say nothing.
+/// Returns the TLS settings for connections to members; `None` if no such flag is set.
 fn to_members(matches: &ArgMatches) -> Result<Option<Settings>, ProxyError> {
     let path = |name: &str| matches.get_one::<PathBuf>(name).filter(|path| !path.as_os_str().is_empty()).cloned();
     let pair = config::pair(path("cert"), path("key"))?;

@@ -1,9 +1,9 @@
-//! `rusd restore`: one command for each host when a whole cluster is lost. It takes the flags of
-//! the member, so nobody has to translate them at night.
+//! `rusd restore`: disaster recovery with one command per host after a whole cluster is lost. It
+//! accepts the member's own flags, so an operator doesn't have to translate them during an
+//! incident.
 //!
-//! There is no flag for this that a member could have: one that stays in a unit would restore again
-//! some day, and lose all that was written since. A member that was restored starts as after any
-//! restart, as often as it likes.
+//! It is deliberately not a member flag: left in a unit file, that would some day restore again and
+//! lose every write since. A restored member starts as after any restart.
 
 use super::{FAILED, MISUSED, help, log_without_flags, print, tell};
 use crate::backup::high_water::HighWater;
@@ -15,7 +15,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// More than anybody has written since a backup that is worth restoring.
+/// More revisions than a cluster will have used since any backup worth restoring.
 const BUMP: &str = "1000000000";
 
 pub fn command() -> Command {
@@ -88,8 +88,8 @@ fn with(sentence: String, advice: Option<String>) -> String {
     advice.map_or_else(|| sentence.clone(), |advice| format!("{sentence}; {advice}"))
 }
 
-/// The default data dir is below the current directory, which is rarely that of the member. So it
-/// counts only if a member is there.
+/// The default data directory is relative to the current directory, which is rarely the member's.
+/// It is accepted only if it holds a member.
 fn refuse_missing_data_dir(flags: &Flags, config: &Config) -> Result<(), String> {
     if !flags.text("data-dir").is_empty() {
         return Ok(());
@@ -109,7 +109,7 @@ fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.into())
 }
 
-/// All members must be known: whoever comes later would found a cluster of its own.
+/// All members must be listed up front: one that came later would bootstrap its own cluster.
 fn refuse_unknown(config: &Config) -> Result<(), String> {
     if let Some(refusal) = &config.initial_cluster_refusal {
         return Err(with(refusal.sentence.clone(), refusal.advice.clone()));
@@ -120,8 +120,9 @@ fn refuse_unknown(config: &Config) -> Result<(), String> {
     }
 }
 
-/// The flag may have stayed since an earlier disaster. The first member that starts with it would
-/// remove the others, who would go on as a majority: two clusters, and each takes writes.
+/// `--force-new-cluster` may be left over from an earlier recovery. The first member to start with
+/// it would remove the others, which still have a quorum: a split brain in which both clusters
+/// accept writes.
 fn refuse_forced(config: &Config) -> Result<(), String> {
     if config.force_new_cluster && config.initial_cluster.len() > 1 {
         return Err(
@@ -164,7 +165,7 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
     };
     let aside = aside.map(|aside| format!("Moved the previous data to {}.\n", aside.display())).unwrap_or_default();
     let next = match Stored::of_new_cluster(name, &restore.cluster, &restore.token) {
-        // Equal histories come of equal files, and equal ids of clusters of equal lists of members.
+        // Equal history IDs prove equal files, and equal cluster IDs prove equal member lists.
         Some(stored) if names.len() > 1 => format!(
             "Restore every member from the same file, and start them as usual if all report the same IDs: history {:x}, cluster {:x}.",
             restored.origin, stored.cluster_id
@@ -182,8 +183,8 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
 mod tests {
     use super::*;
 
-    /// The flags of the member reach their reader as they are, and only what stands before the file
-    /// is this command's.
+    /// Member flags are passed through unchanged; only arguments before the file belong to this
+    /// command.
     #[test]
     fn flags_behind_the_file_are_the_members() {
         let read = |line: &str| {

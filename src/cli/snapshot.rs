@@ -1,5 +1,5 @@
-//! `rusd snapshot restore`, `status`, `check` and `get`: flags, words and codes are those of
-//! `etcdutl` where it has the same, and of `etcdctl get`.
+//! `rusd snapshot restore`, `status`, `check` and `get`. Flags, messages and exit codes match
+//! `etcdutl` where it has the same command, and `etcdctl get`.
 
 use super::{log_without_flags, print, tell, undo};
 use crate::backup::inspect::{InspectError, Inspected, inspect};
@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const FAILED: u8 = 1;
-/// More prefixes than this are told as a sum, unless a program asks.
+/// Prefixes beyond this many are summed into one row, except in JSON.
 const PREFIXES_MAX: usize = 20;
-/// etcd's tools say so of arguments that can't be.
+/// Exit code of etcd's tools for invalid arguments.
 const BAD_ARGUMENTS: u8 = 128;
 
 pub fn command() -> Command {
@@ -33,7 +33,7 @@ pub fn command() -> Command {
 }
 
 fn file() -> Arg {
-    // More than one is refused in etcdutl's words.
+    // More than one is rejected with etcdutl's message.
     Arg::new("file").value_name("FILE").num_args(0..).value_parser(value_parser!(PathBuf))
 }
 
@@ -99,7 +99,7 @@ fn get() -> Command {
         .arg(undo::words())
 }
 
-/// Opens a backup for `rusd-ctl`, which knows nothing of files.
+/// Opens a backup for `rusd-ctl`, which doesn't know the file formats.
 fn open(wanted: &Wanted) -> Result<Backup, Box<dyn Error + Send + Sync>> {
     let Wanted { path, key, range_end, revision } = wanted;
     let found = keys::find(path, key, range_end, *revision)?;
@@ -176,7 +176,7 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
     Ok(print(&format!("{} is intact: revision {revision}, {total_key} keys, {}\n", path.display(), human(total_size))))
 }
 
-/// The log of a member of a cluster may end with entries that weren't committed yet.
+/// A member's log may end with entries that aren't committed yet.
 fn tell_of_log(to_apply: u64) {
     if to_apply > 0 {
         tell(&format!("The log has {to_apply} more entries, which the member may apply at its next start.\n"));
@@ -217,8 +217,8 @@ fn lines(prefixes: Option<&[Prefix]>) -> String {
     })
 }
 
-/// The prefix, its keys and what they take, its revisions and what these take. Behind the first
-/// ones stands the sum of the others.
+/// One row per prefix: key count, size, revision count and size with history. A final row sums the
+/// prefixes that don't fit.
 fn prefix_cells(prefixes: &[Prefix]) -> Vec<[String; 5]> {
     let (first, others) = prefixes.split_at(prefixes.len().min(PREFIXES_MAX));
     let sum = |of: fn(&Prefix) -> u64| others.iter().map(of).sum();
@@ -254,7 +254,7 @@ fn rows<const N: usize>(head: [&str; N], cells: &[[String; N]]) -> String {
     table + &line("└", "┴", "┘")
 }
 
-/// As etcd's tools print sizes: two digits below 10, and thousands.
+/// Formats a size as etcd's tools do: decimal units, with one decimal place below 10.
 fn human(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

@@ -1,5 +1,5 @@
-//! `rusd top`: what a cluster is full of, and busy with. `rusd-ctl` does it, with the flags and
-//! variables of `etcdctl`.
+//! `rusd top`: live view of a cluster's space usage and load. `rusd-ctl` implements it, with
+//! `etcdctl`'s flags and variables.
 
 use super::undo::{arguments, typed, words};
 use clap::{ArgMatches, Command};
@@ -15,7 +15,7 @@ pub fn command() -> Command {
         )
         .args(arguments(flags()))
         .arg(words())
-        // So shells know them.
+        // Listed for shell completion.
         .mut_arg("sort", |sort| sort.value_parser(["size", "growth", "writes"]))
         .mut_arg("sort-clients", |sort| sort.value_parser(["calls", "bytes", "written", "watches", "refused"]))
 }

@@ -1,5 +1,5 @@
-//! `rusd undo`: makes keys what they were, on a running cluster. `rusd-ctl` does it, with the flags
-//! and variables of `etcdctl`; here they are listed for help and completion.
+//! `rusd undo`: reverts keys to an earlier revision in a running cluster. `rusd-ctl` implements it,
+//! with `etcdctl`'s flags and variables; this file declares them for help and completion.
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_ctl::Listed;
@@ -18,12 +18,12 @@ pub fn command() -> Command {
         .arg(words())
 }
 
-/// What isn't a flag.
+/// The positional arguments.
 pub fn words() -> Arg {
     Arg::new("words").num_args(0..).hide(true).value_parser(value_parser!(OsString))
 }
 
-/// Flags of `rusd-ctl` as clap shows and completes them. They take what Go's flags take.
+/// Declares `rusd-ctl`'s flags to clap for help and completion, accepting Go's flag syntax.
 pub fn arguments(flags: impl Iterator<Item = Listed>) -> impl Iterator<Item = Arg> {
     flags.map(|flag| {
         let default = if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
@@ -40,7 +40,7 @@ pub fn arguments(flags: impl Iterator<Item = Listed>) -> impl Iterator<Item = Ar
     })
 }
 
-/// The words after the first `count` ones of the command line, byte for byte: keys needn't be text.
+/// Returns the raw arguments after the first `count`, since keys need not be UTF-8.
 pub fn typed(count: usize) -> Vec<OsString> {
     std::env::args_os().skip(1 + count).collect()
 }
@@ -53,17 +53,17 @@ pub fn run(_: &ArgMatches) -> ExitCode {
 mod tests {
     use super::*;
 
-    /// clap looks at the words first, so it must take whatever means something.
+    /// clap sees the arguments first, so it must accept everything that `rusd-ctl` does.
     #[test]
     fn what_etcdctl_takes_is_taken() {
-        for words in [
+        for args in [
             &["--prefix=/a/", "--to-revision=5", "--endpoints=a:1,b:2", "--endpoints", "c:3"][..],
             &["--prefix", "-x", "-wjson", "-y", "--hex=false"],
             &["a", "--before", "5m", "b", "--user=root:x", "--insecure-transport=false"],
             &["--from-key=", "--", "-a"],
         ] {
-            let parsed = command().try_get_matches_from([&["undo"], words].concat());
-            assert!(parsed.is_ok(), "{words:?}: {}", parsed.expect_err("it isn't taken"));
+            let parsed = command().try_get_matches_from([&["undo"], args].concat());
+            assert!(parsed.is_ok(), "{args:?}: {}", parsed.expect_err("it isn't taken"));
         }
         assert!(command().try_get_matches_from(["undo", "--prefx=/a/"]).is_err());
     }

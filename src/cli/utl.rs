@@ -1,6 +1,6 @@
-//! `rusd utl`, or a link called `etcdutl`: what etcd's tool does with files of members that are
-//! stopped. Its words are read and its answers printed by the crate `ctl`; here is what is done
-//! with rusd's files and etcd's.
+//! `rusd utl`, or a link named `etcdutl`: offline operations on a stopped member's files.
+//! `rusd-ctl` parses the arguments and prints the results; this file implements the operations for
+//! rusd's and etcd's formats.
 
 use super::log_at;
 use crate::backup::inspect::inspect;
@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// The command takes its words as they are, for they are read as etcdutl reads its own.
+/// Passes the arguments through unparsed, since they follow etcdutl's syntax.
 pub fn command() -> Command {
     let words = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
     Command::new("utl").about("Run the built-in etcdutl on the files of stopped members").disable_help_flag(true).arg(words)
@@ -23,13 +23,13 @@ pub fn run(_: &ArgMatches) -> ExitCode {
     main(2)
 }
 
-/// Whether the program was called by the name of etcd's tool, as a link does it.
+/// Whether the binary was invoked as `etcdutl`, through a link.
 pub fn is_called() -> bool {
     let name = std::env::args_os().next().unwrap_or_default();
     Path::new(&name).file_name().is_some_and(|name| name == utl::NAME)
 }
 
-/// Runs it. So many words stand before its own.
+/// Runs etcdutl, ignoring the first `skipped` arguments.
 pub fn main(skipped: usize) -> ExitCode {
     log_at("info");
     let words: Vec<OsString> = std::env::args_os().skip(skipped).collect();
@@ -61,7 +61,7 @@ impl Files for OurFiles {
         }
         tracing::info!(path = %order.file.display(), data_dir = %order.data_dir.display(), "restoring snapshot");
         let revision = restore.run().map_err(|error| match error {
-            // Scripts compare etcd's sentence. `rusd snapshot restore` says more.
+            // Scripts match etcd's message. `rusd snapshot restore` gives more detail.
             RestoreError::NoDigest(_) => "snapshot missing hash but --skip-hash-check=false".into(),
             error => text(error),
         })?;

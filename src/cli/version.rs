@@ -13,8 +13,8 @@ pub fn run(_: &ArgMatches) -> ExitCode {
     print(&text())
 }
 
-/// Returns etcd's four lines, for programs that parse them, and which rusd this is. A line that has
-/// no counterpart here says so.
+/// Returns etcd's four lines, for scripts that parse them, followed by rusd's own version. A line
+/// that doesn't apply to rusd says so.
 pub fn text() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,4 +1,4 @@
-//! One question to the peer port of another member, and what its answer, or its silence, says.
+//! Peer probe: queries another member's peer port over HTTP and classifies any failure.
 
 use crate::identity::remote::{self, RemoteMember};
 use bytes::Bytes;
@@ -13,32 +13,32 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How long a member may take for its answer.
+/// Timeout for one probe.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long it may take to find out what else it speaks.
+/// Timeout for the follow-up probe that tries the other scheme (http or https).
 const SECOND_PATIENCE: Duration = Duration::from_secs(1);
-/// A larger answer can't be a list of members.
+/// A larger response can't be a member list.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// What a member tells everybody who asks.
+/// What a member reports on its peer port.
 #[derive(Clone, Debug, Default)]
 pub struct Reply {
     pub cluster_id: u64,
-    /// The members that it knows.
+    /// Its member list.
     pub members: Vec<RemoteMember>,
-    /// Whether it is a rusd.
+    /// Whether it runs rusd rather than etcd.
     pub is_rusd: bool,
-    /// The time from a question to its answer, on a connection that was open.
+    /// Round-trip time of a request on an established connection.
     pub round_trip: Duration,
-    /// How far its clock is ahead of this one. A second more or less means nothing.
+    /// How far its clock is ahead of the local one, accurate to about a second.
     pub clock_ahead_secs: Option<i64>,
-    /// Its `--heartbeat-interval` and `--election-timeout`, if it tells them.
+    /// Its `--heartbeat-interval` and `--election-timeout`, if it reports them.
     pub timing_ms: Option<(u64, u64)>,
-    /// When the certificate ends that it has shown.
+    /// Expiry of the certificate that it presented.
     pub certificate_ends: Option<i64>,
 }
 
-/// Why there is no answer.
+/// Why a probe failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
     #[error("connection refused")]
@@ -57,7 +57,7 @@ pub enum Silence {
     Stranger(String),
 }
 
-/// Asks whoever is at a peer URL.
+/// Probes a peer URL.
 pub async fn call(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
     let silence = match tokio::time::timeout(PATIENCE, ask(dialer, url)).await {
         Ok(Ok(reply)) => return Ok(reply),
@@ -79,7 +79,7 @@ async fn speaks_tls(url: &str) -> bool {
     let Ok(connector) = Connector::new(&Settings { trusts_anybody: true, ..Settings::default() }) else { return false };
     match Dialer::new(Arc::new(connector)).dial(&[url.to_owned()]).await {
         Ok(_) => true,
-        // It has answered in TLS that it doesn't like this caller.
+        // A TLS alert that rejects this client still proves that the server uses TLS.
         Err(error) => error.to_string().starts_with("remote error: tls"),
     }
 }
@@ -94,7 +94,7 @@ async fn ask(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
     let is_secret = url.starts_with("https:");
     let stream = dialer.dial(&[url.to_owned()]).await.map_err(|error| unreached(&error, is_secret))?;
     let certificate_ends = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
-    // With TLS 1.3 a server refuses a client only after the client's part of the handshake.
+    // In TLS 1.3 the server rejects a client only after the client has completed its handshake.
     let failed = |error: Box<dyn Error + Send + Sync>| match is_secret {
         true => Silence::Tls(format!("connection closed after the TLS handshake: {}", innermost(&*error))),
         false => Silence::Stranger(innermost(&*error)),
@@ -141,7 +141,7 @@ fn unreached(error: &io::Error, is_secret: bool) -> Silence {
 
 async fn open(stream: Stream) -> hyper::Result<SendRequest<Empty<Bytes>>> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the sender, or with the time that the doctor has.
+    // The task ends when the sender is dropped or the runtime shuts down.
     tokio::spawn(connection);
     Ok(sender)
 }
@@ -155,8 +155,8 @@ async fn get(sender: &mut SendRequest<Empty<Bytes>>, url: &str, path: &str) -> R
     Ok(Response::from_parts(parts, Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes()))
 }
 
-/// Compares the clocks. The other one tells whole seconds, and keeps what it tells for up to
-/// another one.
+/// Estimates clock skew from the `Date` header, which has whole seconds and is cached for up to
+/// another second.
 fn clock_ahead<T>(response: &Response<T>) -> Option<i64> {
     let date = response.headers().get(header::DATE)?.to_str().ok()?;
     let theirs = chrono::DateTime::parse_from_rfc2822(date).ok()?.timestamp();

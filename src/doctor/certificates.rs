@@ -1,5 +1,5 @@
-//! The certificates that this member shows, and the CAs that it trusts: readable, in time, for the
-//! right hosts and uses.
+//! Certificate checks: this member's certificates and trusted CAs must be readable, unexpired, and
+//! valid for the right hosts and key usages.
 
 use super::handshake::{Refusal, shake};
 use super::patient::Patient;
@@ -11,19 +11,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use url::Url;
 
 const DAY_SECS: i64 = 24 * 60 * 60;
-/// A member warns of the end of a certificate so long before it.
+/// How long before a certificate expires a member starts to warn.
 const EARLY_DAYS: i64 = 30;
 
-/// One side of a member, with the names of its flags.
+/// The client or peer side of a member's TLS configuration, with its flag prefix.
 struct Shown<'a> {
     prefix: &'static str,
     side: &'a Side,
-    /// The URLs by which others call it.
+    /// Advertised URLs.
     advertised: Vec<String>,
     listen: Vec<&'a Url>,
 }
 
-/// Looks at the certificates for clients and for peers.
+/// Checks the client-side and peer-side certificates.
 pub async fn check(patient: &Patient) -> Vec<Finding> {
     let (config, security) = (&patient.config, &patient.config.security);
     let listen = config.listen_client_urls.iter().chain(&config.listen_client_http_urls).chain(&config.listen_metrics_urls).collect();
@@ -59,7 +59,7 @@ impl Shown<'_> {
         }
         let settings = &Settings { pair: settings.pair.clone().or(generated), ..settings.clone() };
         let Some(pair) = &settings.pair else { return findings };
-        // One that has ended is refused for that, whatever else is wrong with it.
+        // An expired certificate fails the handshake for that reason, which would mask any other.
         if findings.iter().all(|finding| finding.level != Level::Wrong) {
             findings.extend(self.check_pair(settings, pair).await);
         }
@@ -72,7 +72,7 @@ impl Shown<'_> {
         findings
     }
 
-    /// A member that listens with TLS must be called with TLS.
+    /// A member that listens with TLS must advertise https URLs.
     fn check_schemes(&self, flag: &str) -> Vec<Finding> {
         let has_plain = self.listen.iter().any(|url| url.scheme() == "http");
         let plain = self.advertised.iter().filter(|url| !has_plain && url.starts_with("http://"));
@@ -84,7 +84,7 @@ impl Shown<'_> {
         plain.map(finding).collect()
     }
 
-    /// Looks at the dates of all certificates in all files.
+    /// Checks the validity period of every certificate in every file.
     fn check_ends(&self) -> Vec<Finding> {
         let settings = &self.side.settings;
         let pairs = [("cert-file", &settings.pair), ("client-cert-file", &settings.client_pair)];
@@ -95,7 +95,8 @@ impl Shown<'_> {
             let found = Certificate::all_of_file(path).unwrap_or_default();
             found.into_iter().filter_map(move |one| judge_dates(&format!("--{}{flag}", self.prefix), path, &one, now))
         });
-        // A bundle of CAs may have old ones. Whether a good one is missing the handshakes tell.
+        // A CA bundle may contain expired certificates. The handshakes show whether a valid one is
+        // missing.
         let milder = |finding: Finding| match finding.text.starts_with(&format!("--{}trusted-ca-file", self.prefix)) {
             true => Finding { level: Level::Look, ..finding },
             false => finding,
@@ -105,7 +106,7 @@ impl Shown<'_> {
 
     async fn check_pair(&self, settings: &Settings, pair: &PairFiles) -> Option<Finding> {
         let prefix = self.prefix;
-        // Whoever trusts the certificate itself still looks at its dates, hosts and uses.
+        // Trusting the certificate itself still verifies its dates, hosts and key usages.
         let trusting = Settings {
             trusted_ca: Some(pair.certificate.clone()),
             versions: settings.versions,
@@ -171,7 +172,7 @@ impl Shown<'_> {
     }
 }
 
-/// Reads what a server for clients needs. Their certificates aren't this member's.
+/// Only loads the server settings: without a client's certificate no handshake can be tested.
 fn shake_half(settings: &Settings) -> Result<(), Refusal> {
     Ok(rusd_transport::tls::Acceptor::new(settings).map(drop)?)
 }
@@ -180,7 +181,7 @@ fn alternative(host: &str) -> String {
     if host.parse::<std::net::IpAddr>().is_ok() { format!("IP:{host}") } else { format!("DNS:{host}") }
 }
 
-/// Returns what to do about files that can't be used.
+/// Returns the remedy for unusable TLS files.
 fn unusable(error: &TlsError, dates: &str) -> String {
     match error {
         TlsError::Open { path, .. } => format!("`ls -l {}`", word(path.display())),
@@ -214,7 +215,7 @@ fn judge_dates(flag: &str, path: &Path, one: &Certificate, now_secs: i64) -> Opt
     (days < EARLY_DAYS).then(|| Finding::look(format!("{what} expires in {days} days, on {}", date(end)), next))
 }
 
-/// A day as people write it to each other.
+/// Formats a Unix timestamp as a UTC date and time.
 fn date(secs: i64) -> String {
     chrono::DateTime::from_timestamp(secs, 0)
         .map_or_else(|| "an out-of-range date".into(), |time| time.format("%Y-%m-%d %H:%M UTC").to_string())

@@ -1,5 +1,5 @@
-//! Whether flags and data fit the cluster. Before its first start a member asks the others who it
-//! is; here they are asked the same by the same code, and nothing is written.
+//! Membership checks: whether the flags and the data directory match the cluster. For a new member
+//! this is a dry run of the real bootstrap code, which queries the peers but writes nothing.
 
 use super::Finding;
 use super::calls::Reply;
@@ -12,10 +12,10 @@ use crate::identity::discovery::domain;
 use crate::identity::remote::RemoteMember;
 use std::time::Duration;
 
-/// How long the others may take. A member that joins would wait for longer.
+/// Timeout for the dry run. A real join waits longer.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Holds the member against what the others say.
+/// Compares this member's identity with what its peers report.
 pub async fn check(patient: &Patient, asked: &[Asked]) -> Vec<Finding> {
     match &patient.identity {
         Err(_) => Vec::new(),
@@ -25,8 +25,8 @@ pub async fn check(patient: &Patient, asked: &[Asked]) -> Vec<Finding> {
     }
 }
 
-/// A member that has been started before. Its data count, and of the flags only what contradicts
-/// them.
+/// Checks a member that has run before. Its stored identity wins; flags matter only where they
+/// contradict it.
 fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding> {
     let (config, flags, own) = (&patient.config, &patient.flags, stored.member_id);
     if let Err(error) = bootstrap::refuse_another(config, &patient.member_dir, stored) {
@@ -44,7 +44,8 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
         findings.push(Finding::wrong(text, next));
     }
     let lists = replies(asked).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
-    // A founder that waits for a majority knows nobody yet, and that says nothing about this one.
+    // A bootstrapping peer that is waiting for a quorum has an empty member list, which says
+    // nothing about this member.
     let lists: Vec<&Vec<RemoteMember>> = lists.filter(|members| !members.is_empty()).collect();
     match lists.iter().copied().flatten().find(|member| member.id == own) {
         None if !lists.is_empty() => {
@@ -79,7 +80,7 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
     findings
 }
 
-/// A member that has never been started.
+/// Checks a member that has never been started.
 async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
     let config = &patient.config;
     if let Discovery::Registry(registry) = &config.discovery {
@@ -91,10 +92,10 @@ async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
     }
     let found = match tokio::time::timeout(PATIENCE, decide(patient)).await {
         Ok(Ok(found)) => found,
-        Ok(Err(error)) => return Finding::wrong(error.to_string(), next(&error, config, asked)),
+        Ok(Err(error)) => return Finding::wrong(error.to_string(), remedy(&error, config, asked)),
         Err(_) => {
             let error = BootstrapError::NoPeerAnswers;
-            return Finding::look(format!("{error} (within {} s)", PATIENCE.as_secs()), next(&error, config, asked));
+            return Finding::look(format!("{error} (within {} s)", PATIENCE.as_secs()), remedy(&error, config, asked));
         }
     };
     if found.joins {
@@ -112,7 +113,7 @@ async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
     }
 }
 
-/// Does what a first start does, but for writing the result.
+/// Runs the bootstrap of a first start without persisting the result.
 async fn decide(patient: &Patient) -> Result<Stored, BootstrapError> {
     let config = &patient.config;
     if let Some(refusal) = &config.initial_cluster_refusal {
@@ -131,7 +132,8 @@ async fn decide(patient: &Patient) -> Result<Stored, BootstrapError> {
     }
 }
 
-/// Another founder waits already, with other flags. The two would never meet.
+/// Reports a peer that is bootstrapping with different flags, so that the two would never form a
+/// cluster.
 fn differs(config: &Config, one: &Asked, reply: &Reply) -> Finding {
     let (theirs, ours) = (listed(config, &reply.members), urls::cluster_text(&config.initial_cluster));
     if theirs.is_empty() {
@@ -167,8 +169,8 @@ fn differs(config: &Config, one: &Asked, reply: &Reply) -> Finding {
     Finding::wrong(text, next)
 }
 
-/// Returns members as `--initial-cluster` has them. Those that were never started have no name, but
-/// the flags may know one.
+/// Converts a member list to the form of `--initial-cluster`. Unstarted members have no name, but
+/// the flags may supply one.
 fn listed(config: &Config, members: &[RemoteMember]) -> urls::Cluster {
     let name = |member: &RemoteMember| {
         let by_flags = config.initial_cluster.iter().find(|(_, urls)| *urls == member.peer_urls).map(|(name, _)| name.clone());
@@ -177,8 +179,8 @@ fn listed(config: &Config, members: &[RemoteMember]) -> urls::Cluster {
     members.iter().map(|member| (name(member), member.peer_urls.clone())).collect()
 }
 
-/// Returns what to do about a refusal.
-fn next(error: &BootstrapError, config: &Config, asked: &[Asked]) -> String {
+/// Returns the remedy for a bootstrap error.
+fn remedy(error: &BootstrapError, config: &Config, asked: &[Asked]) -> String {
     let (name, advertised) = (&config.name, config.advertise_peer_urls.join(","));
     let add = format!("`rusd add {name} --peer-urls={advertised}` on a running member");
     match error {
@@ -280,7 +282,7 @@ mod tests {
         assert_eq!(found(&flags, &asked(other.to_vec())).await, (Level::Wrong, String::from(list)));
     }
 
-    /// Until a majority is there, nobody has a list of members.
+    /// Until a quorum is up, no member has a member list.
     #[tokio::test]
     async fn a_founder_that_waits_doesnt_count_as_removed() {
         let directory = tempfile::tempdir().expect("a directory");

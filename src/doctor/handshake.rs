@@ -1,6 +1,6 @@
-//! A handshake of the member with itself, over the same code with which it meets others. So the
-//! answer is theirs: whether key and certificate fit, whether the CA vouches for it as a server and
-//! as a client, and whether it is for the host that others call.
+//! Loopback TLS handshake of the member with itself. It runs the code used for real connections, so
+//! it fails as a peer's would: on a key that doesn't match the certificate, a certificate not
+//! trusted for server or client use, or a host name mismatch.
 
 use rusd_transport::tls::{Acceptor, Connector, Settings, TlsError};
 use rusd_transport::{Dialer, Port};
@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use url::Url;
 
-/// Who refuses whom.
+/// Why the handshake failed, and whose certificate was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     #[error(transparent)]
@@ -21,10 +21,10 @@ pub enum Refusal {
     System(#[from] io::Error),
 }
 
-/// What the other side tells is no reason, only that it has one.
+/// Prefix of an alert from the remote side, which signals a failure without its cause.
 const TOLD: &str = "remote error: ";
 
-/// Lets a client with the settings `client` call a server with the settings `server` as `host`.
+/// Performs a handshake between the settings `client` and `server`, verifying the server as `host`.
 pub async fn shake(server: &Settings, client: &Settings, host: &str) -> Result<(), Refusal> {
     let acceptor = Acceptor::new(&Settings { check_addresses: false, ..server.clone() })?;
     let connector = Connector::new(client)?;

@@ -1,5 +1,5 @@
-//! Names and addresses: whether those of other members are found, and whether the ones that this
-//! member tells the others lead to it.
+//! DNS and address checks: peer host names must resolve, and this member's advertised URLs must
+//! reach it.
 
 use super::Finding;
 use super::patient::{Other, Patient};
@@ -10,10 +10,10 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use url::Url;
 
-/// A resolver may ask several servers, each for seconds.
+/// A resolver may try several servers, for seconds each.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Looks at the URLs that this member advertises, and at those of the others.
+/// Checks this member's advertised URLs and its peers' URLs.
 pub async fn check(patient: &Patient) -> Vec<Finding> {
     let config = &patient.config;
     let others = patient.others();
@@ -38,18 +38,18 @@ pub async fn check(patient: &Patient) -> Vec<Finding> {
     findings
 }
 
-/// Whether only this machine can reach a URL.
+/// Whether a URL is reachable only from this host.
 pub fn is_near(url: &str) -> bool {
     let Some((host, _)) = urls::host_and_port(url) else { return true };
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
-/// Who tells others a URL of this member.
+/// Where one of this member's advertised URLs comes from.
 #[derive(Clone, Copy, Debug)]
 struct Source {
     flag: &'static str,
-    /// The member's id, if the cluster knows the URL since the first start, whatever the flag says
-    /// now.
+    /// The member ID, if the URL is the one registered at the first start rather than the flag's
+    /// value.
     member: Option<u64>,
 }
 
@@ -61,7 +61,7 @@ impl Source {
         }
     }
 
-    /// What to do if the URL should be another one.
+    /// Returns the flag or command that changes the URL to `url`.
     fn instead(self, url: &str) -> String {
         match self.member {
             Some(id) => format!("`etcdctl member update {id:x} --peer-urls={url}`"),
@@ -120,12 +120,13 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     }
 }
 
-/// Whether this machine has the address. A port of UDP that the system chooses is in nobody's way.
+/// Whether the address belongs to this host. Binding an ephemeral UDP port can't conflict with
+/// anything.
 fn is_ours(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// The address with which this machine would call others. Nothing is sent.
+/// Returns the source address of this host's default route. No packet is sent.
 fn own_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;

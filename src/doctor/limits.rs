@@ -1,17 +1,17 @@
-//! What the system grants the process: open files and memory.
+//! Resource limit checks: open files and memory.
 
 use super::patient::Patient;
 use super::{Finding, size};
 use crate::allowance;
 
-/// Each client takes a file, and a member needs some hundreds itself.
+/// Each client connection uses a file descriptor, and the member itself needs a few hundred.
 const FILES_ADVISED: u64 = 4096;
-/// Below this a member serves nobody for long.
+/// Below this a member soon runs out of file descriptors.
 const FILES_MIN: u64 = 256;
-/// An empty member takes 20 MB, and answers under way take a share of the rest.
+/// An empty member uses 20 MB, and in-flight responses get a share of the rest.
 const MEMORY_ADVISED: u64 = 256 << 20;
 
-/// Looks at the limits of the running member or, if there is none, at those that this process has.
+/// Checks the limits of the running member, or of this process if no member is running.
 pub fn check(patient: &Patient) -> Vec<Finding> {
     let of_running = patient.runs.as_ref().and_then(|process| process.open_files_max());
     let files = of_running.or_else(open_files_max).unwrap_or(FILES_ADVISED);
@@ -32,7 +32,7 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
     findings
 }
 
-/// The limit up to which a member raises its own.
+/// Returns the hard limit, to which a member raises its soft limit.
 fn open_files_max() -> Option<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the call gets a valid pointer to an rlimit of ours and keeps nothing.

@@ -1,24 +1,26 @@
-//! `rusd doctor`: what keeps a member from starting, or from serving well, and what to do about it.
-//! It looks before a start, and beside a member that runs.
+//! `rusd doctor`: preflight checks and diagnostics. Finds what keeps a member from starting or from
+//! performing well, and gives a remedy for each finding. Runs before startup or next to a running
+//! member.
 //!
 //! ```text
-//! flags -> Patient: who the member is, by its flags and the plain files of its data dir
-//!   -> disks, ports, limits, certificates                 \
-//!   -> one question to every other member: who are you,    -> findings, each with its next step
-//!      what time is it, whom do you know                  /
+//! flags -> Target: the member's identity, from its flags and the plain files in its data dir
+//!   -> disks, ports, limits, certificates             \
+//!   -> one probe per peer: cluster ID, clock,          -> findings, each with a remedy
+//!      member list                                    /
 //! ```
 //!
-//! Nothing is changed, and no lock is taken: a member that starts at the same moment doesn't
-//! notice. Nothing is waited for longer than a few seconds, because a disk or a host that hangs is
-//! what people come here with.
+//! The checks change nothing and take no lock, so a member that starts concurrently is unaffected.
+//! Every wait times out after a few seconds, because a hung disk or host is a common reason to run
+//! them.
 //!
-//! | file | what |
+//! | file | checks |
 //! |---|---|
-//! | `patient.rs`, `processes.rs` | the member; who holds its lock and its ports |
-//! | `place.rs`, `mounts.rs`, `space.rs`, `speed.rs` | the data dir: whose it is, and its disk |
-//! | `limits.rs`, `ports.rs`, `hosts.rs` | open files and memory; taken ports; lost names |
-//! | `certificates.rs`, `handshake.rs` | the member's certificates, and a handshake with itself |
-//! | `calls.rs`, `peers.rs` | a question to another member, and what follows from the answers |
+//! | `target.rs`, `processes.rs` | the member; which process holds its lock and ports |
+//! | `data_dir.rs`, `mounts.rs` | ownership, contents and file system of the data directory |
+//! | `space.rs`, `fsync_latency.rs` | its disk |
+//! | `limits.rs`, `ports.rs`, `hosts.rs` | open files and memory; ports in use; DNS |
+//! | `certificates.rs`, `handshake.rs` | certificates, and a loopback TLS handshake |
+//! | `probe.rs`, `peers.rs` | peer reachability and clock skew |
 //! | `cluster.rs`, `timing.rs` | flags that contradict the cluster |
 
 mod calls;
@@ -48,35 +50,35 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time for everything together. Whoever waits for longer takes the doctor for broken.
+/// Timeout for the checks, which run concurrently. Any longer and the command would seem hung.
 const LIMIT: Duration = Duration::from_secs(8);
-/// The time for the first look at the data dir.
+/// Timeout for the first read of the data directory.
 const FIRST_LOOK: Duration = Duration::from_secs(3);
 
-/// How bad a finding is.
+/// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// It is as it should be.
+    /// No problem.
     Ok,
-    /// It works, but somebody should look at it.
+    /// A warning: the member works, but needs attention.
     Look,
-    /// It keeps the member from starting, or costs data or leaders.
+    /// An error: it prevents startup, or risks data loss or leader changes.
     Wrong,
 }
 
-/// One thing that was looked at.
+/// One result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How bad it is.
+    /// Severity.
     pub level: Level,
     /// What was found.
     #[serde(rename = "message")]
     pub text: String,
-    /// A command to type, or a flag with its right value. There is one unless all is well.
+    /// The remedy: a command, or a flag with its correct value. Present unless the level is `Ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Numbers for programs.
+    /// Machine-readable measurements.
     #[serde(skip_serializing_if = "serde_json::Map::is_empty")]
     pub values: serde_json::Map<String, serde_json::Value>,
 }
@@ -86,7 +88,7 @@ impl Finding {
         Self { level, text: text.into(), next, values: serde_json::Map::new() }
     }
 
-    /// It is as it should be.
+    /// No problem.
     pub fn ok(text: impl Into<String>) -> Self {
         Self::new(Level::Ok, text, None)
     }
@@ -105,37 +107,37 @@ impl Finding {
     }
 }
 
-/// A subject with all that was found about it.
+/// A named check with its findings.
 #[derive(Clone, Debug, Serialize)]
 pub struct Check {
-    /// One word or two for the subject.
+    /// Short name of the check.
     pub name: &'static str,
-    /// What was found: one line if all is well.
+    /// Its findings; a single one if the check passed.
     pub findings: Vec<Finding>,
 }
 
 impl Check {
-    /// A subject with one thing that is wrong.
+    /// Creates a check with a single error.
     pub fn wrong(name: &'static str, text: impl Into<String>, next: impl Into<String>) -> Self {
         Self { name, findings: vec![Finding::wrong(text, next)] }
     }
 
-    /// The worst of its findings.
+    /// The highest severity among its findings.
     pub fn level(&self) -> Level {
         self.findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok)
     }
 }
 
-/// What is looked at.
+/// Which checks to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Everything that the flags say.
+    /// All checks.
     All,
-    /// Only directories and limits: the flags contradict each other, so nothing else can be known.
+    /// Only directories and resource limits, because the flags are inconsistent.
     Machine,
 }
 
-/// Looks at a member.
+/// Runs the checks for a member.
 pub async fn examine(flags: Flags, config: Config, scope: Scope) -> Vec<Check> {
     let data_dir = config.data_dir.clone();
     let Some(patient) = blocking(FIRST_LOOK, move || Patient::new(flags, config)).await else { return vec![silent("data", &data_dir)] };
@@ -202,19 +204,19 @@ fn silent(name: &'static str, directory: &Path) -> Check {
     )
 }
 
-/// Does what may hang where it can be left behind; `None` if it takes longer than `limit`.
+/// Runs `work` on a blocking thread that is abandoned if it hangs; `None` if it exceeds `limit`.
 async fn blocking<T: Send + 'static>(limit: Duration, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tokio::time::timeout(limit, tokio::task::spawn_blocking(work)).await.ok()?.ok()
 }
 
-/// Writes a path for a command that somebody may copy into a shell.
+/// Quotes a path for a command that may be pasted into a shell.
 fn word(path: impl Display) -> String {
     let text = path.to_string();
     let is_plain = !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "/._-+=:,@%".contains(letter));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// Writes a size for people.
+/// Formats a size in MiB or GiB.
 fn size(bytes: u64) -> String {
     let mib = bytes as f64 / 1_048_576.0;
     match mib {
@@ -224,7 +226,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// Writes a short time for people.
+/// Formats a short duration in ms.
 fn millis(time: Duration) -> String {
     let millis = time.as_secs_f64() * 1000.0;
     if millis < 10.0 { format!("{millis:.1} ms") } else { format!("{millis:.0} ms") }

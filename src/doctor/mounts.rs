@@ -1,4 +1,5 @@
-//! Which file system a path lies on, and which one should be there.
+//! Mount table lookup: which file system holds a path, and whether one from `/etc/fstab` is
+//! missing.
 
 use std::path::{Path, PathBuf};
 
@@ -6,17 +7,18 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
     pub point: PathBuf,
-    /// Its type: `ext4`.
+    /// File system type, such as `ext4`.
     pub kind: String,
     pub is_read_only: bool,
 }
 
-/// Returns the mounts of this process; the last one at a place is on top.
+/// Returns this process's mounts. Of several at one mount point, the last is on top.
 pub fn all() -> Vec<Mount> {
     parse(&std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
 }
 
-/// Reads lines such as `36 35 98:0 / /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
+/// Parses lines such as `36 35 98:0 / /mnt rw,noatime master:1 - ext3 /dev/root
+/// rw,errors=continue`.
 fn parse(mountinfo: &str) -> Vec<Mount> {
     let of_line = |line: &str| {
         let (place, rest) = line.split_once(" - ")?;
@@ -29,20 +31,20 @@ fn parse(mountinfo: &str) -> Vec<Mount> {
     mountinfo.lines().filter_map(of_line).collect()
 }
 
-/// Blanks and the like are written as `\040` there, and in fstab.
+/// Decodes the octal escapes of mountinfo and fstab, such as `\040` for a space.
 fn unescaped(text: &str) -> String {
     [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
         .iter()
         .fold(text.to_owned(), |text, (code, letter)| text.replace(code, letter))
 }
 
-/// Returns the mount that a path lies on.
+/// Returns the mount that contains `path`.
 pub fn of<'m>(mounts: &'m [Mount], path: &Path) -> Option<&'m Mount> {
     let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
     above.max_by_key(|mount| mount.point.as_os_str().len())
 }
 
-/// Returns the mount point above a path that `/etc/fstab` names and where nothing is mounted.
+/// Returns a mount point above `path` that is listed in `/etc/fstab` but not mounted.
 pub fn missing(mounts: &[Mount], path: &Path) -> Option<PathBuf> {
     missing_by(&std::fs::read_to_string("/etc/fstab").unwrap_or_default(), mounts, path)
 }
@@ -53,7 +55,7 @@ fn missing_by(fstab: &str, mounts: &[Mount], path: &Path) -> Option<PathBuf> {
     points.find(|point| point.parent().is_some() && path.starts_with(point) && !mounts.iter().any(|mount| mount.point == *point))
 }
 
-/// Returns the path itself or the nearest directory above it that exists, without links.
+/// Returns `path` or its nearest existing ancestor, with symlinks resolved.
 pub fn existing(path: &Path) -> PathBuf {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     absolute.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_else(|| "/".into())

@@ -1,5 +1,5 @@
-//! The member that is looked at: what its flags say, and what the plain files of its data dir say
-//! of it. The store itself stays closed.
+//! The member under diagnosis, as described by its flags and the plain files in its data directory.
+//! The store itself is never opened.
 
 use super::Finding;
 use super::processes::{self, Process};
@@ -12,21 +12,21 @@ use rusd_transport::tls::{Connector, Settings, TlsError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The member.
+/// The member under diagnosis.
 pub struct Patient {
-    /// What was given.
+    /// The flags as given.
     pub flags: Flags,
-    /// What it means.
+    /// The validated configuration.
     pub config: Config,
     /// The directory with the member's files.
     pub member_dir: PathBuf,
-    /// Who it is; `None` before its first start.
+    /// Its stored identity; `None` before its first start.
     pub identity: Result<Option<Stored>, IdentityError>,
-    /// The process that runs on this data dir.
+    /// The process running on this data directory.
     pub runs: Option<Process>,
 }
 
-/// Another member, by what the data dir or the flags say.
+/// A peer, according to the data directory or the flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Other {
     pub name: String,
@@ -34,7 +34,7 @@ pub struct Other {
 }
 
 impl Patient {
-    /// Looks at the data dir.
+    /// Reads the member's identity and lock holder from the data directory.
     pub fn new(flags: Flags, config: Config) -> Self {
         let member_dir = member_dir(&config.data_dir);
         let identity = identity::load(&member_dir);
@@ -42,13 +42,12 @@ impl Patient {
         Self { flags, config, member_dir, identity, runs }
     }
 
-    /// Who the member is, if it has been started before.
+    /// The stored identity, if the member has run before.
     pub fn stored(&self) -> Option<&Stored> {
         self.identity.as_ref().ok()?.as_ref()
     }
 
-    /// The other members that it knows: those of its first start or, before that, those that the
-    /// flags name.
+    /// The peers recorded at the first start or, before that, those in `--initial-cluster`.
     pub fn others(&self) -> Vec<Other> {
         match self.stored() {
             Some(stored) => {
@@ -62,14 +61,14 @@ impl Patient {
         }
     }
 
-    /// Whether nothing but the data dir was given, and the member has been started with more: then
-    /// the defaults say nothing about it.
+    /// Whether only `--data-dir` was given for a member that was started with more flags, so that
+    /// the defaults don't describe it.
     pub fn lacks_flags(&self) -> bool {
         self.stored().is_some() && only_data_dir(&self.flags) && self.own_peer_urls() != self.config.advertise_peer_urls
     }
 
-    /// The peer URLs by which others call this member. Those of its first start count, unless the
-    /// flags name others.
+    /// This member's peer URLs: from the flag if it is set, otherwise those recorded at the first
+    /// start.
     pub fn own_peer_urls(&self) -> Vec<String> {
         if self.flags.is_set("initial-advertise-peer-urls") {
             return self.config.advertise_peer_urls.clone();
@@ -78,11 +77,11 @@ impl Patient {
         known.map_or_else(|| self.config.advertise_peer_urls.clone(), |own| own.peer_urls.clone())
     }
 
-    /// Connects to other members with the certificates of `--peer-*`. A pair that the member would
-    /// generate isn't made here; nobody asks for it.
+    /// Returns a dialer for peers that uses the `--peer-*` certificates. An auto-TLS certificate is
+    /// not generated, since peers don't request it.
     ///
     /// # Errors
-    /// Some of these files can't be used.
+    /// A certificate or key file is unusable.
     pub fn dialer(&self) -> Result<Dialer, TlsError> {
         let settings = Settings { check_addresses: false, ..self.config.security.peers.settings.clone() };
         let dialer = match settings == Settings::default() {
@@ -92,7 +91,7 @@ impl Patient {
         Ok(dialer.from_address(self.config.peer_local_address))
     }
 
-    /// Tells what the flags' readers have to say.
+    /// Reports warnings from flag parsing, and invalid or dangerous flags.
     pub fn check_flags(&self) -> Vec<Finding> {
         let warnings = self.flags.notices.iter().filter(|notice| notice.warn);
         let mut findings: Vec<Finding> = warnings
@@ -135,7 +134,7 @@ impl Patient {
         ))
     }
 
-    /// Reads the words of the log's flags. Its files stay as they are.
+    /// Validates the logging flags without opening any log file.
     fn check_logging(&self) -> Option<Finding> {
         let words = ["logger", "log-level", "log-format"].map(|name| format!("--{name}={}", self.flags.text(name)));
         let error = Logging::new(&Flags::read(&words, &[]).ok()?).err()?;
@@ -143,7 +142,7 @@ impl Patient {
     }
 }
 
-/// After a change from a running etcd the member lies beside its usual place until its next start.
+/// After a live takeover from etcd, the member's files are in `member.new` until its next start.
 fn member_dir(data_dir: &Path) -> PathBuf {
     let (usual, new) = (data_dir.join("member"), data_dir.join("member.new"));
     if !usual.is_dir() && identity::is_there(&new) { new } else { usual }
@@ -153,8 +152,7 @@ fn only_data_dir(given: &Flags) -> bool {
     flags::all().all(|flag| given.is_set(flag.name) == (flag.name == "data-dir"))
 }
 
-/// Returns the flags of the member that runs on a data dir, and its process, if nothing but the
-/// data dir was given.
+/// If only `--data-dir` was given, returns the process running on it and that process's flags.
 pub fn flags_of_running(given: &Flags) -> Option<(String, Flags)> {
     if !only_data_dir(given) {
         return None;
@@ -162,13 +160,12 @@ pub fn flags_of_running(given: &Flags) -> Option<(String, Flags)> {
     let data_dir = std::path::absolute(given.text("data-dir")).ok()?;
     let process = processes::who_locks(&member_dir(&data_dir).join("LOCK"))?;
     let flags = Flags::read(&process.arguments()?, &process.environment()).ok()?;
-    // Its relative paths begin where it was started. Without that directory they would lead
-    // elsewhere.
+    // Its relative paths resolve against its working directory.
     std::env::set_current_dir(process.directory()).ok()?;
     Some((process.to_string(), flags))
 }
 
-/// Returns what is said in a data dir about why its member must not start.
+/// Reports a marker file in the data directory that forbids the member to start.
 pub fn mark(patient: &Patient) -> Option<Finding> {
     let (directory, stored, config) = (&patient.member_dir, patient.stored()?, &patient.config);
     let then = "then start it with an empty data directory";

@@ -1,4 +1,4 @@
-//! The other members: who answers, who speaks another language, and what their clocks say.
+//! Peer checks: reachability, TLS or implementation mismatches, and clock skew.
 
 use super::Finding;
 use super::calls::{self, Reply, Silence};
@@ -9,35 +9,35 @@ use rusd_transport::Dialer;
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Clocks that differ by less are as good as equal, since the answers tell whole seconds.
+/// Smaller skew is ignored, since responses carry whole seconds.
 const CLOCKS_SECS: i64 = 3;
-/// A token of `--auth-token=jwt` lives for 5 minutes, so with this difference members refuse each
-/// other's.
+/// A token of `--auth-token=jwt` is valid for 5 minutes, so at this skew members reject each
+/// other's tokens.
 const CLOCKS_WRONG_SECS: i64 = 300;
-/// Members warn of certificates that end so soon.
+/// How long before a certificate expires a member starts to warn.
 const EARLY_SECS: i64 = 30 * 24 * 60 * 60;
 
-/// A question to one URL of another member, and what came of it.
+/// The result of probing one peer URL.
 pub struct Asked {
     pub name: String,
     pub url: String,
     pub answer: Result<Reply, Silence>,
 }
 
-/// Asks all other members at once. Some may have come since the list was written that this member
-/// has, and others may have gone.
+/// Probes all peers concurrently. The local member list may be stale, so it is corrected by the
+/// first one that a probe returns.
 pub async fn ask(patient: &Patient) -> Vec<Asked> {
-    // What is wrong with the files is told with the certificates.
+    // The certificate check reports unusable TLS files.
     let Ok(dialer) = patient.dialer() else { return Vec::new() };
     let mut asked = ask_these(&dialer, &patient.others()).await;
     let Some(stored) = patient.stored() else { return asked };
-    // A member that runs here knows best.
+    // Prefer the member list of the member running on this host.
     let own = match (&patient.runs, patient.own_peer_urls().first()) {
         (Some(_), Some(url)) => calls::call(&dialer, url).await.ok(),
         _ => None,
     };
     let lists = own.iter().chain(asked.iter().filter_map(|one| one.answer.as_ref().ok()));
-    // A founder that waits for a majority knows nobody yet.
+    // A bootstrapping peer that is waiting for a quorum has an empty member list.
     let lists = lists.filter(|reply| reply.cluster_id == stored.cluster_id && !reply.members.is_empty());
     let Some(now) = lists.map(|reply| reply.members.clone()).next() else {
         return asked;
@@ -56,12 +56,12 @@ async fn ask_these(dialer: &Dialer, others: &[Other]) -> Vec<Asked> {
     join_all(urls.map(|(name, url)| async move { Asked { answer: calls::call(dialer, &url).await, name, url } })).await
 }
 
-/// Returns the answers.
+/// Returns the successful probes.
 pub fn replies(asked: &[Asked]) -> impl Iterator<Item = (&Asked, &Reply)> {
     asked.iter().filter_map(|one| Some((one, one.answer.as_ref().ok()?)))
 }
 
-/// Says who doesn't answer, and why.
+/// Reports each peer that doesn't respond, with the cause.
 pub fn check(patient: &Patient, asked: &[Asked]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = asked.iter().filter_map(|one| judge(one, patient)).collect();
     let names: BTreeSet<&str> = replies(asked).map(|(one, _)| one.name.as_str()).collect();
@@ -119,7 +119,7 @@ fn ends_soon(one: &Asked, reply: &Reply) -> Option<Finding> {
     (left < EARLY_SECS).then(|| Finding::look(text, "renew it on that host; no restart is needed"))
 }
 
-/// Compares the clocks. If all others agree with each other, it is this one that is wrong.
+/// Checks clock skew. If all peers agree with each other, the local clock is blamed.
 pub fn check_clocks(asked: &[Asked]) -> Vec<Finding> {
     let clocks: Vec<(&str, i64)> = replies(asked).filter_map(|(one, reply)| Some((one.url.as_str(), reply.clock_ahead_secs?))).collect();
     let (Some(first), Some(last)) = (clocks.iter().map(|clock| clock.1).min(), clocks.iter().map(|clock| clock.1).max()) else {

@@ -1,5 +1,5 @@
-//! The data dir: whether the disk that belongs there is mounted, whether the member may write
-//! there, and whose data it holds.
+//! Data directory checks: its disk is mounted, the member can write to it, and it holds the
+//! expected data.
 
 use super::patient::{Patient, mark};
 use super::{Finding, mounts, processes, word};
@@ -9,10 +9,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// How many files are looked at for their owner. A member has a dozen.
+/// How many files are checked for ownership. A member has about a dozen.
 const FILES_MAX: usize = 1000;
 
-/// Looks at the data dir, and at `--wal-dir`.
+/// Checks `--data-dir` and `--wal-dir`.
 pub fn check(patient: &Patient) -> Vec<Finding> {
     let mounts = mounts::all();
     let mut findings = Vec::new();
@@ -53,7 +53,7 @@ fn whose(patient: &Patient) -> String {
     }
 }
 
-/// Checks who may write there.
+/// Checks permissions and ownership.
 fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
     let (shown, above) = (word(directory.display()), word(existing.display()));
     let me = user_name(effective_user());
@@ -79,14 +79,14 @@ fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
     findings
 }
 
-/// Finds a file below a directory that belongs to somebody else.
+/// Finds a file under `directory` that `owner` doesn't own.
 fn strangers(directory: &Path, owner: u32) -> Option<(PathBuf, u32)> {
     let (mut open, mut seen) = (vec![directory.to_owned()], 0);
     while let Some(next) = open.pop() {
         for entry in fs::read_dir(&next).into_iter().flatten().flatten() {
             seen += 1;
             let Ok(metadata) = entry.metadata() else { continue };
-            // The system keeps that at the top of each disk, and it is root's.
+            // It exists at the root of each file system and is owned by root.
             if entry.file_name() == "lost+found" {
                 continue;
             }
@@ -112,7 +112,7 @@ fn effective_user() -> u32 {
     }
 }
 
-/// Asks the system instead of writing a file.
+/// Tests write access without creating a file.
 fn may_write(directory: &Path) -> std::io::Result<()> {
     let path = CString::new(directory.as_os_str().as_encoded_bytes())?;
     // SAFETY: the path is a valid C string, and nothing keeps it.
@@ -121,7 +121,7 @@ fn may_write(directory: &Path) -> std::io::Result<()> {
     if answer == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
-/// The name of a user, or the number if the system's file has none.
+/// Returns the user's name, or the numeric ID if `/etc/passwd` has none.
 fn user_name(id: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let named = users.lines().find_map(|line| {
@@ -132,7 +132,7 @@ fn user_name(id: u32) -> String {
     named.unwrap_or_else(|| id.to_string())
 }
 
-/// Warns of file systems on which members have lost data or leaders.
+/// Warns about file systems known to cause data loss or leader changes.
 fn check_kind(flag: &str, directory: &Path, mount: &mounts::Mount) -> Option<Finding> {
     let (shown, kind) = (word(directory.display()), mount.kind.as_str());
     let (why, next) = match kind {
@@ -153,7 +153,7 @@ fn check_kind(flag: &str, directory: &Path, mount: &mounts::Mount) -> Option<Fin
     Some(Finding::look(format!("--{flag}={shown} is on {kind}, which is {why}"), format!("{next}, and set --{flag} to it")))
 }
 
-/// Says what the directory holds, if that is a surprise.
+/// Reports unexpected contents of the data directory.
 fn check_content(patient: &Patient) -> Option<Finding> {
     let (data_dir, member) = (&patient.config.data_dir, &patient.member_dir);
     let shown = word(data_dir.display());

@@ -1,5 +1,5 @@
-//! Whether the member gets its ports. Each is bound for a moment, as the member does it, but nobody
-//! listens there: so a member that starts just then gets the port all the same.
+//! Port availability checks. Each port is bound briefly, as a member binds it, but never listened
+//! on, so a member that starts concurrently still gets it.
 
 use super::patient::Patient;
 use super::processes::{self, Process};
@@ -11,7 +11,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use url::Url;
 
-/// Looks at all ports that the flags ask for.
+/// Checks every listen URL.
 pub fn check(patient: &Patient) -> Vec<Finding> {
     let config = &patient.config;
     let flags = [
@@ -38,7 +38,8 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
             Ok(()) => free.push(shown(url)),
             Err(error) => {
                 let owner = at.filter(|_| error.kind() == ErrorKind::AddrInUse).and_then(processes::who_listens);
-                // Who may not look into other processes still knows that the member runs.
+                // The owner may be hidden by permissions, but the lock shows that the member is
+                // running.
                 let is_own = error.kind() == ErrorKind::AddrInUse && patient.runs.is_some() && (owner.is_none() || owner == patient.runs);
                 match is_own {
                     true => served.push(shown(url)),
@@ -63,7 +64,7 @@ fn shown(url: &Url) -> String {
     url.as_str().trim_end_matches('/').to_owned()
 }
 
-/// Returns the address that a member would bind: of several the first of IPv4.
+/// Returns the address that a member would bind, preferring the first IPv4 address.
 fn address(url: &Url) -> Option<SocketAddr> {
     let host = url.host_str()?.trim_matches(['[', ']']);
     let all: Vec<SocketAddr> = (host, url.port_or_known_default()?).to_socket_addrs().ok()?.collect();
@@ -79,7 +80,7 @@ fn try_port(at: SocketAddr, reuse_port: bool) -> io::Result<()> {
     socket.bind(&at.into())
 }
 
-/// A file that nobody serves any more is replaced at the start.
+/// A stale socket file is no problem: the member replaces it at startup.
 fn try_file(url: &Url) -> io::Result<()> {
     match UnixStream::connect(urls::unix_path(url)) {
         Ok(_) => Err(ErrorKind::AddrInUse.into()),

@@ -1,5 +1,5 @@
-//! Finds out which process has a lock or a port, by what Linux tells in `/proc`. To try a lock
-//! would take it for a moment, and a member that starts just then would end.
+//! Finds the process that holds a lock or a port by reading `/proc`. Trying the lock would hold it
+//! briefly, and a member starting at that instant would exit.
 
 use std::fmt;
 use std::fs;
@@ -7,10 +7,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// A process of this machine.
+/// A process on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its number; 0 if it can't be seen from here.
+    /// Process ID; 0 if it isn't visible from this PID namespace.
     pub pid: u32,
 }
 
@@ -29,13 +29,13 @@ impl Process {
         PathBuf::from(format!("/proc/{}/{name}", self.pid))
     }
 
-    /// Its arguments without the program's name; `None` if only its owner may see them.
+    /// Its arguments without the binary's name; `None` if they aren't readable.
     pub fn arguments(&self) -> Option<Vec<String>> {
         let words = fs::read(self.file("cmdline")).ok().filter(|words| !words.is_empty())?;
         Some(texts(&words).skip(1).collect())
     }
 
-    /// The variables with which it was started, as far as they may be seen.
+    /// Its initial environment, if readable.
     pub fn environment(&self) -> Vec<(String, String)> {
         let words = fs::read(self.file("environ")).unwrap_or_default();
         texts(&words).filter_map(|pair| pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
@@ -46,13 +46,13 @@ impl Process {
         self.file("cwd")
     }
 
-    /// Whether it has this file or socket open, as far as that may be seen.
+    /// Whether it has this file or socket open; false if that isn't readable.
     fn has_open(&self, link: &Path) -> bool {
         let files = fs::read_dir(self.file("fd")).into_iter().flatten().flatten();
         files.into_iter().any(|file| fs::read_link(file.path()).is_ok_and(|to| to == link))
     }
 
-    /// How many files it may open.
+    /// Its open file limit.
     pub fn open_files_max(&self) -> Option<u64> {
         let limits = fs::read_to_string(self.file("limits")).ok()?;
         let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
@@ -65,18 +65,18 @@ fn texts(words: &[u8]) -> impl Iterator<Item = String> {
     words.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned())
 }
 
-/// Returns who has locked a file.
+/// Returns the process that holds a lock on `path`.
 pub fn who_locks(path: &Path) -> Option<Process> {
     let (file, path) = (fs::metadata(path).ok()?, path.canonicalize().ok()?);
     let locks = fs::read_to_string("/proc/locks").ok()?;
     let device = (libc::major(file.dev()), libc::minor(file.dev()));
-    // Some file systems tell programs another device than the system's list has.
+    // On some file systems `stat` reports a different device than `/proc/locks`.
     let mut found = locks_of(&locks, file.ino()).map(|(pid, on)| (Process { pid }, on == device));
     found.find(|(process, is_same)| *is_same || process.has_open(&path)).map(|(process, _)| process)
 }
 
-/// Finds the locks of an inode in the system's list, each with its process and device:
-/// `1: FLOCK  ADVISORY  WRITE 1234 fe:00:131076 0 EOF`.
+/// Finds the locks on an inode in `/proc/locks`, each with its process and device: `1: FLOCK
+/// ADVISORY  WRITE 1234 fe:00:131076 0 EOF`.
 fn locks_of(locks: &str, inode: u64) -> impl Iterator<Item = (u32, (u32, u32))> {
     locks.lines().filter(|line| !line.contains("->")).filter_map(move |line| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -85,12 +85,12 @@ fn locks_of(locks: &str, inode: u64) -> impl Iterator<Item = (u32, (u32, u32))> 
         let [major, minor, of] = place[..] else { return None };
         let hexadecimal = |text| u32::from_str_radix(text, 16).ok();
         let device = (hexadecimal(major)?, hexadecimal(minor)?);
-        // A number below zero stands for a process that isn't visible from here.
+        // A negative PID is a process that isn't visible from this namespace.
         (of.parse() == Ok(inode)).then(|| (pid.parse().unwrap_or(0), device))
     })
 }
 
-/// Returns who listens at a port, as far as that may be seen.
+/// Returns the process listening on an address, if it is visible.
 pub fn who_listens(at: SocketAddr) -> Option<Process> {
     let lists = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let socket = lists.iter().find_map(|list| listener(list, at))?;
@@ -100,7 +100,7 @@ pub fn who_listens(at: SocketAddr) -> Option<Process> {
     processes.find(|process| process.has_open(&link))
 }
 
-/// Finds the socket that listens at a port: `0: 0100007F:1F90 00000000:0000 0A 00000000:00000000
+/// Finds the inode of a listening socket: `0: 0100007F:1F90 00000000:0000 0A 00000000:00000000
 /// 00:00000000 00000000 0 0 INODE ...`.
 fn listener(list: &str, at: SocketAddr) -> Option<u64> {
     list.lines().skip(1).find_map(|line| {
@@ -113,7 +113,7 @@ fn listener(list: &str, at: SocketAddr) -> Option<u64> {
     })
 }
 
-/// Reads an address that is written as numbers of 32 bits, each in the byte order of this machine.
+/// Parses an address written as 32-bit hexadecimal words in native byte order.
 fn ip(text: &str) -> Option<IpAddr> {
     let mut bytes = Vec::new();
     for at in (0..text.len()).step_by(8) {
@@ -144,7 +144,7 @@ mod tests {
         let me = Some(Process { pid: std::process::id() });
         let file = tempfile::NamedTempFile::new().expect("a file");
         assert_eq!(who_locks(file.path()), None);
-        file.as_file().lock().expect("nobody else knows it");
+        file.as_file().lock().expect("the file is not locked yet");
         assert_eq!(who_locks(file.path()), me);
         let port = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let at = port.local_addr().expect("it is bound");

@@ -1,5 +1,5 @@
-//! Whether the disk holds what the quota allows, and beside it the copy that a defragmentation or a
-//! snapshot of the leader needs.
+//! Disk space check: the disk must hold a store at its quota, plus the copy needed by
+//! defragmentation or a snapshot from the leader.
 
 use super::patient::Patient;
 use super::{Finding, mounts, size};
@@ -8,12 +8,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Quotas are proposed in whole steps of this.
+/// Suggested quotas are multiples of this.
 const STEP: u64 = 64 << 20;
-/// Deeper than this nothing of a member lies.
+/// A member has no files nested deeper than this.
 const DEPTH_MAX: usize = 4;
 
-/// Looks at the disk of the data dir.
+/// Checks the disk of the data directory.
 pub fn check(patient: &Patient) -> Vec<Finding> {
     let place = mounts::existing(&patient.config.data_dir);
     let Some(space) = disk_space(&place) else { return Vec::new() };
@@ -21,7 +21,7 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
     vec![finding.with("free_bytes", space.free).with("total_bytes", space.total)]
 }
 
-/// How much a directory takes on its disk.
+/// Returns the disk usage of a directory.
 fn used(directory: &Path, depth: usize) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.filter_map(|entry| {
@@ -37,7 +37,7 @@ fn judge(space: Space, store: u64, quota: Option<u64>, place: &Path) -> Finding 
         let text = format!("low disk space: only {free} free, so the member rejects writes (NOSPACE); it needs at least {}", size(space.low()));
         return Finding::wrong(text, format!("`df -h {place}`, then free up space on that disk or enlarge it"));
     }
-    // While the store is copied its old files stay.
+    // The old files remain while the store is copied.
     let copy = store + space.beside_a_copy();
     if space.free < copy {
         let text = format!(

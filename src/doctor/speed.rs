@@ -1,9 +1,9 @@
-//! How long an `fdatasync` takes. Every write waits for one on a majority of the members, and a
-//! leader whose disk is slow loses its place.
+//! Measures `fdatasync` latency. Every write waits for one on a quorum of members, and a leader
+//! with a slow disk loses leadership.
 //!
-//! The file grows by a few KB and is synced, again and again, as the journal of a member. After
-//! each sync the disk has as long for others, so a member beside it loses half of the disk's time
-//! at most. The file never takes more than [`FILE_BYTES_MAX`].
+//! Like the write-ahead log, the test file is repeatedly extended by a few KiB and synced. Each
+//! sync is followed by an equally long sleep, so a running member loses at most half of the disk's
+//! time. The file never exceeds [`MAX_FILE_BYTES`].
 
 use super::patient::Patient;
 use super::place::directories;
@@ -17,45 +17,45 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// How long is measured.
+/// Duration of the measurement.
 const TIME: Duration = Duration::from_secs(3);
-/// What a small write takes in the journal of a member.
+/// Size of a small write in the write-ahead log.
 const WRITE_BYTES: usize = 4 << 10;
-/// When the file has grown so far, it begins anew.
+/// At this size the file is replaced by an empty one.
 const FILE_BYTES_MAX: usize = 1 << 20;
-/// The least pause between two syncs.
+/// Minimum delay between two syncs.
 const PAUSE: Duration = Duration::from_millis(5);
-/// What etcd's authors advise for the slowest of a hundred syncs.
+/// The p99 latency that etcd's authors recommend.
 const ADVISED: Duration = Duration::from_millis(10);
-/// The file has this name only on file systems that need it.
+/// Used only on file systems that need a named file.
 const NAME: &str = ".rusd-doctor";
-/// On these a file without a name is synced as any other. btrfs, for one, doesn't sync its log for
-/// a file that nobody could find after a crash.
+/// File systems that sync an `O_TMPFILE` like any other file. btrfs, for example, skips its log
+/// sync for a file that would be unreachable after a crash.
 const SYNC_WITHOUT_NAME: [&str; 5] = ["ext2", "ext3", "ext4", "xfs", "tmpfs"];
 
-/// Files that still have their name. A signal may end this process while a sync hangs.
+/// Scratch files not yet deleted. A signal may stop this process while a sync hangs.
 static NAMED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// Removes what a measurement would leave behind if it can't end by itself.
+/// Deletes the scratch files of unfinished measurements.
 pub fn clean_up() {
     for path in NAMED.lock().unwrap_or_else(std::sync::PoisonError::into_inner).drain(..) {
-        // There is nobody left to tell.
+        // Best effort: the process is about to exit.
         let _ = fs::remove_file(path);
     }
 }
 
-/// Times of syncs in ascending order.
+/// Sync latencies in ascending order.
 struct Times(Vec<Duration>);
 
 impl Times {
-    /// The time that so many of a hundred don't exceed.
+    /// Returns a percentile by the nearest-rank method.
     fn percentile(&self, percent: usize) -> Duration {
         let at = (self.0.len() * percent).div_ceil(100).max(1) - 1;
         self.0.get(at).copied().unwrap_or_default()
     }
 }
 
-/// Measures each disk of the member.
+/// Measures each of the member's disks.
 pub fn check(patient: &Patient) -> Vec<Finding> {
     let (config, is_alone) = (&patient.config, patient.others().is_empty());
     let places: Vec<_> = directories(patient).into_iter().map(|(flag, directory)| (flag, mounts::existing(directory))).collect();
@@ -104,7 +104,7 @@ impl Scratch {
         {
             return Ok(Self { file, name: None });
         }
-        // A name is kept out of a data dir, unless that is the top of its file system.
+        // Keep a named file out of the data directory, unless that is the root of its file system.
         let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let above = directory.join("..");
         let outside =
@@ -114,7 +114,7 @@ impl Scratch {
 
     fn named(directory: &Path) -> io::Result<Self> {
         let path = directory.join(NAME);
-        // A process that was killed may have left it.
+        // A killed process may have left it behind.
         let _ = fs::remove_file(&path);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         NAMED.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(path.clone());
@@ -125,7 +125,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
-            // A later measurement removes what stays.
+            // If this fails, the next measurement deletes it.
             let _ = fs::remove_file(name);
             NAMED.lock().unwrap_or_else(std::sync::PoisonError::into_inner).retain(|path| path != name);
         }
@@ -138,7 +138,7 @@ fn measure(directory: &Path, time: Duration) -> io::Result<Times> {
     let (mut times, mut written) = (Vec::new(), 0);
     while begun.elapsed() < time {
         if written + WRITE_BYTES > FILE_BYTES_MAX {
-            // Over old blocks a sync would be faster than it is for a member.
+            // Overwriting allocated blocks would sync faster than a member's writes do.
             drop(scratch);
             scratch = Scratch::new(directory)?;
             written = 0;
@@ -151,7 +151,7 @@ fn measure(directory: &Path, time: Duration) -> io::Result<Times> {
         times.push(took);
         std::thread::sleep(took.max(PAUSE).min(time));
     }
-    // The first one makes the file durable, too.
+    // The first sync also persists the file's creation.
     if times.len() > 1 {
         times.remove(0);
     }
@@ -159,7 +159,7 @@ fn measure(directory: &Path, time: Duration) -> io::Result<Times> {
     Ok(Times(times))
 }
 
-/// Holds the times against those in which a leader must be heard of.
+/// Compares the latencies with the heartbeat interval and the election timeout.
 fn judge(flag: &str, place: &Path, times: &Times, config: &Config, is_alone: bool) -> Finding {
     let (half, most, worst) = (times.percentile(50), times.percentile(99), times.percentile(100));
     let (heartbeat, election) = (config.heartbeat_interval, config.election_timeout);
@@ -186,8 +186,8 @@ fn judge(flag: &str, place: &Path, times: &Times, config: &Config, is_alone: boo
     finding.with("p50_ms", value(half)).with("p99_ms", value(most)).with("max_ms", value(worst)).with("syncs", times.0.len())
 }
 
-/// Returns a heartbeat interval and an election timeout, in ms, that bear with such a disk: the
-/// first as long as a sync, the second ten times that, as etcd's authors advise.
+/// Suggests a heartbeat interval and an election timeout, in ms, that tolerate this latency: one
+/// sync and ten times that, as etcd's authors recommend.
 fn proposal(sync: Duration) -> (u64, u64) {
     let heartbeat = u64::try_from(sync.as_millis()).unwrap_or(u64::MAX).saturating_add(1).next_multiple_of(50).clamp(100, 4900);
     (heartbeat, heartbeat * 10)

@@ -1,15 +1,15 @@
-//! `--heartbeat-interval` and `--election-timeout`: long enough for the network, and the same on
-//! all members.
+//! Raft timing checks: `--heartbeat-interval` and `--election-timeout` must suit the network
+//! latency and be equal on all members.
 
 use super::peers::{Asked, replies};
 use super::{Finding, millis};
 use crate::config::Config;
 use std::time::Duration;
 
-/// So many round trips should fit into an election timeout, as etcd's authors advise.
+/// Round trips that should fit into an election timeout, as etcd's authors recommend.
 const ROUND_TRIPS: u32 = 10;
 
-/// Compares the flags with those of the others and with the time that an answer takes.
+/// Compares the flags with the peers' values and with the measured round-trip time.
 pub fn check(config: &Config, asked: &[Asked]) -> Vec<Finding> {
     let own = (ms(config.heartbeat_interval), ms(config.election_timeout));
     let Some(slowest) = replies(asked).map(|(_, reply)| reply.round_trip).max() else { return Vec::new() };
