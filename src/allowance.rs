@@ -1,28 +1,26 @@
-//! How much memory this process may use: the limit of its container or systemd unit, or else what
-//! the machine has.
+//! The process's memory limit: the cgroup limit of its container or systemd unit, or else the
+//! host's RAM.
 //!
-//! A limit may be set on the process's own control group or on any group above it; the
-//! smallest one counts. Both versions of control groups are looked at, because a system may
-//! run them side by side.
+//! A limit may be set on the process's own cgroup or on any ancestor; the smallest applies. Both
+//! cgroup v1 and v2 are checked, because a system may mount them side by side.
 
 use std::path::{Path, PathBuf};
 
-/// The answer where the system tells nothing.
+/// Assumed if the system reports nothing.
 const UNKNOWN_BYTES: u64 = 2 << 30;
 
-/// The files that hold a limit, for each version of control groups. A process above `memory.high`
-/// isn't killed, but slowed down until it stands still.
+/// The limit files of each cgroup version. A process above `memory.high` isn't killed, but
+/// throttled to a standstill.
 const LIMITS: [(&str, &[&str]); 2] = [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
 
-/// Bytes that this process may use: the smallest limit of its control groups, or the machine's
-/// memory. `RUSD_TEST_MEMORY=BYTES` takes the place of both, so that a test can see a member on
-/// a small machine.
+/// Returns the memory limit in bytes: the smallest cgroup limit, or the host's RAM.
+/// `RUSD_TEST_MEMORY=BYTES` overrides both, so that tests can simulate a small host.
 pub fn memory_bytes() -> u64 {
     let told = std::env::var("RUSD_TEST_MEMORY").ok().and_then(|bytes| bytes.parse().ok());
     told.unwrap_or_else(|| memory_below(Path::new("/")))
 }
 
-/// Does the same for a system whose files lie below `root`.
+/// The same for a file system tree rooted at `root`.
 fn memory_below(root: &Path) -> u64 {
     let machine = machine_bytes(&read(root, "/proc/meminfo"));
     machine.into_iter().chain(limits(root)).min().unwrap_or(UNKNOWN_BYTES)
@@ -38,7 +36,7 @@ fn machine_bytes(meminfo: &str) -> Option<u64> {
     Some(kib.saturating_mul(1024))
 }
 
-/// All limits that hold for this process.
+/// All cgroup limits that apply to this process.
 fn limits(root: &Path) -> Vec<u64> {
     let (groups, mounts) = (read(root, "/proc/self/cgroup"), read(root, "/proc/self/mountinfo"));
     let mut found = Vec::new();
@@ -46,16 +44,16 @@ fn limits(root: &Path) -> Vec<u64> {
         let Some(group) = groups.lines().find_map(|line| mount.group(line)) else { continue };
         for directory in mount.directories(group) {
             let told = mount.files.iter().map(|file| read(root, &directory.join(file).to_string_lossy()));
-            // "max" isn't a number, and means that there is no limit.
+            // "max" doesn't parse as a number, and means no limit.
             found.extend(told.filter_map(|text| text.trim().parse::<u64>().ok()));
         }
     }
     found
 }
 
-/// A mounted hierarchy of control groups that may limit memory.
+/// A mounted cgroup hierarchy that can limit memory.
 struct Mount<'a> {
-    /// The group whose directory is `point`.
+    /// The cgroup mounted at `point`.
     top: &'a str,
     point: &'a str,
     second: bool,
@@ -63,8 +61,8 @@ struct Mount<'a> {
 }
 
 impl<'a> Mount<'a> {
-    /// Reads a line of `mountinfo`: three numbers, top, point and options; then, behind a dash,
-    /// type, source and options of the file system.
+    /// Parses a line of `mountinfo`: three numbers, root, mount point and options; then, after a
+    /// dash, the file system's type, source and options.
     fn of(line: &'a str) -> Option<Self> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
@@ -75,8 +73,8 @@ impl<'a> Mount<'a> {
         Some(Self { top: place.next()?, point: place.next()?, second, files }).filter(|_| of_memory)
     }
 
-    /// Returns the process's group in this hierarchy, if the line of `/proc/self/cgroup` tells it.
-    /// The line has a number, controllers and a group.
+    /// Returns the process's cgroup if this line of `/proc/self/cgroup` (ID, controllers, path) is
+    /// for this hierarchy.
     fn group<'l>(&self, line: &'l str) -> Option<&'l str> {
         let (_, rest) = line.split_once(':')?;
         let (controllers, group) = rest.split_once(':')?;
@@ -84,8 +82,8 @@ impl<'a> Mount<'a> {
         ours.then_some(group)
     }
 
-    /// Returns the directories of the group and of all groups above it, as far as they can be seen
-    /// here. A container may see only its own group, at the top.
+    /// Returns the directories of the cgroup and its visible ancestors. A container may see only
+    /// its own cgroup, at the root.
     fn directories(&self, group: &str) -> Vec<PathBuf> {
         let below = Path::new(group).strip_prefix(self.top).ok().filter(|below| !below.starts_with(".."));
         let point = Path::new(self.point);
@@ -148,7 +146,7 @@ mod tests {
         assert_eq!(memory(&files), 5_000_000);
     }
 
-    /// A container sees only its own group, at the top, whatever the group's name is.
+    /// A container sees only its own cgroup, at the root, whatever its name.
     #[test]
     fn a_container_finds_its_own_limit() {
         let limit = ("sys/fs/cgroup/memory.max", "4000000\n");

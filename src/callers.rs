@@ -1,10 +1,12 @@
-//! Which clients ask for much, and which take their events late: for metrics, the log and
-//! `rusd top`, without values or secrets. `slow.rs` remembers the last calls that took long,
-//! `refused.rs` counts those that exceeded a limit, and `asks.rs` keeps a sample of all.
+//! Per-client statistics: which clients cause the most load and which read their watch events late.
+//! They feed metrics, the log and `rusd top`, and contain no values or secrets. `slow.rs` keeps
+//! recent slow requests, `rejections.rs` counts requests that exceeded a limit, and `samples.rs`
+//! samples all requests.
 //!
-//! A client is a host and a user. Its counters are looked up once for each connection, so a call
-//! pays for an addition and nothing else. Anybody may connect, under many names, so both the table
-//! and the lists made of it are bounded. Whoever isn't listed is added to one sum.
+//! A client is a host and a user. Its counters are looked up once per connection, so a request
+//! costs only an addition. The number of clients and names is unbounded, so both the table and the
+//! top lists are capped to bound memory and metric cardinality. Unlisted clients are summed into
+//! one series.
 
 mod asks;
 mod refused;
@@ -23,29 +25,29 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, OnceLock};
 
-/// The name under which all are counted who have no series of their own.
+/// Label for the sum of all clients without their own series.
 pub const OTHER: &str = "other";
-/// How many clients have a series of their own for each cost.
+/// Maximum number of clients with their own series, per counter.
 pub const LISTED_MAX: usize = 20;
-/// How many clients are counted separately.
+/// Maximum number of clients tracked individually.
 const KNOWN_MAX: usize = 1000;
-/// Characters of a user's name. Whoever issues certificates may choose any.
+/// User names are truncated to this length, since a certificate issuer can choose any name.
 const USER_CHARS_MAX: usize = 64;
 
-/// What is counted of a client.
+/// The counters kept per client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cost {
     /// Requests that may write.
     Writes,
-    /// Their bytes.
+    /// Bytes in those requests.
     WrittenBytes,
-    /// Events that waited long because the client read slowly.
+    /// Watch events delayed because the client read slowly.
     LateEvents,
     /// Requests of all kinds, and streams.
     Calls,
-    /// Bytes of answers and events.
+    /// Bytes of responses and events.
     SentBytes,
-    /// Calls that were refused because a limit is exceeded.
+    /// Requests rejected by a limit.
     Refused,
 }
 
@@ -54,22 +56,22 @@ const COSTS: usize = 6;
 /// A host and a user.
 #[derive(Debug, Default)]
 pub struct Client {
-    /// Where it is, without a port.
+    /// Its address without the port.
     pub host: String,
-    /// Empty for nobody.
+    /// Empty if unauthenticated.
     pub user: String,
-    /// What it asks for.
+    /// A sample of its requests.
     pub asks: Asks,
     costs: [Counter; COSTS],
 }
 
 impl Client {
-    /// Adds to what it has cost.
+    /// Increments a counter.
     pub fn add(&self, cost: Cost, more: u64) {
         self.costs[cost as usize].add(more);
     }
 
-    /// What it has cost.
+    /// Reads a counter.
     pub fn cost(&self, cost: Cost) -> u64 {
         self.costs[cost as usize].get()
     }
@@ -80,36 +82,37 @@ impl Client {
 pub struct Caller {
     /// Its address with the port.
     pub remote: Arc<str>,
-    /// Its address without one; empty for a socket file.
+    /// Its address without the port; empty for a Unix socket.
     pub address: Arc<str>,
     callers: Arc<Callers>,
-    /// The host under the name that the connection came with.
+    /// The client as identified when the connection was opened.
     first: Arc<Client>,
-    /// The user who has logged in since.
+    /// The client as identified by a later authentication.
     user: OnceLock<Arc<Client>>,
-    /// The token that was shown last, and this connection under the name of its user.
+    /// The most recent auth token, and this connection attributed to its user.
     by_token: RwLock<Option<(HeaderValue, Arc<Caller>)>>,
 }
 
 impl Caller {
-    /// Whom its costs are counted for.
+    /// The client that this connection's requests are attributed to.
     pub fn client(&self) -> &Arc<Client> {
         self.user.get().unwrap_or(&self.first)
     }
 
-    /// Remembers a call that took long.
+    /// Records a slow request.
     pub fn was_slow(&self, call: SlowCall) {
         self.callers.slow.add(call);
     }
 
-    /// Returns this connection under the name of the user whose token a call shows. Tokens come
-    /// from other connections and members, too, and several users may share a connection. `user`
-    /// is asked only when the token is another one than before.
+    /// Returns this connection attributed to the user of a request's auth token. Tokens may have
+    /// been issued on other connections or members, and several users may share a connection.
+    /// `user` is called only when the token changes.
     pub fn showing(self: &Arc<Self>, token: &HeaderValue, user: impl FnOnce() -> Option<String>) -> Arc<Self> {
         if let Some((_, known)) = self.by_token.read().as_ref().filter(|(shown, _)| shown == token) {
             return known.clone();
         }
-        // A copy of its own doesn't keep the buffer of the connection, and is shown by no log.
+        // Copy the token so that it doesn't pin the connection's buffer, and mark it sensitive so
+        // that it is never logged.
         let (Some(user), Ok(mut token)) = (user(), HeaderValue::from_bytes(token.as_bytes())) else { return self.clone() };
         token.set_sensitive(true);
         let named = self.callers.caller(self.remote.clone(), self.address.clone(), &self.first.host, &user);
@@ -117,8 +120,8 @@ impl Caller {
         named
     }
 
-    /// A user has logged in over this connection. The first one counts; a certificate has
-    /// named one before.
+    /// Records an authentication on this connection. Only the first counts, and a certificate's
+    /// user takes precedence.
     pub fn logged_in(&self, user: &str) {
         if self.client().user.is_empty() && !user.is_empty() {
             let _ = self.user.set(self.callers.client(&self.first.host, user));
@@ -126,22 +129,22 @@ impl Caller {
     }
 }
 
-/// All clients that this process has seen, up to a limit.
+/// Statistics of all clients that this process has seen, up to a cap.
 #[derive(Debug, Default)]
 pub struct Callers {
     table: Mutex<Table>,
-    /// The last calls that took long.
+    /// Recent slow requests.
     pub slow: SlowCalls,
-    /// How often limits were exceeded.
+    /// Rejections per limit.
     pub refusals: Refusals,
 }
 
 #[derive(Debug, Default)]
 struct Table {
     known: HashMap<(String, String), Known>,
-    /// Stands for all who have no place.
+    /// Shared by all clients that don't fit in the table.
     rest: Arc<Client>,
-    /// What clients have cost while they weren't listed.
+    /// Counts that clients accumulated while unlisted.
     unlisted: [u64; COSTS],
 }
 
@@ -151,18 +154,18 @@ struct Known {
     shares: [Share; COSTS],
 }
 
-/// A client's part of one cost.
+/// A client's ranking state for one counter.
 #[derive(Clone, Copy, Debug, Default)]
 struct Share {
-    /// The cost when it was last looked at.
+    /// The counter's value at the last ranking.
     seen: u64,
-    /// What has come lately counts more.
+    /// Exponentially decayed sum of its increments.
     weight: u64,
     is_listed: bool,
 }
 
 impl Callers {
-    /// A connection from `remote`, with the user that its certificate names.
+    /// Registers a connection from `remote`, with the user named by its certificate.
     pub fn connected(self: &Arc<Self>, address: Address, remote: Arc<str>, user: &str) -> Arc<Caller> {
         let (host, address) = match address {
             Address::Tcp(address) => {
@@ -197,25 +200,25 @@ impl Callers {
         client
     }
 
-    /// Returns all clients that are counted, and one without a host for those who have no place.
+    /// Returns all tracked clients, plus one without a host for the overflow.
     pub fn all(&self) -> Vec<Arc<Client>> {
         let table = self.table.lock();
         table.known.values().map(|known| known.client.clone()).chain([table.rest.clone()]).collect()
     }
 
-    /// Returns the clients with most of a cost, and what all others have of it together. No number
-    /// that it returns gets smaller.
+    /// Returns the top clients by a counter, and the sum of all others. Every returned value is
+    /// monotonic.
     pub fn most(&self, cost: Cost) -> (Vec<(Arc<Client>, u64)>, u64) {
         self.ranked(cost, |client| (client.host.clone(), client.user.clone()))
     }
 
-    /// Does the same for hosts, whoever their users are. One of its clients stands for each. Of one
-    /// table only one of the two functions is asked, since both remember whom they have listed.
+    /// The same per host, with users merged; one client represents each host. Use only one of the
+    /// two methods on a table, since both store which clients they listed.
     pub fn most_hosts(&self, cost: Cost) -> (Vec<(Arc<Client>, u64)>, u64) {
         self.ranked(cost, |client| client.host.clone())
     }
 
-    /// Clients with the same name count together.
+    /// Ranks clients, merging those with the same `name`.
     fn ranked<N: Eq + Hash>(&self, cost: Cost, name: impl Fn(&Client) -> N) -> (Vec<(Arc<Client>, u64)>, u64) {
         let (mut table, at) = (self.table.lock(), cost as usize);
         let Table { known, rest, unlisted } = &mut *table;
@@ -247,11 +250,11 @@ impl Callers {
     }
 }
 
-/// Clients that are listed together.
+/// Clients that are listed as one row.
 #[derive(Default)]
 struct Group<'a> {
     clients: Vec<&'a mut Known>,
-    /// What they have cost, and what of it is new.
+    /// Their total, and its increase since the last ranking.
     now: u64,
     more: u64,
     weight: u64,
@@ -259,15 +262,14 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
-    /// Who was listed stays until another one does much more, or else series would come and
-    /// go all the time.
+    /// Hysteresis: a listed client stays until another does much more, so that series don't flap.
     fn rank(&self) -> (u64, bool, u64) {
         (self.weight.saturating_mul(if self.is_listed { 2 } else { 1 }), self.is_listed, self.now)
     }
 }
 
 impl Table {
-    /// Forgets whoever has no connection and isn't listed.
+    /// Evicts clients that have no connection and aren't listed.
     fn forget_absent(&mut self) {
         let unlisted = &mut self.unlisted;
         self.known.retain(|_, known| {
@@ -290,7 +292,7 @@ mod tests {
         callers.connected(Address::Tcp(address), address.to_string().into(), user)
     }
 
-    /// Who is listed for a cost, by host and user, and the rest.
+    /// The listed clients for a counter, by host and user, and the sum of the others.
     fn listed(callers: &Callers, cost: Cost) -> (Vec<(String, String, u64)>, u64) {
         let (rows, others) = callers.most(cost);
         (rows.into_iter().map(|(client, count)| (client.host.clone(), client.user.clone(), count)).collect(), others)
@@ -342,7 +344,7 @@ mod tests {
         let clients: Vec<_> = (0..2 * LISTED_MAX as u32).map(|host| connected(&callers, host, "")).collect();
         let (mut seen, mut others) = (HashMap::new(), 0);
         for round in 0..8 {
-            // First one half of them, then the other one.
+            // First one half of the clients is busy, then the other.
             let busy = if round < 3 { &clients[..LISTED_MAX] } else { &clients[LISTED_MAX..] };
             busy.iter().for_each(|caller| caller.client().add(Cost::Writes, 100));
             clients.iter().for_each(|caller| caller.client().add(Cost::Writes, 1));

@@ -1,9 +1,9 @@
-//! rusd, an etcd v3 server. This crate has all that concerns clients, time, policy, files and
-//! flags. `rusd-storage` has the state that all members agree on, and `rusd-network` the traffic
-//! between members.
+//! rusd, a distributed key-value store compatible with etcd v3. This crate holds the server: client
+//! APIs, timers, policy, files and flags. `rusd-storage` holds the replicated state machine, and
+//! `rusd-network` the Raft transport between members.
 
-// A call's future holds those of all layers below it, down to a round of the quorum. The compiler
-// counts these layers against this limit.
+// An RPC's future nests those of all layers below it, down to the ReadIndex quorum check. The
+// compiler counts each layer against this limit.
 #![recursion_limit = "256"]
 
 pub mod access;

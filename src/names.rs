@@ -1,38 +1,37 @@
-//! Names that several modules share: which etcd this is, what its alarms are called, whom a
-//! log line is for.
+//! Constants shared by several modules: version and build information, alarm names and log targets.
 
 use std::sync::OnceLock;
 
-/// The version of etcd whose behaviour this release has. Status, /version and metrics tell it,
-/// because clients decide by it.
+/// The etcd version that this release is compatible with. Status, /version and metrics report it,
+/// because clients use it for feature detection.
 pub const ETCD_VERSION: &str = "3.7.4";
 
-/// The commit that this program was built from.
+/// The Git commit that this binary was built from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Commit {
-    /// Its whole hash; empty if nobody knew it.
+    /// Full hash; empty if unknown.
     pub hash: &'static str,
-    /// When it was made, in UTC; empty if nobody knew it.
+    /// Commit time in UTC; empty if unknown.
     pub date: &'static str,
-    /// Whether files differed from it.
+    /// Whether the working tree had uncommitted changes.
     pub is_changed: bool,
 }
 
 static COMMIT: OnceLock<Commit> = OnceLock::new();
 
 impl Commit {
-    /// Tells this crate which commit it belongs to. Only `main.rs` knows that, so that nothing else
-    /// is compiled again after a commit.
+    /// Sets the commit. Only `main.rs` knows it, so that a new commit doesn't recompile anything
+    /// else.
     pub fn tell(hash: &'static str, date: &'static str, is_changed: bool) {
         let _ = COMMIT.set(Self { hash, date, is_changed });
     }
 
-    /// Returns the commit of this program.
+    /// Returns the commit of this binary.
     pub fn of_program() -> Self {
         COMMIT.get().copied().unwrap_or_default()
     }
 
-    /// The hash as etcd shows it: its first letters.
+    /// The abbreviated hash, as etcd shows it.
     pub fn short(&self) -> &'static str {
         match self.hash.get(..9).unwrap_or(self.hash) {
             "" => "Not provided",
@@ -40,7 +39,7 @@ impl Commit {
         }
     }
 
-    /// The date, and whether this is more than that commit.
+    /// The commit date, with a note if there were uncommitted changes.
     pub fn dated(&self) -> String {
         let date = if self.date.is_empty() { "Not provided" } else { self.date };
         format!("{date}{}", if self.is_changed { ", with changes that weren't committed" } else { "" })
@@ -53,7 +52,7 @@ pub fn major_minor(version: &str) -> Option<(u64, u64)> {
     Some((parts.next()?.ok()?, parts.next()?.ok()?))
 }
 
-/// What etcd calls an alarm, in answers, metrics and health checks.
+/// etcd's name for an alarm in responses, metrics and health checks.
 pub fn alarm_name(number: i32) -> &'static str {
     match number {
         0 => "NONE",
@@ -63,8 +62,8 @@ pub fn alarm_name(number: i32) -> &'static str {
     }
 }
 
-/// Target of log lines that only people want to read: a sentence instead of fields.
+/// Target of log lines meant only for human-readable output: a sentence instead of fields.
 pub const FOR_PEOPLE: &str = "rusd::for_people";
-/// Target of log lines that only programs, and people who ask for `--log-level=debug`, want to
-/// read: long lists of fields.
+/// Target of log lines with long field lists, meant only for structured output and
+/// `--log-level=debug`.
 pub const FOR_PROGRAMS: &str = "rusd::for_programs";

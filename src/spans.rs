@@ -1,14 +1,14 @@
-//! Spans for `--enable-distributed-tracing`. They show somebody who follows a request through
-//! several programs how long it was here, and go to a collector that speaks OTLP. Names and
-//! attributes are etcd's, so that what was built on those goes on.
+//! Distributed tracing with OpenTelemetry (`--enable-distributed-tracing`). Spans show how long a
+//! request spent in this member and are exported to an OTLP collector. Names and attributes match
+//! etcd's, so existing dashboards and queries keep working.
 //!
 //! ```text
-//! client's span (traceparent) -> span of the call, Spans::begin (grpc/front)
-//!   -> its steps, Branch::begin (grpc/steps) -> collector
+//! client's span (traceparent) -> RPC span, Spans::begin (gRPC middleware)
+//!   -> child spans, ParentSpan::begin (grpc/steps) -> collector
 //! ```
 //!
-//! A client that says whether its request is traced is believed. Of all others the sampling
-//! rate chooses some.
+//! Sampling is parent-based: a client's decision is honored, and other requests are sampled at the
+//! configured rate.
 
 use crate::config::Tracing;
 use http::HeaderMap;
@@ -25,15 +25,15 @@ use opentelemetry_sdk::trace::{BatchSpanProcessor, Sampler, SdkTracer, SdkTracer
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// etcd's spans say that they come from here.
+/// The instrumentation scope of etcd's spans.
 const SCOPE: &str = "go.etcd.io/etcd";
-/// How long the end of a member waits for the last spans.
+/// How long shutdown waits to flush the last spans.
 const PARTING: Duration = Duration::from_secs(2);
-/// How many bytes of a key are told. Two thousand spans may wait for a collector, and a key may be
-/// as long as a request.
+/// Keys in attributes are truncated to this length. Two thousand spans may be queued for the
+/// collector, and a key may be as large as a request.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
-/// Makes spans, and sends them in the background.
+/// Creates spans and exports them in the background.
 #[derive(Debug)]
 pub struct Spans {
     provider: SdkTracerProvider,
@@ -41,11 +41,11 @@ pub struct Spans {
 }
 
 impl Spans {
-    /// Must be called within the runtime that is to send the spans. Nobody waits for the collector,
+    /// Must be called on the runtime that will export the spans. Doesn't wait for the collector,
     /// which may come and go.
     ///
     /// # Errors
-    /// No collector can be at this address.
+    /// The collector's address is invalid.
     pub fn new(config: &Tracing) -> Result<Self, ExporterBuildError> {
         let exporter =
             opentelemetry_otlp::SpanExporter::builder().with_tonic().with_endpoint(format!("http://{}", config.address)).build()?;
@@ -63,19 +63,19 @@ impl Spans {
         Ok(Self { tracer: provider.tracer(SCOPE), provider })
     }
 
-    /// Begins the span of a call with these headers. `None` if the call isn't traced.
+    /// Starts the span of an RPC with these headers. `None` if the RPC isn't sampled.
     pub fn begin(&self, name: &str, headers: &HeaderMap) -> Option<Span> {
         let client = TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
         let span = SpanBuilder::from_name(name.to_owned()).with_kind(SpanKind::Server);
         Some(self.tracer.build_with_context(span, &client)).filter(Span::is_recording)
     }
 
-    /// Returns what the steps of a call branch off.
+    /// Returns a handle for creating children of `span`.
     pub fn branch(&self, span: &Span) -> Branch {
         Branch { tracer: self.tracer.clone(), parent: Context::new().with_remote_span_context(span.span_context().clone()) }
     }
 
-    /// Sends what is left, and ends the sending. Blocks its thread for two seconds at most.
+    /// Flushes the remaining spans and stops exporting. Blocks the thread for at most 2 s.
     pub fn close(&self) {
         if let Err(error) = self.provider.shutdown_with_timeout(PARTING) {
             tracing::warn!(%error, "the last spans may be lost");
@@ -83,7 +83,7 @@ impl Spans {
     }
 }
 
-/// The span of a call, for its steps.
+/// An RPC's span, as the parent of its steps.
 #[derive(Clone, Debug)]
 pub struct Branch {
     tracer: SdkTracer,
@@ -91,13 +91,13 @@ pub struct Branch {
 }
 
 impl Branch {
-    /// Begins the span of a step, which ends when it is dropped.
+    /// Starts a child span, which ends when it is dropped.
     pub fn begin(&self, name: &'static str, attributes: Vec<KeyValue>) -> Span {
         self.tracer.build_with_context(SpanBuilder::from_name(name).with_attributes(attributes), &self.parent)
     }
 }
 
-/// A key as an attribute's value.
+/// Converts a key to an attribute value.
 pub fn text(key: &[u8]) -> Value {
     String::from_utf8_lossy(&key[..key.len().min(TEXT_BYTES_MAX)]).into_owned().into()
 }
@@ -113,7 +113,7 @@ impl Extractor for Headers<'_> {
     }
 }
 
-/// The way to the collector. It logs when the way breaks, and when it is there again.
+/// Wraps the OTLP exporter to log when exports start failing and when they recover.
 #[derive(Debug)]
 struct Collector {
     exporter: opentelemetry_otlp::SpanExporter,

@@ -1,36 +1,36 @@
-//! What a client asks for: the methods and keys of some of its last calls.
+//! Request sampling: the methods and keys of some of a client's recent requests.
 //!
-//! Only a sample is kept, so that most calls pay for nothing but a random number. Writes have
-//! places of their own, because whoever has filled a store may only read since then.
+//! Only a sample is kept, so most requests cost just a random number. Writes are sampled
+//! separately, because a client that filled the store may only have read since.
 
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How many reads, and how many writes, are kept. With a thousand clients that is 5 MB at most.
+/// Number of reads, and of writes, kept per client. A thousand clients take at most 5 MB.
 const KEPT: usize = 16;
-/// How much of a key is kept. It is enough for resource and namespace of Kubernetes.
+/// Keys are truncated to this length, which covers a Kubernetes resource and namespace.
 const KEY_BYTES_MAX: usize = 96;
-/// One in so many calls is noted, once the client has made more than there are places.
+/// Once a client's sample is full, one in this many requests is recorded.
 const ONE_IN: u32 = 16;
-/// Keys are told together if they agree in so many parts behind the prefix that is looked at.
+/// Keys are grouped if they share this many path segments after the queried prefix.
 const DEPTH: usize = 2;
-/// How many groups are told of a client. More wouldn't fit into a line.
+/// Maximum number of groups reported per client. More wouldn't fit on a line.
 const GROUPS_MAX: usize = 3;
 
-/// One call of the sample.
+/// One sampled request.
 #[derive(Debug)]
 struct Noted {
     method: &'static str,
     key: Box<[u8]>,
 }
 
-/// Calls of one method for keys that begin alike.
+/// Requests of one method for keys with a common prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ask {
     /// Such as `Put`.
     pub method: &'static str,
-    /// How all of the keys begin.
+    /// The longest common prefix of the keys.
     pub prefix: Vec<u8>,
     /// Whether the method may change keys.
     pub may_write: bool,
@@ -41,12 +41,12 @@ pub struct Ask {
 pub struct Asks(Mutex<[VecDeque<Noted>; 2]>);
 
 impl Asks {
-    /// Whether a call is to be noted, if its client has made so many of that kind.
+    /// Whether to sample a request, given how many of its kind the client has made.
     pub fn wants(calls: u64) -> bool {
         calls <= KEPT as u64 || rand::random_ratio(1, ONE_IN)
     }
 
-    /// Notes a call in the place of the oldest of its kind.
+    /// Records a request, evicting the oldest of its kind.
     pub fn note(&self, method: &'static str, key: &[u8], may_write: bool) {
         let noted = Noted { method, key: key[..key.len().min(KEY_BYTES_MAX)].into() };
         let mut both = self.0.lock();
@@ -57,7 +57,7 @@ impl Asks {
         kept.push_back(noted);
     }
 
-    /// Returns what is asked most often of the keys that begin with `prefix`, writes first.
+    /// Returns the most frequent request groups under `prefix`, writes first.
     pub fn within(&self, prefix: &[u8]) -> Vec<Ask> {
         let prefix = &prefix[..prefix.len().min(KEY_BYTES_MAX)];
         let both = self.0.lock();
@@ -77,8 +77,8 @@ impl Asks {
     }
 }
 
-/// Returns a key up to the end of the first parts behind `from`. The last part of a key never
-/// counts, nor does a slash at the beginning end one.
+/// Truncates a key after the first path segments past `from`. The last segment never counts, and a
+/// leading slash doesn't end one.
 fn group(key: &[u8], from: usize) -> &[u8] {
     let slashes = (from + 1..key.len()).filter(|at| key[*at] == b'/');
     &key[..slashes.take(DEPTH).last().map_or(from, |at| at + 1)]

@@ -1,5 +1,5 @@
-//! Calls that were refused because a limit is exceeded: how many by each limit, and a line in the
-//! log that says whose they were.
+//! Requests rejected by an operator's limit: a counter per limit, and a log line that names the
+//! client.
 
 use super::{Caller, Cost};
 use bytes::Bytes;
@@ -9,28 +9,28 @@ use rusd_storage::command::limit::Kind;
 use rusd_storage::limits::LIMITS_MAX;
 use std::collections::BTreeMap;
 
-/// A limit that has refused a call.
+/// The limit that rejected a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("a limit is exceeded")]
 pub struct Exceeded {
     /// What it limits.
     pub kind: Kind,
-    /// How keys begin, a user, or an address.
+    /// A key prefix, a user or an address.
     pub name: Bytes,
 }
 
-/// How often limits have refused calls. Who may set limits can choose ever new ones, so not all are
-/// remembered that were removed.
+/// Rejections per limit. An operator can keep creating new limits, so the map is cleared when it
+/// grows too large.
 #[derive(Debug, Default)]
 pub struct Refusals(Mutex<BTreeMap<Exceeded, u64>>);
 
 impl Refusals {
-    /// How many calls a limit has refused.
+    /// Number of requests that a limit has rejected.
     pub fn of(&self, limit: &Exceeded) -> u64 {
         self.0.lock().get(limit).copied().unwrap_or_default()
     }
 
-    /// All limits that have refused any.
+    /// All limits that have rejected a request, with their counts.
     pub fn all(&self) -> Vec<(Exceeded, u64)> {
         self.0.lock().iter().map(|(limit, count)| (limit.clone(), *count)).collect()
     }
@@ -49,7 +49,7 @@ impl Refusals {
 }
 
 impl Caller {
-    /// A call of it was refused. The log holds back what repeats.
+    /// Records a rejected request. The logger suppresses repeated lines.
     pub fn was_refused(&self, limit: &Exceeded) {
         self.client().add(Cost::Refused, 1);
         self.callers.refusals.add(limit);

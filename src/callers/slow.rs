@@ -1,32 +1,32 @@
-//! The last calls that took long, for whoever looks while it happens. The log has them all.
+//! Ring buffer of recent slow requests, for live inspection. The log has all of them.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// How many calls are remembered. Each takes some hundred bytes.
+/// Number of requests kept. Each takes a few hundred bytes.
 const KEPT: usize = 100;
 
-/// A call that took long.
+/// A slow request.
 #[derive(Clone, Debug)]
 pub struct SlowCall {
-    /// When it ended.
+    /// When it finished.
     pub at: Instant,
-    /// How long it took.
+    /// Its latency.
     pub took: Duration,
     /// The address of its client.
     pub client: String,
-    /// Its path.
+    /// Its gRPC method path.
     pub method: String,
-    /// The keys that it was about, as the log has them.
+    /// Its keys, formatted as in the log.
     pub content: String,
-    /// How it ended.
+    /// Its status code.
     pub code: String,
     /// Bytes of the request.
     pub request_bytes: u64,
 }
 
-/// The last of them.
+/// The most recent slow requests.
 #[derive(Debug, Default)]
 pub struct SlowCalls(Mutex<VecDeque<SlowCall>>);
 
@@ -39,7 +39,7 @@ impl SlowCalls {
         }
     }
 
-    /// The oldest first.
+    /// Returns them, oldest first.
     pub fn all(&self) -> Vec<SlowCall> {
         self.0.lock().iter().cloned().collect()
     }

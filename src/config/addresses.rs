@@ -1,10 +1,10 @@
-//! All URL flags, and the rules that they must keep together.
+//! The listen and advertise URL flags, and their cross-validation.
 
 use super::urls::{self, Address};
 use super::{ConfigError, DEFAULT_CLIENT_URL, DEFAULT_PEER_URL, Flags};
 use std::net::IpAddr;
 
-/// All URL flags, checked.
+/// All URL flags, validated.
 pub(super) struct Addresses {
     pub(super) listen_peer: Vec<Address>,
     pub(super) listen_client: Vec<Address>,
@@ -29,14 +29,14 @@ impl Addresses {
         Ok(all)
     }
 
-    /// Refuses a member whose clients would be told the default URL, although it listens elsewhere.
-    /// A configuration file may leave the flag out, as in etcd.
+    /// Rejects a member that would advertise the default client URL while listening elsewhere. As
+    /// in etcd, a configuration file may omit the flag.
     pub(super) fn check_given(flags: &Flags) -> Result<(), ConfigError> {
         let is_missing = flags.is_set("listen-client-urls") && !flags.is_set("advertise-client-urls") && !flags.from_file;
         if is_missing { Err(ConfigError::AdvertiseClientUnset) } else { Ok(()) }
     }
 
-    /// Refuses ports that can't be bound, which etcd notices when all else is checked.
+    /// Rejects ports that can't be bound. etcd detects these after all other checks.
     pub(super) fn check_ports(&self) -> Result<(), ConfigError> {
         let bound = [&self.listen_peer, &self.listen_client, &self.listen_http, &self.listen_metrics];
         if let Some(port) = bound.into_iter().flatten().find_map(Address::impossible_port) {
@@ -59,15 +59,14 @@ impl Addresses {
         nowhere(&self.advertise_client).map_or(Ok(()), |(all, one)| Err(ConfigError::EmptyClientHost(all, one)))
     }
 
-    /// Returns the first IP address in the advertised peer URLs by which other machines
-    /// may know this one.
+    /// Returns the first advertised peer IP address that is reachable from other hosts.
     pub(super) fn peer_address(&self) -> Option<IpAddr> {
         let mut addresses = self.advertise_peer.iter().filter_map(|address| address.url.host().parse::<IpAddr>().ok());
         addresses.find(|address| !address.is_loopback() && !address.is_unspecified())
     }
 
-    /// Advertises this machine's address in place of the default localhost, if the member listens
-    /// on 0.0.0.0. etcd does the same.
+    /// Advertises this host's address instead of the default localhost if the member listens on
+    /// 0.0.0.0, as etcd does.
     fn replace_default_hosts(&mut self) {
         let Some(host) = default_host() else { return };
         replace_default_host(&self.listen_peer, &mut self.advertise_peer, DEFAULT_PEER_URL, &host);
@@ -86,7 +85,7 @@ fn replace_default_host(listen: &[Address], advertise: &mut [Address], default: 
     }
 }
 
-/// Returns the address that this machine would use towards the default route. Nothing is sent.
+/// Returns the source address of this host's default route. No packet is sent.
 fn default_host() -> Option<String> {
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;

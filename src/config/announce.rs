@@ -1,17 +1,18 @@
-//! Logs the settings in force in one line, so that an operator can compare them with what was
-//! meant, whatever mix of flags, variables, file and defaults they came from. The names are those
-//! of the flags. Settings without effect aren't listed.
+//! Logs the effective configuration in one line at startup, so that an operator can verify the
+//! result of flags, variables, file and defaults. Fields are named after the flags; settings
+//! without effect are omitted.
 
 use super::{Config, Discovery, Retention, flags, urls};
 use crate::names::{Commit, FOR_PEOPLE, FOR_PROGRAMS};
 use url::Url;
 
-/// etcd warns of a limit above this. A request is held several times on its way, and others
-/// wait behind it.
+/// etcd warns about a limit above this. A request is buffered several times and delays those behind
+/// it.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
 
 impl Config {
-    /// Logs the settings. `etcd_version` is the version of etcd that this member behaves as.
+    /// Logs the configuration. `etcd_version` is the etcd version that this member is compatible
+    /// with.
     pub fn announce(&self, etcd_version: &str) {
         let gates = self.gates.iter().map(|(name, on)| format!("{name}={on}")).collect::<Vec<_>>().join(",");
         let data_dir = std::path::absolute(&self.data_dir).unwrap_or_else(|_| self.data_dir.clone());

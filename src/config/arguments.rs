@@ -1,15 +1,16 @@
-//! Reads the command line of a member. clap does so, from the table of flags. Where Go's `flag`
-//! differs from clap, the words are adapted before, and clap's errors after.
+//! Parses a member's command line with clap, driven by the flag table. Where Go's `flag` package
+//! differs, the arguments are normalized before parsing and clap's errors are translated
+//! afterwards.
 //!
-//! | a user writes | clap gets | for with Go |
+//! | the user writes | clap gets | because in Go |
 //! |---|---|---|
 //! | `-name x`, `-name=x`, `--name x` | `--name=x` | one dash and two are the same |
-//! | `--pre-vote` | `--pre-vote`, which means `=true` | a boolean takes its value only after `=` |
-//! | `--pre-vote false --name=x` | `--pre-vote` | the first word that is no flag ends the flags |
-//! | `--name=a --name=b` | both | the last one wins; feature gates add up |
+//! | `--pre-vote` | `--pre-vote`, meaning `=true` | a boolean takes a value only after `=` |
+//! | `--pre-vote false --name=x` | `--pre-vote` | the first non-flag argument ends the flags |
+//! | `--name=a --name=b` | both | the last one wins; feature gates accumulate |
 //!
-//! Only the first mistake is reported, also when it is a value. So clap checks values while it
-//! reads, with `given::check`, which checks variables and files, too.
+//! Only the first error is reported, even if it is an invalid value. clap therefore validates
+//! values while parsing, with `given::check`, which also validates variables and files.
 
 use super::error::{ParseError, Refusal};
 use super::flags::{self, Class, FLAGS, Flag, FlagKind, GATES};
@@ -22,18 +23,18 @@ use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint};
 use std::error::Error;
 use std::ffi::OsStr;
 
-/// Returns rusd with all flags of the table, in their groups, for help and completions.
+/// Returns the clap command with all member flags in their groups, for help and completion.
 pub fn command() -> Command {
     let arguments = FLAGS.iter().flat_map(|(group, flags)| flags.iter().map(|flag| argument(flag).help_heading(*group)));
     Command::new("rusd").no_binary_name(true).args(arguments)
 }
 
-/// Returns one flag for clap. Other commands have some flags of members, too.
+/// Returns the clap definition of one flag. Some subcommands reuse member flags.
 pub fn argument(flag: &'static Flag) -> Arg {
     readable(flag.name, flag.kind).help(help(flag)).value_name(value_name(flag.kind)).value_hint(hint(flag.kind))
 }
 
-/// Returns only what clap needs to read a flag, because each start makes all of them.
+/// Defines only what clap needs to parse a flag, since every startup builds all of them.
 fn readable(name: &'static str, kind: FlagKind) -> Arg {
     let argument = Arg::new(name).long(name).action(ArgAction::Append).value_parser(Checked { name, kind });
     match kind {
@@ -42,7 +43,7 @@ fn readable(name: &'static str, kind: FlagKind) -> Arg {
     }
 }
 
-/// Returns the whole help of a flag, with its default and with whether it has an effect.
+/// Returns a flag's full help, including its default and a note if it has no effect.
 fn help(flag: &Flag) -> String {
     let gates = || GATES.iter().map(|(name, on)| format!("{name}={on}")).collect::<Vec<_>>().join(", ");
     let gates = if flag.kind == FlagKind::Gates { format!(" The defaults are {}.", gates()) } else { String::new() };
@@ -68,8 +69,8 @@ fn value_name(kind: FlagKind) -> &'static str {
     }
 }
 
-/// Tells shells what to offer. `Other` keeps them from offering files, and a boolean
-/// has no next word.
+/// Returns the completion hint. `Other` suppresses file completion; a boolean has no separate
+/// value.
 fn hint(kind: FlagKind) -> ValueHint {
     match kind {
         FlagKind::Bool => ValueHint::Unknown,
@@ -79,14 +80,14 @@ fn hint(kind: FlagKind) -> ValueHint {
     }
 }
 
-/// Checks a value as etcd does. What etcd refuses is an [`InvalidValue`].
+/// Validates a value as etcd does, failing with [`InvalidValue`].
 #[derive(Clone, Copy)]
 struct Checked {
     name: &'static str,
     kind: FlagKind,
 }
 
-/// The two sentences with which Go refuses a value.
+/// Go's two error messages for an invalid value.
 #[derive(Clone, Debug, thiserror::Error)]
 enum InvalidValue {
     #[error("invalid boolean value {} for -{name}: {error}", quote(.text))]
@@ -123,7 +124,7 @@ impl TypedValueParser for Checked {
         (move |text: &str| checked.check(text)).parse_ref(command, argument, value)
     }
 
-    /// Help and completions list these words.
+    /// Help and completion list these values.
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
         match self.kind {
             FlagKind::Word(words) | FlagKind::OneOf(words) | FlagKind::SomeOf(words) => {
@@ -134,7 +135,7 @@ impl TypedValueParser for Checked {
     }
 }
 
-/// Sets all flags of a command line. Returns the first argument that isn't a flag.
+/// Applies all flags of a command line. Returns the first non-flag argument.
 pub(super) fn read(arguments: &[String], flags: &mut Flags) -> Result<Option<String>, ParseError> {
     let (words, rest) = for_clap(arguments);
     let known = flags::all().map(|flag| (flag.name, flag.kind)).chain(flags::all_old());
@@ -146,9 +147,9 @@ pub(super) fn read(arguments: &[String], flags: &mut Flags) -> Result<Option<Str
     rest
 }
 
-/// Makes one word of each flag with its value, and tells what ended the flags: a word that isn't a
-/// flag, a word that can't be one, or nothing. A flag that isn't known is the last word, since
-/// nobody knows whether it takes a value.
+/// Joins each flag and its value into one argument, and returns what ended the flags: a positional
+/// argument, a syntax error, or nothing. An unknown flag ends the list, since it may or may not
+/// take a value.
 fn for_clap(arguments: &[String]) -> (Vec<String>, Result<Option<String>, ParseError>) {
     let mut words = Vec::new();
     let mut rest = arguments.iter();
@@ -177,8 +178,8 @@ fn for_clap(arguments: &[String]) -> (Vec<String>, Result<Option<String>, ParseE
     (words, Ok(None))
 }
 
-/// Translates clap's error into Go's words. If clap refuses a name, or misses a value, the last
-/// word is to blame.
+/// Translates a clap error into Go's message. An unknown name or a missing value is always in the
+/// last argument.
 fn in_gos_words(error: &clap::Error, last: Option<&String>) -> ParseError {
     let name = last.map_or("", |word| word.trim_start_matches('-'));
     match error.kind() {
@@ -192,7 +193,7 @@ fn in_gos_words(error: &clap::Error, last: Option<&String>) -> ParseError {
     }
 }
 
-/// Names the flag that an unknown one was meant to be, or what has taken its place.
+/// Suggests the intended flag for an unknown one, or its replacement.
 fn unknown(name: &str) -> Option<String> {
     if matches!(name, "discovery" | "discovery-proxy") {
         return Some(
@@ -202,7 +203,7 @@ fn unknown(name: &str) -> Option<String> {
     meant::nearest(name, flags::all().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))
 }
 
-/// Returns the given flags in their order on the command line.
+/// Returns the given flags in command-line order.
 fn in_order(matches: &ArgMatches) -> Vec<(&str, &str)> {
     let mut given = Vec::new();
     for name in matches.ids().map(clap::Id::as_str) {

@@ -1,22 +1,22 @@
-//! The flags for backups that members write by themselves.
+//! Configuration of scheduled backups.
 
 use super::Flags;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Backups can't be made more often than this, because their names tell the time in seconds.
+/// Backup file names have a resolution of one second.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// What the flags say of backups.
+/// The `--rusd-backup-*` flags.
 #[derive(Clone, Debug)]
 pub struct Backups {
-    /// `--rusd-backup-dir`; without one there are none.
+    /// `--rusd-backup-dir`; `None` disables backups.
     pub directory: Option<PathBuf>,
     /// `--rusd-backup-interval`.
     pub interval: Duration,
     /// `--rusd-backup-keep`.
     pub keep: usize,
-    /// `--rusd-backup-by=leader`; else every member writes its own.
+    /// `--rusd-backup-by=leader`; otherwise every member writes its own.
     pub only_leader: bool,
 }
 

@@ -1,44 +1,44 @@
-//! How the members of a new cluster find each other, if `--initial-cluster` doesn't name them.
+//! Cluster discovery: how the members of a new cluster find each other when `--initial-cluster`
+//! doesn't list them.
 
 use super::{ConfigError, Flags, Login, flags};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Who names the members of a new cluster.
+/// Source of a new cluster's member list.
 #[derive(Clone, Debug, Default)]
 pub enum Discovery {
-    /// The flags do.
+    /// Static: `--initial-cluster`.
     #[default]
     Flags,
-    /// The SRV records of a domain do.
+    /// DNS SRV records.
     Domain(Domain),
-    /// Another cluster keeps a registry in which they enter themselves.
+    /// etcd's v3 discovery service: a registry in another cluster, where members register
+    /// themselves.
     Registry(Box<Registry>),
 }
 
-/// A domain with SRV records.
+/// Settings for DNS SRV discovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
     /// `--discovery-srv`.
     pub name: String,
-    /// `--discovery-srv-name`, by which several clusters share a domain; empty if
-    /// there is only one.
+    /// `--discovery-srv-name`, which lets several clusters share a domain; empty if unset.
     pub cluster: String,
 }
 
 impl Domain {
-    /// Returns the name of a service, such as `etcd-server`, as the records of this
-    /// cluster have it.
+    /// Returns this cluster's SRV name for a service such as `etcd-server`.
     pub fn service(&self, service: &str) -> String {
         if self.cluster.is_empty() { service.into() } else { format!("{service}-{}", self.cluster) }
     }
 }
 
-/// The registry, and how it is reached.
+/// Connection settings for the discovery service.
 #[derive(Clone)]
 pub struct Registry {
-    /// `--discovery-token`, by which the registry knows the new cluster.
+    /// `--discovery-token`, which identifies the new cluster.
     pub token: String,
     /// `--discovery-endpoints`.
     pub endpoints: Vec<String>,
@@ -46,8 +46,7 @@ pub struct Registry {
     pub dial_timeout: Duration,
     /// `--discovery-request-timeout`.
     pub request_timeout: Duration,
-    /// `--discovery-keepalive-time`; zero means that the registry isn't asked whether it
-    /// is still there.
+    /// `--discovery-keepalive-time`; zero disables keepalive pings.
     pub keepalive_time: Duration,
     /// `--discovery-keepalive-timeout`.
     pub keepalive_timeout: Duration,
@@ -61,27 +60,28 @@ pub struct Registry {
     pub key: Option<PathBuf>,
     /// `--discovery-cacert`.
     pub trusted_ca: Option<PathBuf>,
-    /// Whom the registry's certificate must be for, if not for its host. Only a file can say so.
+    /// Name to verify in the server's certificate instead of its host. Only settable in a file.
     pub server_name: Option<String>,
     /// `--discovery-user` and `--discovery-password`.
     pub login: Option<Login>,
-    /// A token that stands for a user. Only a file can have one.
+    /// Authentication token. Only settable in a file.
     pub user_token: Option<String>,
 }
 
 impl fmt::Debug for Registry {
-    /// Leaves out what is secret.
+    /// Omits secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Registry").field("token", &self.token).field("endpoints", &self.endpoints).finish_non_exhaustive()
     }
 }
 
-/// Returns `--initial-cluster`. Its default gives way to discovery.
+/// Returns `--initial-cluster`. Discovery overrides its default.
 pub(super) fn listed(flags: &Flags) -> &str {
     let text = flags.text("initial-cluster");
     let has = |name: &str| !flags.text(name).is_empty();
     let is_discovered = has("discovery-srv") || !endpoints(flags).is_empty();
-    // etcd judges a file by what it says, and a command line by what was given.
+    // For a file etcd compares the value with the default; for a command line it checks whether the
+    // flag was given.
     let gives_way = match flags.from_file {
         true => is_discovered && flags::find("initial-cluster").is_some_and(|flag| flag.default == text),
         false => (is_discovered || has("discovery-srv-name")) && !flags.is_set("initial-cluster"),
@@ -89,7 +89,7 @@ pub(super) fn listed(flags: &Flags) -> &str {
     if gives_way { "" } else { text }
 }
 
-/// Returns the endpoints, sorted. An empty flag is one endpoint without a name, as in etcd.
+/// Returns the endpoints, sorted. As in etcd, an empty flag yields one empty endpoint.
 fn endpoints(flags: &Flags) -> Vec<String> {
     if !flags.is_set("discovery-endpoints") {
         return Vec::new();
@@ -103,7 +103,7 @@ fn endpoints(flags: &Flags) -> Vec<String> {
 }
 
 impl Discovery {
-    /// Reads the flags, and refuses those that contradict each other, in etcd's order.
+    /// Parses the flags and rejects conflicting ones, in etcd's order.
     pub(super) fn new(flags: &Flags) -> Result<Self, ConfigError> {
         let (domain, token, endpoints) = (flags.text("discovery-srv"), flags.text("discovery-token"), endpoints(flags));
         let ways = [!listed(flags).is_empty(), !domain.is_empty(), !endpoints.is_empty()];

@@ -1,4 +1,4 @@
-//! Why flags can't be read, or can't go together. The texts are etcd's where it has one.
+//! Flag parsing and validation errors. Messages match etcd's where it has one.
 
 use super::flags::{self, FlagKind};
 use super::meant;
@@ -8,18 +8,18 @@ use super::value::DurationError;
 use rusd_network::REQUEST_BYTES_MAX;
 use rusd_transport::tls::{Suites, UnknownSuite};
 
-/// A sentence that refuses something, and what was probably meant.
+/// An error message with an optional suggestion.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{sentence}")]
 pub struct Refusal {
-    /// The reason, in etcd's words where it has some.
+    /// The error, in etcd's wording where it has one.
     pub sentence: String,
-    /// What to do, as the end of a sentence: `write 8589934592`.
+    /// The remedy, appended to the message: `write 8589934592`.
     pub advice: Option<String>,
 }
 
 impl Refusal {
-    /// Adds advice.
+    /// Creates a diagnostic with advice.
     pub fn with(sentence: impl ToString, advice: impl Into<Option<String>>) -> Self {
         Self { sentence: sentence.to_string(), advice: advice.into() }
     }
@@ -37,7 +37,7 @@ impl From<&str> for Refusal {
     }
 }
 
-/// Why a command line doesn't lead to a member.
+/// Why parsing didn't produce flags to start a member with.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// `-h` was given: the help is printed, and the exit code is 0.
@@ -46,13 +46,14 @@ pub enum ParseError {
     /// `--version` was given: it is printed, and the exit code is 0.
     #[error("version requested")]
     Version,
-    /// Go's `flag` would refuse this: the text and the usage are printed, and the exit code is 2.
+    /// Go's `flag` would reject this: the message and the usage are printed, and the exit code is
+    /// 2.
     #[error("{0}")]
     Usage(Refusal),
-    /// The configuration is wrong, and the exit code is 1.
+    /// Invalid configuration. The exit code is 1.
     #[error("{0}")]
     Config(Refusal),
-    /// The configuration is wrong, and etcd prints the text without a log line. The exit code is 1.
+    /// Invalid configuration that etcd prints as plain text rather than logs. The exit code is 1.
     #[error("{0}")]
     Bare(Refusal),
     /// A flag and its environment variable are both set. The exit code is 1.
@@ -65,7 +66,7 @@ pub enum ParseError {
     },
 }
 
-/// Why these flags can't go together.
+/// Why the flags are invalid in combination.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ConfigError {
@@ -139,7 +140,7 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// Says what to write instead, where the sentence doesn't.
+    /// Returns a remedy for errors whose message has none.
     pub fn advice(&self) -> Option<String> {
         let word = |flag: &str, text: &str| match flags::kind(flag) {
             Some(FlagKind::Word(words)) => Some(meant::word(text, words)),
@@ -163,7 +164,8 @@ impl ConfigError {
         }
     }
 
-    /// Whether etcd finds the error only while it starts. Then it reports the error in another way.
+    /// Whether etcd detects this error only during startup, in which case it reports it
+    /// differently.
     pub fn ends_start(&self) -> bool {
         let found_late = matches!(
             self,
@@ -185,7 +187,7 @@ impl ConfigError {
     }
 }
 
-/// Writes a list of quoted texts as Go does.
+/// Formats a list of strings like Go's `%q`.
 fn list(texts: &[String]) -> String {
     let quoted: Vec<String> = texts.iter().map(|text| quote(text)).collect();
     format!("[{}]", quoted.join(" "))

@@ -1,14 +1,14 @@
-//! `--config-file`: a YAML or JSON file with flag names as keys, in any case of letters. It differs
-//! from the command line in some points: durations are integers in nanoseconds, `log-outputs` is a
-//! list, TLS has blocks of its own, and unknown keys are ignored.
+//! `--config-file`: a YAML or JSON file whose keys are case-insensitive flag names. Unlike on the
+//! command line, durations are integer nanoseconds, `log-outputs` is a list, TLS settings are in
+//! nested blocks, and unknown keys are ignored.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `types.rs` | the types of Go's fields, in which etcd tells mistakes |
-//! | `advice.rs` | what was meant by an unknown key, or a value of another type |
+//! | `types.rs` | the Go field types that etcd's error messages name |
+//! | `advice.rs` | suggestions for unknown keys and mistyped values |
 //!
-//! etcd reads the types of all values first, then gates, then URLs, and the rest later. So the
-//! first mistake of that order is the one to tell.
+//! etcd checks the types of all values first, then feature gates, then URLs, then the rest. The
+//! first error in that order is the one reported.
 
 mod advice;
 mod types;
@@ -23,14 +23,14 @@ use std::path::Path;
 pub(super) use types::found;
 use types::{go_field, go_type, text};
 
-/// Flags that etcd's file doesn't know as keys. Whatever they say is ignored.
+/// Flags that aren't keys in etcd's file format. Their values are ignored.
 const NOT_IN_FILES: &[&str] =
     &["config-file", "version", "discovery", "discovery-fallback", "discovery-proxy", "raft-read-timeout", "raft-write-timeout"];
 
-/// The common names that clients' certificates may have, a line each. Only a file can say them.
+/// Allowed common names of client certificates, one per line. Only settable in a file.
 pub(super) const CLIENT_NAMES: &str = "client-cert-allowed-cn";
 
-/// Why a file can't be used; the texts are etcd's (and those of Go's JSON).
+/// Why a file is invalid. The messages are those of etcd and Go's JSON decoder.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum FileError {
@@ -48,7 +48,7 @@ pub enum FileError {
     ClusterState(String),
     #[error("{error}")]
     Value { error: String },
-    /// One of the others, and what was probably meant.
+    /// Another variant, with a suggestion.
     #[error("{error}")]
     Meant { error: Box<FileError>, advice: String },
 }
@@ -63,7 +63,7 @@ impl FileError {
 }
 
 impl From<FileError> for ParseError {
-    /// etcd checks URLs in a step of its own, and prints its errors without a log line.
+    /// etcd validates URLs in a separate step and prints those errors as plain text.
     fn from(error: FileError) -> Self {
         let (error, advice) = match error {
             FileError::Meant { error, advice } => (*error, Some(advice)),
@@ -74,15 +74,15 @@ impl From<FileError> for ParseError {
     }
 }
 
-/// What a file says, as far as its types are right.
+/// A file's contents after type checking.
 #[derive(Default)]
 struct Contents {
     flags: Flags,
-    /// Values that are still to be checked.
+    /// Values yet to be validated.
     values: Vec<(&'static Flag, String)>,
 }
 
-/// The order in which etcd checks values. What isn't here comes last.
+/// The order in which etcd validates values. Unlisted flags come last.
 const CHECKED_FIRST: [&str; 8] = [
     "feature-gates",
     "listen-peer-urls",
@@ -122,7 +122,7 @@ fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
             "discovery-config" => read_registry(&mut file, &key, &value)?,
             "socket-options" => read_sockets(&mut file, &value)?,
             name if NOT_IN_FILES.contains(&name) => {}
-            // A file may say anything here, since it changes nothing.
+            // Any string is accepted, since the value has no effect.
             "v2-deprecation" if value.is_string() || value.is_null() => {
                 file.flags.note(true, flags::deprecation(&key).unwrap_or_default(), &key);
             }
@@ -137,8 +137,7 @@ fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
     Ok(file.flags)
 }
 
-/// Go's JSON takes a name in any case of letters, and two letters beyond ASCII for those that they
-/// are variants of.
+/// Folds case as Go's JSON decoder does, which also maps two non-ASCII letters to `s` and `k`.
 pub(super) fn fold(name: &str) -> String {
     let fold = |letter: char| match letter {
         'ſ' => 's',
@@ -148,10 +147,10 @@ pub(super) fn fold(name: &str) -> String {
     name.chars().map(fold).collect()
 }
 
-/// Keeps one value, if etcd takes it.
+/// Stores a value if etcd would accept it.
 fn set(flags: &mut Flags, flag: &Flag, text: &str) -> Result<(), FileError> {
     let refused = |error| match flag.kind {
-        // etcd mistakes one for the other in this sentence.
+        // etcd names the wrong flag in this message.
         FlagKind::Urls if flag.name == "advertise-client-urls" => FileError::Url { flag: "advertise-peer-urls", error },
         FlagKind::Urls => FileError::Url { flag: flag.name, error },
         FlagKind::OneOf(_) if flag.name == "initial-cluster-state" => FileError::ClusterState(text.into()),
@@ -160,7 +159,7 @@ fn set(flags: &mut Flags, flag: &Flag, text: &str) -> Result<(), FileError> {
     flags.set(flag.name, text).map_err(|error| refused(error).meant(Some(meant::value(flag.name, flag.kind, text))))
 }
 
-/// The keys of the two blocks for TLS. Others are ignored there, also if they are keys elsewhere.
+/// The keys of the two TLS blocks. Other keys are ignored there, even if valid elsewhere.
 const SECURITY: [&str; 10] = [
     "cert-file",
     "key-file",
@@ -206,7 +205,7 @@ fn read_security(file: &mut Contents, key: &str, block: &Value, prefix: &str) ->
     Ok(())
 }
 
-/// Reads which common names clients may have. There is a flag for peers only.
+/// Reads the allowed common names of clients. Only peers have an equivalent flag.
 fn read_client_names(flags: &mut Flags, value: &Value, field: String) -> Result<(), FileError> {
     let wrong = |found: &Value| FileError::Kind { found: self::found(found).into(), field: field.clone(), kind: "[]string" };
     let names = match value {
@@ -214,15 +213,14 @@ fn read_client_names(flags: &mut Flags, value: &Value, field: String) -> Result<
         Value::Array(names) => names.iter().map(|name| name.as_str().ok_or_else(|| wrong(name))).collect::<Result<Vec<_>, _>>()?,
         other => return Err(wrong(other)),
     };
-    // A name may have a comma, and an empty one is a name, too.
+    // A name may contain a comma or be empty.
     if !names.is_empty() {
         flags.only_in_files.insert(CLIENT_NAMES, names.join("\n"));
     }
     Ok(())
 }
 
-/// Returns the block in which a file has the setting of this flag. Elsewhere it counts as
-/// little as with etcd.
+/// Returns the block in which a flag's key belongs. As in etcd, it is ignored elsewhere.
 fn block_of(name: &str) -> Option<&'static str> {
     let begins = |word: &str| name.starts_with(word);
     match name {
@@ -247,8 +245,7 @@ fn read_sockets(file: &mut Contents, block: &Value) -> Result<(), FileError> {
     }
 }
 
-/// The blocks in and below `discovery-config`, with the Go type of what surrounds
-/// them, and their own.
+/// The blocks in and under `discovery-config`, each with its parent's Go type and its own.
 const REGISTRY: [(&str, &str, &str); 4] = [
     ("discovery-config", "configYAML", "v3discovery.DiscoveryConfig"),
     ("discovery-config.client", "DiscoveryConfig", "clientv3.ConfigSpec"),
@@ -256,7 +253,7 @@ const REGISTRY: [(&str, &str, &str); 4] = [
     ("discovery-config.client.auth", "ConfigSpec", "clientv3.AuthConfig"),
 ];
 
-/// Reads one of these blocks with all that is below it.
+/// Reads one of those blocks recursively.
 fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), FileError> {
     let find = |path: &str| REGISTRY.iter().find(|(block, ..)| *block == path);
     let wrong = |outer: &str, kind| FileError::Kind { found: found(value).into(), field: format!("{outer}.Config.{path}"), kind };
@@ -286,14 +283,14 @@ fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), F
     Ok(())
 }
 
-/// Reads one flag. `field` is Go's name for the key, if the key isn't at the top.
+/// Reads one flag. `field` is the Go field path of a nested key.
 fn read_flag(file: &mut Contents, name: &str, value: &Value, field: Option<String>) -> Result<(), FileError> {
     let Some(flag) = flags::find(name) else {
         let advice = advice::known_key(name, field.is_some());
         file.flags.note_with(true, "ignoring unknown key in the configuration file", name, advice);
         return Ok(());
     };
-    // A key without a value is an unset one, as in etcd's sample file.
+    // A key without a value is unset, as in etcd's sample file.
     let text = text(flag, value).map_err(|found| {
         let error = FileError::Kind { found, field: field.unwrap_or_else(|| go_field(flag)), kind: go_type(flag) };
         error.meant(advice::in_a_file(flag, value))
@@ -313,7 +310,7 @@ mod tests {
     #[test]
     fn names_are_matched_as_by_gos_json() {
         crate::config::rules::check("fields", |text| {
-            // One of these names belongs into a block.
+            // One of these keys belongs in a block.
             let in_block = text.to_lowercase().ends_with(": true") || text.ends_with("yes") || text.ends_with("on");
             let flags = parse(&if in_block { format!("peer-transport-security: {{{text}}}") } else { text.into() })
                 .map_err(|error| error.to_string())?;
@@ -366,7 +363,7 @@ mod tests {
             crate::config::Config::new(&flags).expect("a config").security.clients.settings.allowed
         };
         assert_eq!(allowed("[apiserver, 'ops,admin']"), Allowed::CommonNames(vec!["apiserver".into(), "ops,admin".into()]));
-        assert_eq!(allowed("['']"), Allowed::CommonNames(vec![String::new()]), "an empty name isn't everybody's");
+        assert_eq!(allowed("['']"), Allowed::CommonNames(vec![String::new()]), "an empty name is not a wildcard");
         assert_eq!(allowed("[]"), Allowed::All);
     }
 

@@ -1,10 +1,10 @@
-//! What a flag is: the one table ([`FLAGS`], its rows in `flags/`), those of older versions of etcd
-//! ([`Old`]), and how to find them.
+//! The flag table ([`FLAGS`], with its rows in `flags/`), the legacy flags of older etcd versions
+//! ([`LegacyFlag`]), and lookups in both.
 //!
-//! Everything else follows this table: the command line, the environment, the file, `--help` and
-//! completions. clap reads the command line and writes the last two (`arguments.rs`). Manifests and
-//! scripts rely on what Go's `flag` does differently, so that is kept: how flags are spelled
-//! (`arguments.rs`), which values they take, and how a wrong value is refused (`value.rs`).
+//! The table drives the command line, the environment, the configuration file, `--help` and
+//! completion. clap parses the command line and generates the last two (`arguments.rs`). Manifests
+//! and scripts rely on the behavior of Go's `flag` package, so that is preserved: flag syntax
+//! (`arguments.rs`), accepted values and error messages (`value.rs`).
 
 mod member;
 mod old;
@@ -14,25 +14,25 @@ mod security;
 use old::{DEPRECATED, OLD};
 pub use old::{GATES, Old};
 
-/// What a value must look like; the names follow Go's.
+/// The type of a flag's value; the names follow Go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlagKind {
     /// `true`, `false`, `1`, `0`, `t`, `f`. The flag alone means true.
     Bool,
-    /// Any text.
+    /// Any string.
     Text,
-    /// Any text, but these words are meant. The code that reads the flag refuses others with a
-    /// sentence of its own.
+    /// Parsed as any string, with these as the documented values. The code that uses the flag
+    /// rejects others with its own message.
     Word(&'static [&'static str]),
     /// The path of a file.
     File,
     /// The path of a directory.
     Dir,
-    /// An unsigned number of 64 bits, which may be written as `0x..` or `0b..`.
+    /// An unsigned 64-bit integer, which may be written as `0x..` or `0b..`.
     Uint,
-    /// An unsigned number of 32 bits.
+    /// An unsigned 32-bit integer.
     Uint32,
-    /// A signed number of 64 bits.
+    /// A signed 64-bit integer.
     Int,
     /// A duration as Go writes it: `1h2m3.5s`, `10ms`.
     Duration,
@@ -40,21 +40,20 @@ pub enum FlagKind {
     Urls,
     /// `*` or URLs, separated by commas.
     Origins,
-    /// One of these words.
+    /// One of these values.
     OneOf(&'static [&'static str]),
-    /// Some of these words, separated by commas.
+    /// A comma-separated subset of these values.
     SomeOf(&'static [&'static str]),
     /// Feature gates: `Gate=true,Other=false`.
     Gates,
 }
 
-/// What rusd does with a flag.
+/// Whether a flag has an effect in rusd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// The flag works.
     Built,
-    /// The flag is about files or transactions that only etcd has, so there is nothing to change.
-    /// It is accepted with a log line.
+    /// The flag tunes files or transactions that only etcd has. It is accepted and logged.
     NoMeaning,
 }
 
@@ -63,11 +62,11 @@ pub enum Class {
 pub struct Flag {
     /// The name without dashes.
     pub name: &'static str,
-    /// How its value is checked.
+    /// The type of its value.
     pub kind: FlagKind,
     /// etcd's default.
     pub default: &'static str,
-    /// What rusd does with the flag.
+    /// Whether it has an effect.
     pub class: Class,
     /// One or two sentences for `--help`: what it does, in which unit, and when to change it.
     pub help: &'static str,
@@ -78,17 +77,17 @@ pub fn find(name: &str) -> Option<&'static Flag> {
     all().find(|flag| flag.name == name)
 }
 
-/// Finds a flag of an older etcd.
+/// Finds a legacy flag.
 pub fn find_old(name: &str) -> Option<Old> {
     OLD.iter().find(|(old, _)| *old == name).map(|(_, what)| *what)
 }
 
-/// Returns which kind of value a flag takes, be it one of today or of an older etcd.
+/// Returns the value type of a current or legacy flag.
 pub fn kind(name: &str) -> Option<FlagKind> {
     find(name).map(|flag| flag.kind).or_else(|| find_old(name).map(old_kind))
 }
 
-/// The flags of older versions of etcd.
+/// All legacy flags.
 pub fn all_old() -> impl Iterator<Item = (&'static str, FlagKind)> {
     OLD.iter().map(|(name, old)| (*name, old_kind(*old)))
 }
@@ -101,7 +100,7 @@ fn old_kind(old: Old) -> FlagKind {
     }
 }
 
-/// Returns what etcd says to users of a deprecated flag.
+/// Returns etcd's warning for a deprecated flag.
 pub fn deprecation(name: &str) -> Option<&'static str> {
     DEPRECATED.iter().find(|(deprecated, _)| *deprecated == name).map(|(_, sentence)| *sentence)
 }
@@ -120,7 +119,7 @@ const fn flag(name: &'static str, kind: FlagKind, default: &'static str, class: 
     Flag { name, kind, default, class, help }
 }
 
-/// Every flag of etcd 3.7, in the groups of its help, and ours.
+/// Every flag of etcd 3.7, grouped as in its help, and rusd's own.
 pub const FLAGS: &[(&str, &[Flag])] = &[
     ("Member", member::MEMBER),
     ("Clustering", member::CLUSTERING),

@@ -1,49 +1,48 @@
-//! What was given on the command line, in the environment or in a file: checked texts by flag, and
-//! notices for the log.
+//! Flag values from the command line, the environment or a file: validated strings by flag name,
+//! plus notices to log.
 
 use super::flags::{self, Class, FlagKind, Old};
 use super::value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Something to log once logging is set up.
+/// A message to log once logging is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// Whether it is a warning; else it is information.
+    /// Whether to log it as a warning rather than as info.
     pub warn: bool,
     /// The message.
     pub message: String,
     /// The flag or variable that it is about.
     pub subject: String,
-    /// What was probably meant.
+    /// A suggested correction.
     pub advice: Option<String>,
 }
 
-/// The checked values that were given. All other flags have their defaults.
+/// The validated values that were given. All other flags have their defaults.
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
     given: BTreeMap<&'static str, String>,
     gates: BTreeMap<&'static str, bool>,
-    /// What a file may say and no flag can, by names like those of flags.
+    /// Settings that only a file can express, under flag-like names.
     pub(super) only_in_files: BTreeMap<&'static str, String>,
     /// Whether the values come from a file.
     pub from_file: bool,
-    /// What is to be logged about them.
+    /// Notices about the values.
     pub notices: Vec<Notice>,
 }
 
-/// Whether a flag of today or of an older etcd takes this value. The error is Go's, without
-/// the flag's name.
+/// Validates a value for a current or legacy flag. The error is Go's, without the flag's name.
 pub(super) fn check(name: &str, text: &str) -> Result<(), String> {
     match flags::find_old(name) {
-        // etcd ignores such a switch, whatever it is set to.
+        // etcd ignores such a flag, whatever its value.
         Some(Old::Gone(FlagKind::Bool)) => Ok(()),
         _ => value::check(flags::kind(name).ok_or("flag is not defined")?, text),
     }
 }
 
 impl Flags {
-    /// Keeps one value, if it passes [`check`].
+    /// Stores a value if it passes [`check`].
     pub(super) fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
         check(name, text)?;
         let Some(flag) = flags::find(name) else { return self.set_old(name, text) };
@@ -54,7 +53,8 @@ impl Flags {
         Ok(())
     }
 
-    /// Keeps feature gates. A group stands for all of its gates that aren't given by themselves.
+    /// Stores feature gates. `AllAlpha` and `AllBeta` apply to those of their gates that aren't set
+    /// individually.
     fn set_gates(&mut self, text: &str) -> Result<(), String> {
         let (given, unknown) = value::gates(text)?;
         for name in unknown {
@@ -86,7 +86,7 @@ impl Flags {
         Ok(())
     }
 
-    /// Adds a notice for each flag that is deprecated, or has nothing to change here.
+    /// Adds a notice for each given flag that is deprecated or has no effect.
     pub(super) fn note_classes(&mut self) {
         for flag in flags::all() {
             if let Some(sentence) = flags::deprecation(flag.name).filter(|_| self.given.contains_key(flag.name)) {
@@ -116,7 +116,7 @@ impl Flags {
         self.gates.contains_key(name)
     }
 
-    /// Returns a flag's text, given or default.
+    /// Returns a flag's string value, given or default.
     pub fn text(&self, name: &str) -> &str {
         let flag = flags::find(name).unwrap_or_else(|| panic!("--{name} is not in the table"));
         self.given.get(name).map_or(flag.default, String::as_str)
@@ -142,7 +142,7 @@ impl Flags {
         value::duration(self.text(name)).expect("checked when it was set")
     }
 
-    /// Returns a sorted list of URLs. An empty text means the default, as in etcd.
+    /// Returns a sorted list of URLs. An empty string means the default, as in etcd.
     pub fn urls(&self, name: &str) -> Vec<super::urls::Address> {
         let text = Some(self.text(name)).filter(|text| !text.is_empty()).or_else(|| flags::find(name).map(|flag| flag.default));
         super::urls::parse_list(text.unwrap_or_default()).expect("checked when it was set")

@@ -1,34 +1,32 @@
-//! When the connection of a client counts as dead, and how often a client may ask whether this
-//! member is alive.
+//! gRPC keepalive: when a client connection counts as dead, and how often a client may ping.
 
 use super::Flags;
 use std::time::Duration;
 
-/// grpc-go asks no more often than this.
+/// grpc-go's minimum ping interval.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// The `--grpc-keepalive-*` flags in effect.
+/// The effective `--grpc-keepalive-*` values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeepAlive {
-    /// A client that is silent for this long is asked whether it is still there.
+    /// Idle time after which a client is pinged.
     pub interval: Duration,
-    /// A client that hasn't answered after this time loses its connection, and so does one that
-    /// takes no data for so long.
+    /// A client that doesn't acknowledge a ping, or accepts no data, for this long is disconnected.
     pub timeout: Duration,
-    /// A client with open calls must wait for this long between two questions of its own.
+    /// Minimum interval between pings from a client with open RPCs.
     pub questions_apart: Duration,
 }
 
 impl Default for KeepAlive {
-    /// The values of grpc-go, which count where etcd doesn't set its own.
+    /// grpc-go's defaults, which apply where etcd sets no value.
     fn default() -> Self {
         Self { interval: Duration::from_secs(2 * 60 * 60), timeout: Duration::from_secs(20), questions_apart: Duration::from_secs(5 * 60) }
     }
 }
 
 impl KeepAlive {
-    /// Reads the flags. As in etcd a zero doesn't turn anything off, but lets the values of grpc-go
-    /// count, and one of interval and timeout counts only with the other.
+    /// Parses the flags. As in etcd, zero selects grpc-go's default rather than disabling anything,
+    /// and interval and timeout apply only if both are nonzero.
     pub(super) fn new(flags: &Flags) -> Self {
         let [interval, timeout, apart] = ["interval", "timeout", "min-time"].map(|name| flags.duration(&format!("grpc-keepalive-{name}")));
         let mut chosen = Self::default();

@@ -1,23 +1,22 @@
-//! What somebody meant who wrote something that is refused, or that nobody knows: `8GB`, `1day`,
-//! `0.0.0.0:2379`, `ETCD_DATADIR`.
+//! "Did you mean" suggestions for invalid values and unknown names: `8GB`, `1day`, `0.0.0.0:2379`,
+//! `ETCD_DATADIR`.
 //!
-//! Advice is the end of a sentence: `write 8589934592`. It never leads in a circle: what it says to
-//! write passes the check that has refused the rest. Where it can't tell what was meant, it says
-//! what the flag takes.
+//! A suggestion is appended to the error message: `write 8589934592`. A suggested value always
+//! passes the check that rejected the original. If the intent is unclear, the suggestion describes
+//! the expected format instead.
 
 use super::flags::{self, FlagKind, GATES, Old};
 use super::urls::{self, has_port};
 use super::value::{self, duration_text};
 use std::net::Ipv6Addr;
 
-/// How similar a known word must be to be suggested. `listen-client-urls` is suggested for
-/// `listen-client-url`, `log` isn't for `h`.
+/// Minimum Jaro-Winkler similarity for a suggestion. `listen-client-urls` is suggested for
+/// `listen-client-url`, but `log` isn't for `h`.
 const ALIKE: f64 = 0.9;
-/// So many letters at the beginning of one known word are enough, too: `quota` can only be
-/// `quota-backend-bytes`.
+/// A unique prefix of this length also matches: `quota` can only be `quota-backend-bytes`.
 const BEGIN_MIN: usize = 4;
 
-/// Returns the known word that an unknown one was meant to be.
+/// Returns the known name closest to an unknown one.
 pub fn nearest<T: AsRef<str>>(unknown: &str, known: impl IntoIterator<Item = T>) -> Option<String> {
     let (mut alike, mut begun) = (Vec::new(), Vec::new());
     for name in known {
@@ -33,7 +32,7 @@ pub fn nearest<T: AsRef<str>>(unknown: &str, known: impl IntoIterator<Item = T>)
     best.or_else(|| begun.pop().filter(|_| begun.is_empty()))
 }
 
-/// Says what to write in the place of a value that a flag refuses.
+/// Suggests a replacement for an invalid flag value.
 pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
     let flag = match flags::find_old(flag) {
         Some(Old::Renamed(now)) => now,
@@ -54,7 +53,7 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
     }
 }
 
-/// Says which of some words was meant, or which there are.
+/// Suggests the closest of the allowed values, or lists them all.
 pub fn word(text: &str, words: &[&str]) -> String {
     let small = nearest(&bare(text).to_lowercase(), words.iter().map(|word| word.to_lowercase()));
     match small.and_then(|small| words.iter().find(|word| word.to_lowercase() == small)) {
@@ -63,7 +62,7 @@ pub fn word(text: &str, words: &[&str]) -> String {
     }
 }
 
-/// Says what to write for a text that is no duration.
+/// Suggests a replacement for an invalid duration.
 pub fn period(text: &str) -> String {
     value("", FlagKind::Duration, text)
 }
@@ -75,7 +74,7 @@ fn either(words: &[&str]) -> String {
     }
 }
 
-/// What a flag takes.
+/// Describes the format that a flag expects.
 fn form(flag: &str, kind: FlagKind) -> &'static str {
     match kind {
         FlagKind::Bool => "write true or false",
@@ -96,7 +95,7 @@ fn form(flag: &str, kind: FlagKind) -> &'static str {
     }
 }
 
-/// What the number of a flag counts.
+/// The unit of a numeric flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
     Bytes,
@@ -110,7 +109,7 @@ enum Unit {
 const MILLI: f64 = 1e6;
 const SECOND: f64 = 1e9;
 const DAY: f64 = 86_400.0 * SECOND;
-/// From here on not every whole number has a place in a float.
+/// 2^53, above which an `f64` can't represent every integer.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
 impl Unit {
@@ -125,7 +124,7 @@ impl Unit {
         }
     }
 
-    /// Returns the whole number that a text with a unit of its own stands for.
+    /// Converts a quantity with a unit suffix to an integer in this unit.
     fn number(self, text: &str) -> Option<i64> {
         let (number, unit) = amount(bare(text))?;
         let (has_unit, rest) = (!unit.is_empty(), unit.trim());
@@ -147,24 +146,23 @@ impl Unit {
     }
 }
 
-/// Shells and units leave quotation marks and blanks around a value.
+/// Strips the quotes and whitespace that shells and unit files leave around a value.
 fn bare(text: &str) -> &str {
     text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'' | '`'))
 }
 
-/// Splits `1.5 GB` into a number and the rest in small letters. Commas and underscores between
-/// digits are dropped.
+/// Splits `1.5 GB` into a number and a lowercase suffix. Commas and underscores between digits are
+/// dropped.
 fn amount(text: &str) -> Option<(f64, String)> {
     let end = text.find(|letter: char| !letter.is_ascii_digit() && !matches!(letter, '.' | ',' | '_' | '-' | '+')).unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
     let number: f64 = digits.replace([',', '_'], "").parse().ok()?;
-    // 1e9 is a number, and 1 exabyte isn't written so.
+    // Read `1e9` as scientific notation, not as exabytes.
     let scientific = text.parse::<f64>().ok().filter(|number| number.is_finite() && rest.starts_with(['e', 'E']));
     Some(scientific.map_or_else(|| (number, rest.trim().to_lowercase()), |number| (number, String::new())))
 }
 
-/// Returns how many bytes a unit has. Whoever writes GB means what a quota counts
-/// in, which is 2^30.
+/// Returns the bytes in a size unit. GB is read as 2^30, the unit that quotas are counted in.
 fn bytes(unit: &str) -> Option<f64> {
     let power = match unit.trim_end_matches("bytes").trim_end_matches("byte").trim_end_matches('b').trim_end_matches('i').trim() {
         "" => 0,
@@ -177,7 +175,7 @@ fn bytes(unit: &str) -> Option<f64> {
     Some(1024_f64.powi(power))
 }
 
-/// Returns how many nanoseconds a unit of time has.
+/// Returns the nanoseconds in a time unit.
 fn nanos(unit: &str) -> Option<f64> {
     Some(match unit.trim() {
         "ns" => 1.0,
@@ -193,7 +191,7 @@ fn nanos(unit: &str) -> Option<f64> {
     })
 }
 
-/// Returns a duration in Go's form: `1 day 2h` is `26h`. A number alone counts seconds.
+/// Converts a duration to Go's syntax: `1 day 2h` is `26h`. A bare number means seconds.
 fn duration(text: &str) -> Option<String> {
     let (mut rest, mut sum) = (bare(text).to_lowercase(), 0.0);
     while !rest.is_empty() {
@@ -220,12 +218,12 @@ fn truth(text: &str) -> Option<bool> {
     }
 }
 
-/// Returns URLs for what was written as `host:port`, with a path or with another scheme.
+/// Repairs URLs written as `host:port`, with a path, or with another scheme.
 fn addresses(flag: &str, text: &str) -> Option<String> {
     let parts = bare(text).split([',', ';', ' ']).filter(|part| !part.is_empty());
     let all = parts.map(|part| address(flag, part)).collect::<Option<Vec<_>>>()?.join(",");
     let read = urls::parse_list(&all).ok().filter(|read| !read.is_empty())?;
-    // A port is bound to an address, so a name would be refused next.
+    // Listen URLs need an IP address, so a suggested host name would be rejected next.
     (!is_bound(flag) || urls::check_bind(&read).is_ok()).then_some(all)
 }
 
@@ -233,7 +231,7 @@ fn is_bound(flag: &str) -> bool {
     flag.starts_with("listen")
 }
 
-/// Returns a URL for what names a host, and perhaps a port.
+/// Builds a URL from a host with an optional port.
 pub fn address(flag: &str, text: &str) -> Option<String> {
     if urls::parse(text).is_ok() {
         return Some(text.into());
@@ -259,7 +257,7 @@ pub fn address(flag: &str, text: &str) -> Option<String> {
     urls::parse(&url).ok().filter(urls::has_host).map(|_| url)
 }
 
-/// Splits off what was meant as a scheme: `http:/`, `tcp://` or nothing.
+/// Splits off a possibly malformed scheme: `http:/`, `tcp://` or none.
 fn split_scheme(text: &str) -> (&'static str, &str) {
     if let Some((scheme, rest)) = text.split_once("://") {
         return (if scheme.eq_ignore_ascii_case("https") { "https" } else { "http" }, rest);
@@ -272,7 +270,7 @@ fn split_scheme(text: &str) -> (&'static str, &str) {
     ["https", "http"].into_iter().find_map(|scheme| Some((scheme, after(scheme)?))).unwrap_or(("http", text))
 }
 
-/// Returns feature gates with their known names, and with a value each.
+/// Corrects the names of feature gates and gives each a value.
 fn gates(text: &str) -> Option<String> {
     let known = || GATES.iter().map(|(name, _)| *name);
     let gate = |pair: &str| {
@@ -337,7 +335,7 @@ mod tests {
             ("feature-gates", "initialcorruptcheck", "InitialCorruptCheck=true"),
         ] {
             assert_eq!(advice(flag, text), format!("write {meant}"), "--{flag}={text}");
-            assert_eq!(given::check(flag, meant), Ok(()), "--{flag}={meant}: advice leads in a circle");
+            assert_eq!(given::check(flag, meant), Ok(()), "--{flag}={meant}: the suggestion is itself invalid");
             assert!(given::check(flag, text).is_err(), "--{flag}={text} needs no advice");
         }
     }
@@ -352,7 +350,7 @@ mod tests {
             ("quota-backend-bytes", "1.3.5", "it takes a number of bytes, such as 8589934592 for 8 GiB"),
             ("corrupt-check-time", "-", "it takes a time with its unit, such as 500ms, 30s, 10m or 24h"),
             ("pre-vote", "maybe", "write true or false"),
-            // A name can't be bound, and would be refused next.
+            // A host name can't be bound and would be rejected next.
             ("listen-client-urls", "myhost:2379", "it takes URLs with an address and a port, such as http://10.0.0.1:2379"),
             ("advertise-client-urls", ":2379", "it takes URLs with an address and a port, such as http://10.0.0.1:2379"),
         ] {

@@ -1,11 +1,12 @@
-//! Turns flags, the `ETCD_*` environment, a file and URLs into one validated [`Config`].
+//! Configuration: turns flags, `ETCD_*` variables or a configuration file into one validated
+//! [`Config`].
 //!
 //! ```text
-//! arguments, environment, file -> parse (all by one table: flags)
-//!   -> given::Flags (checked values) -> Config::new (etcd's rules between flags)
+//! arguments, environment, file -> parse (driven by the table in flags)
+//!   -> Flags (validated values) -> Config::new (etcd's cross-flag rules)
 //! ```
 //!
-//! Nothing below this module knows a flag's text.
+//! Lower layers never see raw flag strings.
 
 mod addresses;
 mod announce;
@@ -56,23 +57,23 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// etcd's maxElectionMs.
 const ELECTION_MAX_MS: u64 = 50_000;
-/// etcd's snapshot count when the flag says 0.
+/// etcd's snapshot count when the flag is 0.
 const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
-/// How many entries etcd keeps behind a snapshot when the flag says 0.
+/// Entries that etcd keeps after a snapshot when the flag is 0.
 const CATCH_UP_DEFAULT: u64 = 5_000;
-/// etcd's lifetime of tokens when the flag says 0.
+/// etcd's token TTL when the flag is 0.
 const TOKEN_TTL_SECS: u64 = 300;
-/// How many keys etcd compacts at a time when the flag says 0, and how long it then rests.
+/// etcd's compaction batch size, and the delay between batches, when the flags are 0.
 const COMPACTION_BATCH: usize = 1000;
 const COMPACTION_PAUSE: Duration = Duration::from_millis(10);
-/// etcd's limit for requests that aren't worth a line when the flag says 0.
+/// etcd's threshold for logging slow requests when the flag is 0.
 const UNARY_REQUEST: Duration = Duration::from_millis(300);
-/// The least that etcd takes for `--raft-read-timeout` and `--raft-write-timeout`.
+/// etcd's minimum for `--raft-read-timeout` and `--raft-write-timeout`.
 const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);
-/// etcd's quota when the flag says 0.
+/// etcd's quota when the flag is 0.
 const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
 
-/// Everything the flags say, validated. Defaults are etcd's.
+/// The validated configuration of a member. Defaults match etcd's.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// `--name`.
@@ -104,14 +105,14 @@ pub struct Config {
     pub host_whitelist: Vec<String>,
     /// TLS for clients and for peers.
     pub security: Security,
-    /// The address from which peers are called, with the feature gate `SetMemberLocalAddr`.
+    /// Source address of outgoing peer connections, with the feature gate `SetMemberLocalAddr`.
     pub peer_local_address: Option<IpAddr>,
     /// `--socket-reuse-port`.
     pub socket_reuse_port: bool,
-    /// `--initial-cluster`: each name with its sorted peer URLs. It is empty if a domain has to be
-    /// asked first, and has only this member if a registry has.
+    /// `--initial-cluster`: each name with its sorted peer URLs. Empty with SRV discovery, and only
+    /// this member with a discovery service.
     pub initial_cluster: Vec<(String, Vec<String>)>,
-    /// Why `--initial-cluster` can't be used. Only a member's first start needs it.
+    /// Why `--initial-cluster` is invalid. This matters only at the first start.
     pub initial_cluster_refusal: Option<Refusal>,
     /// `--initial-cluster-token`, or `--discovery-token`.
     pub initial_cluster_token: String,
@@ -121,14 +122,14 @@ pub struct Config {
     pub join_existing: bool,
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
-    /// Whether `rusd join` has started this member, so that all founders are started by a program.
+    /// Whether `rusd join` started this member, which means that an orchestrator starts all initial
+    /// members.
     pub is_orchestrated: bool,
-    /// `--corrupt-check-time`; zero means that the member chooses the pace.
+    /// `--corrupt-check-time`; zero lets the member choose the pace.
     pub corrupt_check_time: Duration,
     /// `--compact-hash-check-time`; never zero.
     pub compact_hash_check_time: Duration,
-    /// The feature gate `CompactHashCheck`. The checks are always made; with it the
-    /// log tells of each.
+    /// The feature gate `CompactHashCheck`. The checks always run; the gate only logs each one.
     pub compact_hash_check: bool,
     /// Feature gates, by name.
     pub gates: Vec<(&'static str, bool)>,
@@ -142,14 +143,14 @@ pub struct Config {
     pub election_timeout: Duration,
     /// `--pre-vote`.
     pub pre_vote: bool,
-    /// `--initial-election-tick-advance`: whether the first election after a start may come sooner
-    /// than an election timeout.
+    /// `--initial-election-tick-advance`: whether the first election may start before an election
+    /// timeout has passed.
     pub early_election: bool,
-    /// The longer one of `--raft-read-timeout` and `--raft-write-timeout`; 5 s at least.
+    /// The longer of `--raft-read-timeout` and `--raft-write-timeout`; at least 5 s.
     pub peer_timeout: Duration,
     /// `--snapshot-count`.
     pub snapshot_count: u64,
-    /// `--snapshot-catchup-entries` in effect, where 0 has become 5,000.
+    /// Effective `--snapshot-catchup-entries`; a flag of 0 gives 5,000.
     pub snapshot_catchup_entries: u64,
     /// `--max-request-bytes`.
     pub max_request_bytes: usize,
@@ -157,36 +158,34 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// `--max-concurrent-streams`.
     pub max_concurrent_streams: u32,
-    /// The `--grpc-keepalive-*` flags in effect.
+    /// The effective `--grpc-keepalive-*` values.
     pub keep_alive: KeepAlive,
-    /// `--enable-distributed-tracing` and what belongs to it; `None` if nothing is traced.
+    /// Distributed tracing settings; `None` if tracing is disabled.
     pub tracing: Option<Tracing>,
     /// `--max-learners`.
     pub max_learners: usize,
     /// `--strict-reconfig-check`.
     pub strict_reconfig_check: bool,
-    /// `--quota-backend-bytes` in effect, where 0 has become 2 GiB; `None` means no quota.
+    /// Effective `--quota-backend-bytes`; a flag of 0 gives 2 GiB. `None` means no quota.
     pub quota_bytes: Option<u64>,
-    /// `--watch-progress-notify-interval` in effect, where 0 has become 10 minutes; it is
-    /// at least 100 ms.
+    /// Effective `--watch-progress-notify-interval`, at least 100 ms; a flag of 0 gives 10 minutes.
     pub watch_progress_notify_interval: Duration,
-    /// `--compaction-batch-limit` in effect, where 0 has become 1000, and a negative
-    /// number no limit.
+    /// Effective `--compaction-batch-limit`; a flag of 0 gives 1000, a negative one no limit.
     pub compaction_batch_limit: usize,
     /// `--warning-apply-duration`.
     pub warning_apply_duration: Duration,
-    /// `--warning-unary-request-duration` in effect, where 0 has become 300 ms; zero, from a
-    /// negative value, means all requests.
+    /// Effective `--warning-unary-request-duration`; a flag of 0 gives 300 ms. A negative flag
+    /// gives zero, which logs all requests.
     pub warning_unary_request_duration: Duration,
     /// `--bootstrap-defrag-threshold-megabytes`.
     pub defrag_threshold_megabytes: u64,
-    /// `--downgrade-check-time`; zero means that downgrades don't end by themselves.
+    /// `--downgrade-check-time`; zero means that downgrades don't finish automatically.
     pub downgrade_check_time: Duration,
-    /// `--compaction-sleep-interval` in effect, where 0 has become 10 ms.
+    /// Effective `--compaction-sleep-interval`; a flag of 0 gives 10 ms.
     pub compaction_sleep_interval: Duration,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: Retention,
-    /// `--wal-dir`: where each write is promised. The log of an etcd is taken from there.
+    /// `--wal-dir`: directory of the write-ahead log. A migration also reads etcd's WAL from there.
     pub wal_dir: Option<PathBuf>,
     /// `--memory-mlock`.
     pub lock_memory: bool,
@@ -194,28 +193,28 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// `--auth-token`.
     pub auth_token: String,
-    /// `--auth-token-ttl` in effect, where 0 has become 300 s.
+    /// Effective `--auth-token-ttl`; a flag of 0 gives 300 s.
     pub auth_token_ttl: Duration,
     /// `--bcrypt-cost`.
     pub bcrypt_cost: u64,
-    /// Where backups go, and how many.
+    /// Scheduled backups.
     pub backups: Backups,
-    /// `--rusd-take-over`: whether to wait for the end of an etcd that runs on the data dir.
+    /// `--rusd-take-over`: whether to wait for an etcd running on the data directory to exit.
     pub take_over: bool,
     /// `--rusd-take-over-user`: name and password.
     pub take_over_user: Option<Login>,
     /// `--rusd-memory-budget`: how many bytes of values may stay in memory.
     pub memory_budget_bytes: u64,
-    /// The page for people.
+    /// Web UI settings.
     pub ui: Ui,
 }
 
-/// A user with a password, which no log shows.
+/// A user name and password. `Debug` omits the password.
 #[derive(Clone)]
 pub struct Login {
-    /// Who it is.
+    /// User name.
     pub name: String,
-    /// The secret.
+    /// Plaintext password.
     pub password: String,
 }
 
@@ -226,7 +225,7 @@ impl std::fmt::Debug for Login {
 }
 
 impl Config {
-    /// Checks what the flags mean together. The texts of refusals are etcd's where it has one.
+    /// Validates the flags in combination. Error messages match etcd's where it has one.
     pub fn new(flags: &Flags) -> Result<Self, ConfigError> {
         let addresses = Addresses::new(flags)?;
         let discovery = Discovery::new(flags)?;
@@ -326,8 +325,7 @@ impl Config {
         })
     }
 
-    /// The shortest time to live of a lease, by etcd's rule: one and a half election timeouts,
-    /// in whole seconds.
+    /// Minimum lease TTL by etcd's rule: 1.5 election timeouts, rounded up to whole seconds.
     pub fn lease_ttl_min_secs(&self) -> i64 {
         let election = self.election_timeout.as_millis() as i64;
         (3 * election).div_euclid(2).saturating_add(999) / 1000
@@ -349,8 +347,8 @@ fn initial_cluster(flags: &Flags, discovery: &Discovery, name: &str, advertised:
     if name != DEFAULT_NAME && text == default {
         let name = if name.is_empty() { DEFAULT_NAME } else { name };
         let pairs: Vec<String> = advertised.iter().map(|address| format!("{name}={}", address.text)).collect();
-        // The URLs are joined to a text and parsed again, as in etcd, so that a name with a comma
-        // is found out here.
+        // As in etcd, the URLs are joined and parsed again, which rejects a name that contains a
+        // comma.
         return Ok(urls::parse_cluster(&pairs.join(","))?);
     }
     Ok(urls::parse_cluster(text)?)
@@ -409,8 +407,8 @@ fn quota(flag: i64) -> Option<u64> {
     }
 }
 
-/// Returns the interval. 0, which is the default of etcd's library, means 10 minutes. With less
-/// than 100 ms a stream would do nothing else.
+/// Returns the effective interval. 0, the default of etcd's library, means 10 minutes. Below 100 ms
+/// a stream would do nothing else.
 fn progress_interval(flag: Duration) -> Duration {
     if flag.is_zero() { Duration::from_secs(600) } else { flag.max(Duration::from_millis(100)) }
 }
@@ -473,15 +471,15 @@ mod tests {
         assert_eq!(error.to_string(), "error parsing CompactionRetention: time: unknown unit \"d\" in duration \"1d\"");
     }
 
-    /// The table in README.md has all that is refused although etcd takes it. The tests of `rules`
-    /// show that there is no more.
+    /// The table in README.md lists everything that rusd rejects although etcd accepts it. The
+    /// tests in `rules` show that there is nothing else.
     #[test]
     fn what_is_refused_on_purpose_is_in_the_readme() {
         let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
         let table = readme.split("| refused |").nth(1).and_then(|rest| rest.split("\n\n").next()).expect("it has the table");
         let flags: Vec<&str> = table.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
         assert!(!flags.is_empty());
-        // That one is refused once the data directory is seen.
+        // That flag is rejected only once the data directory has been read.
         for flag in flags.into_iter().filter(|flag| *flag != "--force-new-cluster") {
             assert!(config(&[flag]).is_err(), "{flag}");
         }

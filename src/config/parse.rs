@@ -1,5 +1,5 @@
-//! Reads the command line, the environment or a file into [`Flags`], by etcd's precedence: a file
-//! excludes all else, and it is an error to set a flag and its variable together.
+//! Parses the command line, the environment or a file into [`Flags`] with etcd's precedence: a file
+//! overrides everything else, and setting both a flag and its variable is an error.
 
 use super::error::{ParseError, Refusal};
 use super::flags::{self, Flag, Old};
@@ -9,8 +9,8 @@ use super::{PEER_TIMEOUT_MIN, arguments, file, meant};
 use std::path::Path;
 
 impl Flags {
-    /// Reads everything. `arguments` come without the program's name, and `environment` is that
-    /// of the process.
+    /// Parses all sources. `arguments` excludes the binary's name, and `environment` is the
+    /// process's.
     pub fn read(arguments: &[String], environment: &[(String, String)]) -> Result<Self, ParseError> {
         let mut flags = Self::default();
         if let Some(extra) = arguments::read(arguments, &mut flags)? {
@@ -37,8 +37,8 @@ impl Flags {
     }
 }
 
-/// Does what etcd's `SetFlagsFromEnv` does: an empty variable counts as unset, unless its flag is
-/// given, too. That is an error.
+/// Mirrors etcd's `SetFlagsFromEnv`: an empty variable counts as unset, but is still an error if
+/// its flag is also given.
 fn read_environment(flags: &mut Flags, environment: &[(String, String)]) -> Result<(), ParseError> {
     let ours = environment.iter().filter(|(name, _)| name.starts_with("ETCD_"));
     let mut others = Vec::new();
@@ -53,7 +53,7 @@ fn read_environment(flags: &mut Flags, environment: &[(String, String)]) -> Resu
             None => others.push((name, text)),
         }
     }
-    // What is said under today's name counts, whatever an older manifest has left.
+    // Current names take precedence over legacy ones left in a manifest.
     others.into_iter().try_for_each(|(name, text)| set_old_variable(flags, name, text))
 }
 
@@ -79,8 +79,7 @@ fn set_old_variable(flags: &mut Flags, variable: &str, text: &str) -> Result<(),
     flags.set(&bare, text).map_err(|error| invalid(&bare, variable, text, &error))
 }
 
-/// Names the variable that an unknown one was meant to be. All begin alike, so only the
-/// rest is compared.
+/// Suggests the intended variable for an unknown one, ignoring the common `ETCD_` prefix.
 fn known_variable(bare: &str) -> Option<String> {
     let name = meant::nearest(bare, flags::all().map(|flag| flag.name).filter(|name| *name != "version"))?;
     Some(format!("did you mean {}?", flags::environment_name(&name)))
@@ -153,8 +152,7 @@ mod tests {
         assert_eq!(refusal.advice.as_deref(), Some("write 5000"));
     }
 
-    /// Kubernetes gives each container such variables for each service, and one of them may
-    /// be called etcd.
+    /// Kubernetes injects such variables for every service, and a service may be named etcd.
     #[test]
     fn a_mistyped_variable_is_recognized_but_not_those_of_kubernetes() {
         for (variable, advice) in [

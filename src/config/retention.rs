@@ -14,9 +14,9 @@ pub enum Retention {
     Revisions(i64),
 }
 
-/// Reads the flag as etcd does. A bare number means hours or revisions. Where revisions are
-/// counted, a duration means its number of nanoseconds, because etcd keeps both in one number. An
-/// empty text, 0 and negative values turn compaction off.
+/// Parses the flag as etcd does. A bare number means hours or revisions. In revision mode a
+/// duration means its number of nanoseconds, because etcd stores both in one field. An empty
+/// string, 0 and negative values disable compaction.
 pub fn parse(by_revision: bool, text: &str) -> Result<Retention, DurationError> {
     if text.is_empty() {
         return Ok(Retention::Off);

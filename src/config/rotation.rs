@@ -1,29 +1,30 @@
-//! `--log-rotation-config-json`, read as etcd does, with the words of Go's JSON for what is wrong.
+//! Log rotation settings: parses `--log-rotation-config-json` as etcd does, with the error messages
+//! of Go's JSON decoder.
 
 use super::text::quote;
 use serde_json::error::Category;
 use serde_json::{Map, Value};
 
-/// When a log file is replaced by a new one, and what becomes of the old ones.
+/// When a log file is rotated, and how old files are retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// A file is replaced before it has more bytes than this.
+    /// A file is rotated before it exceeds this size.
     pub bytes_max: u64,
-    /// Older files are removed after so many days; 0 keeps them.
+    /// Old files are deleted after this many days; 0 keeps them.
     pub days_max: u32,
-    /// So many older files stay; 0 keeps all.
+    /// Number of old files to keep; 0 keeps all.
     pub files_max: usize,
-    /// The time in the names of older files is the local one, else UTC.
+    /// Whether old files are named by local time rather than UTC.
     pub local_time: bool,
-    /// Older files are compressed.
+    /// Whether old files are compressed.
     pub compress: bool,
 }
 
 const MEGABYTE: u64 = 1 << 20;
-/// etcd's size when the configuration doesn't say one.
+/// etcd's default for `maxsize`.
 const MEGABYTES_MAX: u64 = 100;
 
-/// Why a text is no configuration of the rotation.
+/// Why a rotation configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum RotationError {
@@ -38,8 +39,7 @@ pub enum RotationError {
 }
 
 impl Rotation {
-    /// Reads the flag's text. Keys may be written in any case, and unknown ones are
-    /// ignored, as in Go.
+    /// Parses the flag. As in Go, keys are case-insensitive and unknown ones are ignored.
     pub fn read(text: &str) -> Result<Self, RotationError> {
         let read: Value = serde_json::from_str(text).map_err(|error| RotationError::Syntax(in_gos_words(&error, text)))?;
         let object = match read {
@@ -63,7 +63,7 @@ fn find<'a>(object: &'a Map<String, Value>, key: &str) -> &'a Value {
     object.get(key).or_else(|| object.iter().find(same).map(|(_, value)| value)).unwrap_or(&Value::Null)
 }
 
-/// A negative number counts as none. With it etcd would write no log at all.
+/// A negative number counts as unset. etcd would write no log at all.
 fn number(object: &Map<String, Value>, key: &'static str) -> Result<u64, RotationError> {
     let wrong = |found: String| Err(RotationError::Kind { found, key, kind: "int" });
     match find(object, key) {
@@ -84,7 +84,7 @@ fn switch(object: &Map<String, Value>, key: &'static str) -> Result<bool, Rotati
     }
 }
 
-/// Says of a syntax error what Go's JSON says: which letter is wrong, and where it stands.
+/// Translates a syntax error into Go's message, which names the invalid character and its context.
 fn in_gos_words(error: &serde_json::Error, text: &str) -> String {
     if error.classify() == Category::Eof {
         return "unexpected end of JSON input".into();
@@ -101,7 +101,7 @@ fn in_gos_words(error: &serde_json::Error, text: &str) -> String {
     ];
     let place = place.iter().find(|(ours, _)| said.starts_with(ours)).map_or("looking for beginning of value", |(_, gos)| gos);
     let line = text.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
-    // After the end of a line the column is 0.
+    // The column is 0 right after a newline.
     let letter = error.column().checked_sub(1).and_then(|at| line.as_bytes().get(at)).map_or('\n', |byte| char::from(*byte));
     let letter = match letter {
         '"' => "'\"'".into(),
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(Rotation::read(text), Ok(all));
     }
 
-    /// All of them are what etcd 3.7.1 says.
+    /// All messages were recorded from etcd 3.7.1.
     #[test]
     fn mistakes_are_told_in_gos_words() {
         let refusal = |text: &str| Rotation::read(text).expect_err(text).to_string();

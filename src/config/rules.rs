@@ -1,9 +1,9 @@
-//! Holds our readers against what Go says to the same samples. `tools/gorules` has asked it, and
-//! `tests/rules` keeps the answers.
+//! Differential tests of the parsers against Go. `tools/gorules` records Go's result for each
+//! sample in `tests/rules`.
 
 use serde_json::Value;
 
-/// What Go makes of a sample.
+/// Go's result for one sample.
 #[derive(serde::Deserialize)]
 struct Answer {
     sample: String,
@@ -19,12 +19,12 @@ fn answers(format: &str) -> Vec<Answer> {
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Checks that a reader returns what Go returns, errors included.
+/// Checks that a parser returns what Go returns, including errors.
 pub fn check(format: &str, read: impl Fn(&str) -> Result<Value, String>) {
     check_but(format, &[], read);
 }
 
-/// Does the same, but for samples that we read in another way on purpose.
+/// The same, except for samples that are deliberately parsed differently.
 pub fn check_but(format: &str, others: &[&str], read: impl Fn(&str) -> Result<Value, String>) {
     let mut wrong = Vec::new();
     for answer in answers(format).into_iter().filter(|answer| !others.contains(&answer.sample.as_str())) {
@@ -37,7 +37,7 @@ pub fn check_but(format: &str, others: &[&str], read: impl Fn(&str) -> Result<Va
     assert!(wrong.is_empty(), "{} of {format}:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Some errors end with what only Go's types can tell.
+/// Cuts off the end of errors that depends on Go's types.
 fn begin(error: &str) -> &str {
     ["ParseAddr(", "invalid map key", "unsupported map key"]
         .iter()
@@ -45,7 +45,7 @@ fn begin(error: &str) -> &str {
         .unwrap_or(error)
 }
 
-/// Checks that a reader takes what Go takes, and nothing else.
+/// Checks that a parser accepts exactly the samples that Go accepts.
 pub fn check_taken(format: &str, takes: impl Fn(&str) -> bool) {
     let differs = |answer: &Answer| takes(&answer.sample) != answer.error.is_empty();
     let wrong: Vec<String> = answers(format).into_iter().filter(differs).map(|answer| answer.sample).collect();

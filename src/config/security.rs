@@ -1,4 +1,4 @@
-//! TLS for clients and for peers, by etcd's rules between its flags.
+//! TLS configuration for clients and peers, validated by etcd's cross-flag rules.
 
 use super::addresses::Addresses;
 use super::urls::{Address, is_unix};
@@ -9,22 +9,22 @@ use std::path::{Path, PathBuf};
 /// TLS for clients and for peers.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
-    /// TLS for clients of the cluster, and for programs that collect its metrics.
+    /// TLS for clients and metrics scrapers.
     pub clients: Side,
     /// TLS between members.
     pub peers: Side,
 }
 
-/// TLS of one side.
+/// TLS configuration of the client side or the peer side.
 #[derive(Clone, Debug, Default)]
 pub struct Side {
-    /// What the flags say.
+    /// Settings from the flags.
     pub settings: Settings,
-    /// The pair that is generated at the first start (`--auto-tls`, `--peer-auto-tls`).
+    /// The self-signed certificate generated at the first start (`--auto-tls`, `--peer-auto-tls`).
     pub generated: Option<Generated>,
 }
 
-/// A pair that is to be generated.
+/// A self-signed certificate and key to generate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generated {
     /// The directory in which it is kept.
@@ -36,7 +36,7 @@ pub struct Generated {
 }
 
 impl Side {
-    /// Whether there is a pair, or will be.
+    /// Whether a certificate and key are configured or will be generated.
     pub fn has_pair(&self) -> bool {
         self.settings.pair.is_some() || self.generated.is_some()
     }
@@ -61,8 +61,8 @@ impl Security {
 }
 
 impl Side {
-    /// Plans to generate a pair, if that is wanted and no pair is given. The generated pair then
-    /// replaces all other settings, as in etcd.
+    /// Enables auto TLS if it is requested and no certificate is given. As in etcd, it then
+    /// overrides all other settings.
     fn generate(&mut self, wanted: bool, side: &'static str, pair: impl FnOnce() -> (PathBuf, Vec<String>, u64)) {
         if !wanted {
             return;
@@ -74,7 +74,7 @@ impl Side {
         if self.settings.asks_for_certificates() {
             tracing::warn!(
                 side,
-                "with a generated certificate nobody's own is asked for: the CA file and the request for certificates have no effect"
+                "auto TLS disables client certificate authentication: the CA file and client-cert-auth have no effect"
             );
         }
         let (directory, hosts, valid_years) = pair();
@@ -104,8 +104,8 @@ const CLIENT: Names =
 const PEER: Names =
     Names { prefix: "peer-", checks_addresses: true, allowed_hosts: "peer-cert-allowed-hostname", revoked: "peer-crl-file" };
 
-/// Reads the settings of one side. `needed` says whether a URL asks for TLS. If none does, etcd
-/// doesn't check how the flags fit together.
+/// Reads the settings of one side. `needed` is whether any URL uses TLS; if none does, etcd skips
+/// cross-validation.
 fn settings(flags: &Flags, common: &Settings, names: Names, needed: bool) -> Result<Settings, ConfigError> {
     let named = |rest: &str| format!("{}{rest}", names.prefix);
     let path = |name: &str| Some(flags.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from);
@@ -137,10 +137,10 @@ fn settings(flags: &Flags, common: &Settings, names: Names, needed: bool) -> Res
     })
 }
 
-/// Returns the pair of these files, if there are any.
+/// Returns the certificate and key files, if they are set.
 ///
 /// # Errors
-/// One of them is missing.
+/// Only one of the two is set.
 pub fn pair(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Result<Option<PairFiles>, ConfigError> {
     let shown = |path: Option<PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
     match (certificate, key) {
@@ -150,7 +150,7 @@ pub fn pair(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Result<Option
     }
 }
 
-/// Reads what both sides have in common: versions and cipher suites.
+/// Reads the settings that both sides share: TLS versions and cipher suites.
 fn common(flags: &Flags) -> Result<Settings, ConfigError> {
     let (min, max) = (flags.text("tls-min-version"), flags.text("tls-max-version"));
     for version in [min, max] {
@@ -176,8 +176,8 @@ pub(super) fn needs_tls(address: &Address) -> bool {
     matches!(address.url.scheme(), "https" | "unixs")
 }
 
-/// Fails if a URL asks for TLS and there is no certificate. Warns of a URL that doesn't ask for it
-/// although there are settings for TLS.
+/// Fails if a URL requires TLS and there is no certificate. Warns about plaintext URLs when TLS is
+/// configured.
 fn check_urls(clients: &Side, peers: &Side, addresses: &Addresses) -> Result<(), ConfigError> {
     for address in addresses.listen_client.iter().chain(&addresses.listen_http) {
         if needs_tls(address) && !clients.has_pair() {
@@ -260,7 +260,7 @@ mod tests {
         let suite = "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         assert_eq!(refusal(&["--tls-min-version=TLS1.3", suite]), "cipher suites cannot be configured when only TLS1.3 is enabled");
         assert_eq!(refusal(&["--cipher-suites=x"]), "unexpected TLS cipher suite \"x\"");
-        assert!(config(&["--cert-file=c", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"]).is_ok(), "nobody speaks TLS");
+        assert!(config(&["--cert-file=c", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"]).is_ok(), "no URL uses TLS");
         assert_eq!(
             refusal(&["--listen-peer-urls=https://127.0.0.1:1", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b,c"]),
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=[\"b\" \"c\"])"

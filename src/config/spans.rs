@@ -1,11 +1,11 @@
-//! `--enable-distributed-tracing` and the flags that belong to it.
+//! Distributed tracing configuration: `--enable-distributed-tracing` and related flags.
 
 use super::{ConfigError, Flags};
 
-/// The rate at which every span is sent.
+/// The sampling rate at which every request is traced.
 const MILLION: i64 = 1_000_000;
 
-/// Where spans go, and which.
+/// Collector and sampling settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tracing {
     /// `--distributed-tracing-address`: host and port of the collector.
@@ -14,12 +14,12 @@ pub struct Tracing {
     pub service_name: String,
     /// `--distributed-tracing-instance-id`; may be empty.
     pub instance_id: String,
-    /// The share of requests whose clients don't say whether they are traced, from 0 to 1.
+    /// Fraction, from 0 to 1, of requests to trace when the client made no sampling decision.
     pub sampled: f64,
 }
 
 impl Tracing {
-    /// Reads the flags. `None` if nothing is traced.
+    /// Parses the flags. `None` if tracing is disabled.
     pub(super) fn new(flags: &Flags) -> Result<Option<Self>, ConfigError> {
         if !flags.boolean("enable-distributed-tracing") {
             return Ok(None);

@@ -1,24 +1,24 @@
-//! The flags for the page that people look at, at `/ui` of the client port.
+//! Configuration of the web UI at `/ui` on the client port.
 
 use super::Flags;
 
-/// What the flags say of the page.
+/// The `--rusd-ui*` flags.
 #[derive(Clone, Copy, Debug)]
 pub struct Ui {
     /// `--rusd-ui`.
     pub visitors: Visitors,
-    /// `--rusd-ui-edit`: whether the page offers to put and delete keys.
+    /// `--rusd-ui-edit`: whether the UI offers to put and delete keys.
     pub edit: bool,
 }
 
-/// Who gets the page.
+/// Which clients are served the UI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Visitors {
-    /// Everybody, if there are TLS or users; else only who comes from this machine.
+    /// All clients if TLS or authentication is enabled; otherwise only local ones.
     Auto,
-    /// Everybody who reaches the client port.
+    /// All clients that reach the client port.
     All,
-    /// Nobody.
+    /// The UI is disabled.
     Nobody,
 }
 

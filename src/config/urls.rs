@@ -1,8 +1,5 @@
-//! URLs as etcd takes and prints them, and the map of `--initial-cluster`.
-//!
-//! | file | what |
-//! |---|---|
-//! | `parts.rs` | a URL by the rules of Go |
+//! URL parsing and formatting compatible with etcd, including the name-to-URL map of
+//! `--initial-cluster`. `parts.rs` implements the rules of Go's `net/url`.
 
 mod parts;
 
@@ -11,19 +8,19 @@ pub use parts::Parts;
 use std::collections::BTreeSet;
 use url::Url;
 
-/// A URL and its text.
+/// A parsed URL and its canonical string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The text, as etcd prints it.
+    /// The URL as etcd prints it.
     pub text: String,
-    /// What it is made of.
+    /// Its components.
     pub url: Parts,
 }
 
 /// Names with their sorted peer URLs, in the order in which the names appeared.
 pub type Cluster = Vec<(String, Vec<String>)>;
 
-/// What is wrong with a URL; the texts are etcd's (and Go's).
+/// Why a URL is invalid. The messages are those of etcd and Go.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum UrlError {
@@ -38,14 +35,14 @@ pub enum UrlError {
 }
 
 impl UrlError {
-    /// The text that is no URL; `None` if there is none.
+    /// The invalid input; `None` if it is empty.
     pub fn text(&self) -> Option<&str> {
         let (Self::Unreadable(text, _) | Self::Scheme(text) | Self::NoPort(text) | Self::Path(text)) = self;
         Some(text.as_str()).filter(|text| !text.is_empty())
     }
 }
 
-/// Parses one URL. Blanks around it are dropped.
+/// Parses one URL, ignoring surrounding whitespace.
 pub fn parse(given: &str) -> Result<Address, UrlError> {
     let given = given.trim();
     let (url, text) = Parts::read(given)?;
@@ -57,8 +54,8 @@ pub fn parse(given: &str) -> Result<Address, UrlError> {
     }
 }
 
-/// Whether the text has a port by the rules of Go's `SplitHostPort`: `host:port` or `[v6]:port`,
-/// also with an empty port.
+/// Whether `authority` has a port by the rules of Go's `SplitHostPort`: `host:port` or `[v6]:port`,
+/// where the port may be empty.
 pub(super) fn has_port(authority: &str) -> bool {
     match authority.rsplit_once(':') {
         Some((host, _)) if host.starts_with('[') => host.ends_with(']'),
@@ -67,7 +64,8 @@ pub(super) fn has_port(authority: &str) -> bool {
     }
 }
 
-/// Parses URLs separated by commas. Returns each once, sorted. An empty text is an empty list.
+/// Parses comma-separated URLs into a sorted list without duplicates. An empty string is an empty
+/// list.
 pub fn parse_list(text: &str) -> Result<Vec<Address>, UrlError> {
     if text.is_empty() {
         return Ok(Vec::new());
@@ -78,7 +76,7 @@ pub fn parse_list(text: &str) -> Result<Vec<Address>, UrlError> {
     Ok(all)
 }
 
-/// Returns the texts of the addresses.
+/// Returns the addresses as strings.
 pub fn texts(addresses: &[Address]) -> Vec<String> {
     addresses.iter().map(|address| address.text.clone()).collect()
 }
@@ -93,8 +91,8 @@ pub fn check_bind(addresses: &[Address]) -> Result<(), String> {
 }
 
 impl Address {
-    /// Returns the URL for a port that is to be bound, once [`check_bind`] has passed it. Without a
-    /// port in the text the system chooses one, as with etcd.
+    /// Returns the URL to bind, once it has passed [`check_bind`]. As in etcd, an empty port lets
+    /// the OS choose one.
     pub fn to_bind(&self) -> Url {
         let (scheme, host) = (self.url.scheme(), self.url.authority());
         if !is_unix(scheme) {
@@ -102,35 +100,34 @@ impl Address {
             let port = self.url.port().parse::<u16>().unwrap_or(0);
             return Url::parse(&format!("{scheme}://{host}:{port}")).expect("an IP address or localhost");
         }
-        // Nobody but these readers demands that what names a file looks like a host.
+        // Only the `url` crate requires a socket file's name to look like a host.
         Url::parse(&self.text).unwrap_or_else(|_| Url::parse(&format!("{scheme}:{}", self.url.file())).expect("a name without slashes"))
     }
 
-    /// Returns the port if it is one that can't exist. Go reads such a URL all the same, and only
-    /// fails to listen on it.
+    /// Returns the port if it is out of range. Go parses such a URL and fails only when it listens.
     pub fn impossible_port(&self) -> Option<&str> {
         Some(self.url.port()).filter(|port| !is_unix(self.url.scheme()) && !port.is_empty() && port.parse::<u16>().is_err())
     }
 }
 
-/// Whether the URL names a host. A socket file has none, and etcd demands none.
+/// Whether the URL has a host. A Unix socket needs none.
 pub fn has_host(address: &Address) -> bool {
     is_unix(address.url.scheme()) || !address.url.host().is_empty()
 }
 
-/// Whether URLs of this scheme name socket files.
+/// Whether URLs of this scheme name Unix sockets.
 pub fn is_unix(scheme: &str) -> bool {
     matches!(scheme, "unix" | "unixs")
 }
 
-/// Returns the file of a `unix` URL. It is made of host and path, so `unix://localhost:2379` is a
+/// Returns the socket path of a `unix` URL. It is host plus path, so `unix://localhost:2379` is a
 /// file of that name in the working directory.
 pub fn unix_path(url: &Url) -> std::path::PathBuf {
     let rest = url.as_str().split_once(':').map_or("", |(_, rest)| rest);
     rusd_transport::socket_file(rest.strip_prefix("//").unwrap_or(rest))
 }
 
-/// Returns host and port of a URL; `None` if it leads to a socket file.
+/// Returns the host and port of a URL; `None` for a Unix socket.
 pub fn host_and_port(text: &str) -> Option<(String, u16)> {
     let url = parse(text).ok().filter(|address| !is_unix(address.url.scheme()))?.url;
     Some((url.host().to_owned(), url.port_to_dial()?))
@@ -159,7 +156,7 @@ pub fn cluster_text(cluster: &[(String, Vec<String>)]) -> String {
     pairs.join(",")
 }
 
-/// Whether two members, or one twice, claim the same URL.
+/// Whether any URL appears twice, in one member or in two.
 pub fn has_duplicate_url(cluster: &[(String, Vec<String>)]) -> bool {
     let mut seen = BTreeSet::new();
     cluster.iter().flat_map(|(_, urls)| urls).any(|url| !seen.insert(url))

@@ -1,15 +1,14 @@
-//! Reads YAML as sigs.k8s.io/yaml does, through which etcd reads its configuration file: by the
-//! rules of YAML 1.1, and only the first document.
+//! YAML parser compatible with sigs.k8s.io/yaml, which etcd uses for its configuration file: YAML
+//! 1.1 rules, and only the first document.
 //!
 //! | in the file | value |
 //! |---|---|
 //! | `yes`, `on`, `y` | true |
 //! | `010`, `0x10`, `1_000`, `1e9` | 8, 16, 1000, 1000000000 |
-//! | `2001-01-01`, `1:30` | texts |
-//! | a key that is there twice | the last one counts, also of those that `<<` brings |
+//! | `2001-01-01`, `1:30` | strings |
+//! | a duplicate key | the last one wins, including keys merged by `<<` |
 //!
-//! The words of the syntax come from a port of libyaml, as they do in Go. The errors
-//! are the same, too.
+//! As in Go, a port of libyaml parses the syntax, so the errors match too.
 
 use super::value;
 use base64::Engine;
@@ -17,11 +16,11 @@ use libyaml_safer::{Encoding, Error, ErrorKind, EventData, Parser};
 use serde_json::{Map, Number, Value};
 use std::collections::HashMap;
 
-/// How deep lists and maps may lie in each other.
+/// Maximum nesting depth of lists and maps.
 const DEPTH_MAX: usize = 500;
-/// How many values a document may have, each use of an alias counted anew.
+/// Maximum number of values in a document, with aliases expanded.
 const VALUES_MAX: usize = 400_000;
-/// How the tags of YAML's own types begin.
+/// Prefix of the tags of YAML's built-in types.
 const OWN_TAG: &str = "tag:yaml.org,2002:";
 
 /// Reads the first document. An empty one is null.
@@ -29,10 +28,10 @@ pub fn read(bytes: &[u8]) -> Result<Value, String> {
     let text = decode(bytes).ok_or("yaml: invalid UTF-8 or UTF-16")?;
     let mut parser = Parser::new();
     parser.set_input(text.strip_prefix('\u{feff}').unwrap_or(&text).as_bytes());
-    // Otherwise it takes the first byte of some letters for the begin of a byte order mark.
+    // Otherwise the parser mistakes the first byte of some characters for a byte order mark.
     parser.set_encoding(Encoding::Utf8);
     let mut reader = Reader { parser, anchors: HashMap::new(), values: 0, wrong: None };
-    // The stream begins, and maybe a document.
+    // Skip the stream start and, if present, the document start.
     reader.next()?;
     if reader.next()? == EventData::StreamEnd {
         return Ok(Value::Null);
@@ -43,7 +42,7 @@ pub fn read(bytes: &[u8]) -> Result<Value, String> {
     reader.wrong.map_or(Ok(value), Err)
 }
 
-/// Returns the text of a file, which may be UTF-16 if it begins with a mark that says so.
+/// Decodes a file as UTF-8, or as UTF-16 if it starts with that byte order mark.
 fn decode(bytes: &[u8]) -> Option<String> {
     let units = |read: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].chunks(2).map(|unit| read([unit[0], *unit.get(1).unwrap_or(&0)])).collect();
@@ -58,12 +57,10 @@ fn decode(bytes: &[u8]) -> Option<String> {
 
 struct Reader<'a> {
     parser: Parser<&'a [u8]>,
-    /// The values that have names, with how many values they are. One that isn't
-    /// complete yet is `None`.
+    /// Anchored values, each with its expanded size. `None` while the value is still being parsed.
     anchors: HashMap<String, Option<(Value, usize)>>,
     values: usize,
-    /// The first mistake that isn't one of syntax. Go finds it only once it has read the
-    /// whole document.
+    /// The first non-syntax error. Go reports those only after parsing the whole document.
     wrong: Option<String>,
 }
 
@@ -158,7 +155,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Takes over what one map has, or several. Of several the first one counts.
+    /// Applies a `<<` merge of one map or several. Of several, the first wins.
     fn merge(&mut self, map: &mut Map<String, Value>, value: Value, is_alias: bool) {
         let all = match value {
             Value::Object(one) => vec![Value::Object(one)],
@@ -174,7 +171,7 @@ impl Reader<'_> {
     }
 }
 
-/// Says what is wrong as Go does. Lines are counted from 1, but the first one isn't named.
+/// Formats an error as Go does. Lines are numbered from 1, but line 1 is omitted.
 fn in_gos_words(error: &Error) -> String {
     let line = |mark: Option<libyaml_safer::Mark>| mark.map_or(0, |mark| mark.line);
     let line = match (line(error.problem_mark()), line(error.context_mark())) {
@@ -186,7 +183,7 @@ fn in_gos_words(error: &Error) -> String {
     format!("yaml: {place}{}", error.problem())
 }
 
-/// Returns what a word stands for. `is_plain` says that it has neither quotes nor a tag.
+/// Resolves a scalar to its value. `is_plain` means that it has neither quotes nor a tag.
 fn resolve(tag: Option<&str>, text: &str, is_plain: bool) -> Result<Value, String> {
     let tag = match tag.map(|tag| tag.strip_prefix(OWN_TAG)) {
         None if is_plain => return plain(text).1.ok_or_else(|| format!("json: unsupported value: {}", infinite(text))),
@@ -209,7 +206,7 @@ fn is_date(text: &str) -> bool {
     text.split('-').next().is_some_and(|year| year.len() == 4 && year.bytes().all(|digit| digit.is_ascii_digit())) && text.len() > 5
 }
 
-/// How Go writes a number that JSON doesn't have.
+/// Go's spelling of a non-finite number, which JSON can't represent.
 fn infinite(text: &str) -> &'static str {
     match text.as_bytes() {
         [b'-', ..] => "-Inf",
@@ -218,7 +215,7 @@ fn infinite(text: &str) -> &'static str {
     }
 }
 
-/// Returns the type of a word without quotes, and its value, if JSON has it.
+/// Returns the type of a plain scalar, and its value if JSON can represent it.
 fn plain(text: &str) -> (&'static str, Option<Value>) {
     match text {
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => return ("bool", Some(true.into())),
@@ -241,7 +238,7 @@ fn plain(text: &str) -> (&'static str, Option<Value>) {
     number.map_or_else(|| ("str", Some(text.into())), |(kind, number)| (kind, Some(number.into())))
 }
 
-/// Reads a number with a point or an exponent. A whole one is written without them in JSON.
+/// Parses a number with a decimal point or an exponent. A whole number becomes a JSON integer.
 fn float(text: &str) -> Option<Number> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
     let number = text.parse::<f64>().ok().filter(|number| is_number && number.is_finite())?;
@@ -257,9 +254,8 @@ mod tests {
 
     #[test]
     fn documents_are_read_as_etcd_does() {
-        // Go's port of libyaml is older, and knows neither this version nor an escaped slash.
-        // The third one has a byte order mark inside, which Go takes for a part of a name
-        // that nobody knows.
+        // Go's port of libyaml is older and supports neither this version nor an escaped slash. The
+        // third sample has an interior byte order mark, which Go treats as part of an unknown key.
         let others = ["%YAML 1.2\n---\na: 1\n", r#"a: "\x41\u00fc\U0001F600\n\t\0\e\_\N\L\P\\\/""#, "a: 1\n\u{feff}b: 2\n"];
         rules::check_but("yaml", &others, |text| read(text.as_bytes()));
     }

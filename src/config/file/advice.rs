@@ -1,4 +1,4 @@
-//! What was meant by a key of the file that nobody knows, or by a value of another type.
+//! Suggestions for unknown keys and wrongly typed values in a configuration file.
 
 use super::super::flags::{self, Flag, FlagKind};
 use super::super::{meant, value};
@@ -6,8 +6,7 @@ use super::types::is_list;
 use super::{NOT_IN_FILES, block_of};
 use serde_json::Value;
 
-/// Names the key that an unknown one was meant to be. In a block, keys lack what their
-/// flags begin with.
+/// Suggests the intended key for an unknown one. Keys in a block omit their flag's prefix.
 pub fn known_key(name: &str, in_block: bool) -> Option<String> {
     const BLOCKS: [&str; 4] = ["client-transport-security", "peer-transport-security", "socket-options", "discovery-config"];
     let begin = name.split_once('-').filter(|_| in_block).map_or("", |(begin, _)| begin);
@@ -19,7 +18,7 @@ pub fn known_key(name: &str, in_block: bool) -> Option<String> {
     Some(format!("did you mean {}?", known.strip_prefix(begin).unwrap_or(&known).trim_start_matches('-')))
 }
 
-/// Says how a file has a value of another type.
+/// Suggests how to write a value that has the wrong type.
 pub fn in_a_file(flag: &Flag, value: &Value) -> Option<String> {
     let advice = |text: &str| {
         let advice = meant::value(flag.name, flag.kind, text);

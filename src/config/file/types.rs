@@ -1,10 +1,10 @@
-//! The types that the fields of etcd's configuration have in Go. Its errors name them.
+//! The Go types of etcd's configuration fields, which its error messages name.
 
 use super::super::flags::{Flag, FlagKind};
 use serde_json::Value;
 
-/// Returns the value as a flag's text; `None` if it is empty. The error is Go's word for the type
-/// that was found instead.
+/// Converts a value to a flag string; `None` if it is empty. The error is Go's name for the
+/// unexpected type.
 pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
     let wrong = || found(value).to_owned();
     let text = match (flag.kind, value) {
@@ -25,14 +25,14 @@ pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
         (_, Value::String(text)) if !is_list(flag) => text.clone(),
         _ => return Err(wrong()),
     };
-    // Lists and those that are read by a step of their own count only with something in them.
+    // An empty string is unset for lists and for fields that etcd parses in a separate step.
     let is_text = matches!(flag.kind, FlagKind::Text | FlagKind::Word(_) | FlagKind::File | FlagKind::Dir)
         && flag.name != "host-whitelist"
         && !is_list(flag);
     Ok(Some(text).filter(|text| is_text || !text.is_empty()))
 }
 
-/// Go writes a plus before a large exponent.
+/// Go writes a plus sign before a positive exponent.
 fn in_gos_words(number: &serde_json::Number) -> String {
     let text = number.to_string();
     match text.split_once('e') {
@@ -49,14 +49,14 @@ fn fits(kind: FlagKind, number: i128) -> bool {
     }
 }
 
-/// Whether a file has a list where the flag has a text with commas.
+/// Whether the file uses a list where the flag takes a comma-separated string.
 pub fn is_list(flag: &Flag) -> bool {
     matches!(flag.name, "log-outputs" | "cipher-suites" | "discovery-endpoints")
         || flag.name.ends_with("-allowed-cn")
         || flag.name.ends_with("-allowed-hostname")
 }
 
-/// Returns Go's word for the type of a value.
+/// Returns Go's name for a value's JSON type.
 pub fn found(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -68,14 +68,14 @@ pub fn found(value: &Value) -> &'static str {
     }
 }
 
-/// Returns what Go calls the field of a key at the top.
+/// Returns the Go field path of a top-level key.
 pub fn go_field(flag: &Flag) -> String {
     let texts_of_others = matches!(flag.kind, FlagKind::Urls | FlagKind::Origins | FlagKind::Gates) || flag.name == "host-whitelist";
     let texts_of_others = texts_of_others && flag.name != "listen-metrics-urls";
     format!("configYAML.{}.{}", if texts_of_others { "configJSON" } else { "Config" }, flag.name)
 }
 
-/// Returns the type of that field.
+/// Returns the Go type of that field.
 pub fn go_type(flag: &Flag) -> &'static str {
     match flag.kind {
         _ if is_list(flag) => "[]string",

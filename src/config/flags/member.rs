@@ -1,10 +1,10 @@
-//! A member and its cluster: names, URLs, times, limits.
+//! Member and clustering flags: names, URLs, timeouts and limits.
 
 use super::Class::{Built, NoMeaning};
 use super::FlagKind::{Bool, Dir, Duration, File, Gates, Int, OneOf, SomeOf, Text, Uint, Uint32, Urls, Word};
 use super::{Flag, flag};
 
-/// Flags that say where a member keeps its data and listens, and its times and limits.
+/// Flags for a member's directories, listeners, timeouts and limits.
 pub const MEMBER: &[Flag] = &[
     flag("name", Text, "default", Built, "Name of this member in logs and member lists. It should be unique in the cluster."),
     flag(
@@ -175,7 +175,7 @@ pub const MEMBER: &[Flag] = &[
     flag("feature-gates", Gates, "", Built, "Enable or disable features, as in LeaseCheckpoint=true,CompactHashCheck=false."),
 ];
 
-/// Flags that say which cluster a member belongs to.
+/// Flags for bootstrap, discovery and cluster-wide behavior.
 pub const CLUSTERING: &[Flag] = &[
     flag(
         "initial-advertise-peer-urls",

@@ -1,22 +1,21 @@
-//! Flags of other versions of etcd, which manifests still carry, and feature gates.
+//! Feature gates, and the legacy flags of older etcd versions that manifests still carry.
 
 use super::FlagKind::{self, Bool, OneOf, Text, Uint};
 
-/// A flag of an older etcd, and what it is called now.
+/// What became of a flag of an older etcd.
 #[derive(Clone, Copy, Debug)]
 pub enum Old {
-    /// The flag has this name now.
+    /// Renamed to this flag.
     Renamed(&'static str),
-    /// The flag became this feature gate.
+    /// Replaced by this feature gate.
     Gate(&'static str),
-    /// The flag is gone. Its value was of this kind.
+    /// Removed. Its value had this type.
     Gone(FlagKind),
 }
 
-/// Feature gates with their defaults. Some have nothing to turn off, as what they stand for costs
-/// nothing here: `CompactHashCheck`, `FastLeaseKeepAlive`, `LeaseCheckpoint`,
-/// `LeaseCheckpointPersist`, `NonBlockingDefrag`, `PriorityRequest` and
-/// `TxnModeWriteWithSharedBuffer` are always on.
+/// Feature gates with their defaults. Some features are always on because they cost nothing in
+/// rusd: `CompactHashCheck`, `FastLeaseKeepAlive`, `LeaseCheckpoint`, `LeaseCheckpointPersist`,
+/// `NonBlockingDefrag`, `PriorityRequest` and `TxnModeWriteWithSharedBuffer`.
 pub const GATES: &[(&str, bool)] = &[
     ("AllAlpha", false),
     ("AllBeta", false),
@@ -32,7 +31,7 @@ pub const GATES: &[(&str, bool)] = &[
     ("TxnModeWriteWithSharedBuffer", true),
 ];
 
-/// Flags whose use etcd 3.7 warns of, in its words.
+/// Deprecated flags, with etcd 3.7's warnings.
 pub(super) const DEPRECATED: &[(&str, &str)] = &[
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     (

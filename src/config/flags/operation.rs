@@ -1,4 +1,4 @@
-//! Operating a member: logs, metrics, checks.
+//! Operational flags: metrics, logging, tracing, corruption checks, backups and the web UI.
 
 use super::Class::Built;
 use super::FlagKind::{Bool, Dir, Duration, File, Int, OneOf, Text, Uint, Urls, Word};
@@ -29,7 +29,7 @@ pub const MONITORING: &[Flag] = &[
     ),
 ];
 
-/// Flags for log lines.
+/// Flags for logging.
 pub const LOGGING: &[Flag] = &[
     flag("logger", Word(&["zap"]), "zap", Built, "Logging library whose format to follow; zap is the only one that etcd supports."),
     flag(

@@ -1,4 +1,4 @@
-//! TLS, tokens and passwords.
+//! TLS and authentication flags.
 
 use super::Class::Built;
 use super::FlagKind::{Bool, File, Origins, Text, Uint, Word};
@@ -6,7 +6,7 @@ use super::{Flag, flag};
 
 const TLS_VERSIONS: &[&str] = &["TLS1.2", "TLS1.3"];
 
-/// TLS and origins.
+/// Flags for TLS and CORS.
 pub const SECURITY: &[Flag] = &[
     flag("cert-file", File, "", Built, "TLS certificate to present to clients."),
     flag("key-file", File, "", Built, "Private key for --cert-file."),
@@ -83,7 +83,7 @@ pub const SECURITY: &[Flag] = &[
     flag("tls-max-version", Word(TLS_VERSIONS), "", Built, "Newest TLS version to negotiate."),
 ];
 
-/// Tokens and passwords.
+/// Flags for authentication tokens and password hashing.
 pub const AUTH: &[Flag] = &[
     flag(
         "auth-token",

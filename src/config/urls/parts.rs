@@ -1,12 +1,12 @@
-//! Takes a URL apart, and writes it again, by the rules of Go's `net/url`. They let pass what
-//! stricter readers refuse: `etcd.1` and `etcd_1` are hosts. Member ids are hashes of URL texts, so
-//! each letter of the text counts.
+//! URL parser and formatter that follows Go's `net/url`. It accepts what stricter parsers reject:
+//! `etcd.1` and `etcd_1` are valid hosts. Member IDs are hashes of URL strings, so every character
+//! matters.
 
 use super::super::text::quote;
 use super::UrlError;
 use std::net::IpAddr;
 
-/// A URL in parts, without escapes.
+/// The unescaped components of a URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parts {
     scheme: String,
@@ -14,7 +14,7 @@ pub struct Parts {
     path: String,
 }
 
-/// The parts of a URL that have rules of their own for what must be escaped.
+/// URL components, each with its own escaping rules.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Host,
@@ -25,7 +25,7 @@ enum Part {
 }
 
 impl Part {
-    /// Whether this part has the byte as it is.
+    /// Whether the byte may appear unescaped in this component.
     fn keeps(self, byte: u8) -> bool {
         let others: &[u8] = match self {
             Self::Host | Self::Zone => b"!$&'()*+,;=:[]<>\"",
@@ -36,19 +36,19 @@ impl Part {
         byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || others.contains(&byte)
     }
 
-    /// Escapes what this part may not have.
+    /// Percent-encodes the bytes that this component doesn't allow.
     fn escape(self, bytes: &[u8]) -> String {
         let each = |byte: &u8| if self.keeps(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
         bytes.iter().map(each).collect()
     }
 
-    /// Returns a text as it was written if that is possible, else with escapes of our own.
+    /// Returns the original spelling if it is a valid encoding, otherwise encodes the bytes again.
     fn escape_again(self, written: &str, bytes: &[u8]) -> String {
         let possible = written.bytes().all(|byte| self.keeps(byte) || b"!$&'()*+,;=:@[]%".contains(&byte));
         if possible { written.into() } else { self.escape(bytes) }
     }
 
-    /// Replaces escapes by what they stand for.
+    /// Decodes percent escapes.
     fn unescape(self, text: &str) -> Result<Vec<u8>, String> {
         let is_host = matches!(self, Self::Host | Self::Zone);
         let (bytes, mut found, mut at) = (text.as_bytes(), Vec::with_capacity(text.len()), 0);
@@ -64,8 +64,7 @@ impl Part {
             let escape = &bytes[at..bytes.len().min(at + 3)];
             let meant = std::str::from_utf8(escape).ok().filter(|escape| escape.len() == 3 && !escape.contains('+'));
             let meant = meant.and_then(|escape| u8::from_str_radix(&escape[1..], 16).ok()).filter(|meant| match self {
-                // A host has no escapes but for letters that aren't ASCII, and for the
-                // sign before a zone.
+                // A host may escape only non-ASCII bytes and the `%` before an IPv6 zone.
                 Self::Host => !meant.is_ascii() || escape == b"%25",
                 Self::Zone => escape == b"%25" || *meant == b' ' || Self::Host.keeps(*meant),
                 _ => true,
@@ -78,7 +77,7 @@ impl Part {
 }
 
 impl Parts {
-    /// Takes a URL apart. Returns it with the text that Go would print.
+    /// Parses a URL. Also returns the string that Go would print.
     pub fn read(url: &str) -> Result<(Self, String), UrlError> {
         let (address, fragment) = url.split_once('#').unwrap_or((url, ""));
         let (parts, mut text) = read(address).map_err(|why| UrlError::Unreadable(address.into(), why))?;
@@ -89,27 +88,27 @@ impl Parts {
         Ok((parts, text))
     }
 
-    /// The scheme in small letters; empty if there is none.
+    /// The scheme in lowercase; empty if there is none.
     pub fn scheme(&self) -> &str {
         &self.scheme
     }
 
-    /// Host and port as they were written, without a user.
+    /// Host and port as written, without userinfo.
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// What follows the port.
+    /// The path.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// Host and path as one word without a slash: the file that a URL of this kind names.
+    /// Host and path, escaped to contain no slash: the socket file that the URL names.
     pub fn file(&self) -> String {
         Part::User.escape(format!("{}{}", self.authority, self.path).as_bytes())
     }
 
-    /// The host, without the brackets of an address of IPv6.
+    /// The host, without the brackets of an IPv6 address.
     pub fn host(&self) -> &str {
         let host = self.host_and_port().0;
         host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
@@ -124,8 +123,7 @@ impl Parts {
         self.authority.rsplit_once(':').filter(|(_, port)| is_port(port)).unwrap_or((&self.authority, ""))
     }
 
-    /// The port to connect to; `None` if there can't be such a port. A URL without one means
-    /// that of its scheme.
+    /// The port to connect to, defaulting to the scheme's; `None` if it is out of range.
     pub fn port_to_dial(&self) -> Option<u16> {
         match (self.port(), self.scheme()) {
             ("", "https") => Some(443),
@@ -139,7 +137,7 @@ fn is_port(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Takes apart what stands before the fragment.
+/// Parses the part before the fragment.
 fn read(url: &str) -> Result<(Parts, String), String> {
     if url.bytes().any(|byte| byte.is_ascii_control()) {
         return Err("net/url: invalid control character in URL".into());
@@ -196,7 +194,7 @@ fn scheme(url: &str) -> Result<(&str, &str), String> {
     Ok(("", url))
 }
 
-/// Returns name and password as they are written, with the sign that ends them.
+/// Returns the userinfo as Go prints it, including the trailing `@`.
 fn read_user(text: &str) -> Result<String, String> {
     if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte)) {
         return Err("net/url: invalid userinfo".into());
@@ -205,7 +203,7 @@ fn read_user(text: &str) -> Result<String, String> {
     Ok(format!("{}@", each.collect::<Result<Vec<_>, String>>()?.join(":")))
 }
 
-/// Returns host and port without escapes.
+/// Returns host and port, unescaped.
 fn read_host(scheme: &str, text: &str) -> Result<Vec<u8>, String> {
     let check_port = |port: &str| match port.strip_prefix(':') {
         Some(digits) if is_port(digits) => Ok(()),
@@ -224,13 +222,13 @@ fn read_host(scheme: &str, text: &str) -> Result<Vec<u8>, String> {
         }
         Some(_) => return Err("invalid IP-literal".into()),
     }
-    // Elsewhere than on the web some servers have lists of hosts in one URL, which Go lets pass.
+    // For non-HTTP schemes Go accepts a list of hosts in one URL, as some servers use.
     let colon = if scheme.starts_with("http") { text.find(':') } else { text.rfind(':') };
     check_port(&text[colon.unwrap_or(text.len())..])?;
     Part::Host.unescape(text)
 }
 
-/// Only addresses of IPv6 have brackets. They may name a zone.
+/// Only IPv6 addresses have brackets. They may include a zone.
 fn check_address(text: &str) -> Result<(), String> {
     let (address, zone) = text.split_once('%').map_or((text, None), |(address, zone)| (address, Some(zone)));
     match address.parse() {
