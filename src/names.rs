@@ -42,7 +42,7 @@ impl Commit {
     /// The commit date, with a note if there were uncommitted changes.
     pub fn dated(&self) -> String {
         let date = if self.date.is_empty() { "Not provided" } else { self.date };
-        format!("{date}{}", if self.is_changed { ", with changes that weren't committed" } else { "" })
+        format!("{date}{}", if self.is_changed { ", with uncommitted changes" } else { "" })
     }
 }
 

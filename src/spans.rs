@@ -78,7 +78,7 @@ impl Spans {
     /// Flushes the remaining spans and stops exporting. Blocks the thread for at most 2 s.
     pub fn close(&self) {
         if let Err(error) = self.provider.shutdown_with_timeout(PARTING) {
-            tracing::warn!(%error, "the last spans may be lost");
+            tracing::warn!(%error, "failed to flush spans at shutdown; the last ones may be lost");
         }
     }
 }
@@ -128,9 +128,9 @@ impl SpanExporter for Collector {
         let was_failing = self.failing.swap(sent.is_err(), Ordering::Relaxed);
         match &sent {
             Err(error) if !was_failing => {
-                tracing::warn!(address = self.address, spans, %error, "spans can't be sent; they are lost until they can");
+                tracing::warn!(address = self.address, spans, %error, "span export failed; dropping spans until the collector is reachable");
             }
-            Ok(()) if was_failing => tracing::info!(address = self.address, "spans are sent again"),
+            Ok(()) if was_failing => tracing::info!(address = self.address, "span export recovered"),
             _ => {}
         }
         sent

@@ -1,4 +1,4 @@
-//! Ring buffer of recent slow requests, for live inspection. The log has all of them.
+//! Bounded queue of recent slow requests, for live inspection. The log has all of them.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;

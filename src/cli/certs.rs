@@ -4,7 +4,7 @@
 //! | the directory has | result |
 //! |---|---|
 //! | no certificate, perhaps `ca.key` | missing files are created: a run was interrupted |
-//! | other certificates, but no `ca.crt` | error: a new CA's name would differ from their issuer's |
+//! | other certificates, but no `ca.crt` | error: a new CA would not be their issuer |
 //! | a certificate and its key | both are kept; `--renew` reissues the certificate |
 //! | a certificate without its key | error: the key may just be elsewhere |
 //!

@@ -227,6 +227,6 @@ mod tests {
     #[test]
     fn a_terminal_gets_no_orders() {
         let check = Check::wrong("others", "\"\u{1b}[2J\" at http://a:1", "stop it\n");
-        assert_eq!(lines(&[check]), "error  others       \"\\u{1b}[2J\" at http://a:1\n                     -> stop it\\n\n\nErrors: 1.\n");
+        assert_eq!(lines(&[check]), "error  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop it\\n\n\nErrors: 1.\n");
     }
 }
