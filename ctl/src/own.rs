@@ -4,6 +4,7 @@
 use crate::exit::Outcome;
 use crate::line::{BLANK, Command, FlagKind, Path, Word};
 use crate::print::tell;
+use crate::settings::RUSD;
 use crate::tree::GLOBAL;
 use crate::{Call, perform};
 use futures::future::LocalBoxFuture;
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 pub const MISUSED: u8 = 2;
 
 /// The program around these commands.
-pub static PROGRAM: Command = Command { usage: "rusd", shared: GLOBAL, ..BLANK };
+pub static PROGRAM: Command = Command { usage: RUSD, shared: GLOBAL, ..BLANK };
 
 /// What a program is told of its environment.
 pub type Environment = Vec<(OsString, OsString)>;

@@ -3,13 +3,15 @@
 
 use crate::exit::{self, BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
 use crate::line::text;
-use crate::own;
 use crate::print::{Format, Printer, tell};
 use crate::{Call, go, log};
 use rusd_transport::dns;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::io::{IsTerminal, Read, Write};
 use std::time::Duration;
+
+/// Name of the root command above rusd's own commands, as opposed to etcdctl's.
+pub const RUSD: &str = "rusd";
 
 const PREFIX: &str = "ETCDCTL_";
 /// Variables of one command, which are no flags.
@@ -77,7 +79,7 @@ impl Call {
         let user = self.user()?;
         let Some(format) = Format::named(&self.flags.text("write-out")) else {
             // etcdctl says no more, and scripts may compare its words.
-            let is_own = self.path.0[0].name() == own::PROGRAM.name();
+            let is_own = self.path.0[0].name() == RUSD;
             return refuse(BAD_VALUE, format!("unsupported output format{}", if is_own { ": say -w simple or -w json" } else { "" }));
         };
         let flags = &self.flags;

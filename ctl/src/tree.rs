@@ -30,7 +30,7 @@ pub static PROGRAM: Command = Command {
             details: TXN,
             group: KEYS,
             flags: &[Flag::bool("interactive", "Say what is expected next").short('i')],
-            run: Some(|call| Box::pin(txn::txn(call))),
+            run: Some(|call| Box::pin(txn::txn(call, &OPERATIONS))),
             ..BLANK
         },
         Command {
@@ -218,7 +218,7 @@ pub static PROGRAM: Command = Command {
 };
 
 /// The operations of a txn, as commands of their own.
-pub static OPERATIONS: Command = Command { below: &[PUT, GET, DEL], ..BLANK };
+static OPERATIONS: Command = Command { below: &[PUT, GET, DEL], ..BLANK };
 
 const ALL_MEMBERS: Flag = Flag::bool("cluster", "Look at all members, and not only at the endpoints");
 const CONSISTENCY: Flag = Flag::new("consistency", FlagKind::Text, "l", "Linearizable (l), or serializable (s), which may be old");

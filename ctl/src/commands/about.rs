@@ -5,7 +5,6 @@ use crate::exit::{Exit, Outcome};
 use crate::go::quote;
 use crate::line::{find, help as help_text, options as options_text, script, text, usage};
 use crate::print::{stdout, tell_part};
-use crate::tree::PROGRAM;
 
 /// The etcdctl that this one stands in for.
 const VERSION: &str = "3.7.4";
@@ -24,8 +23,8 @@ pub async fn help(call: Call) -> Outcome {
     Ok(())
 }
 
-pub async fn options(_: Call) -> Outcome {
-    stdout(format!("The following options can be passed to any command:\n\n{}", options_text(&PROGRAM)).as_bytes());
+pub async fn options(call: Call) -> Outcome {
+    stdout(format!("The following options can be passed to any command:\n\n{}", options_text(call.path.0[0])).as_bytes());
     Ok(())
 }
 

@@ -5,15 +5,15 @@ use super::split;
 use crate::Call;
 use crate::exit::{BAD_WORDS, Exit, INVALID_INPUT, Outcome, refuse};
 use crate::go::{parse_int, quote, scan_quoted};
-use crate::line::{find, text, usage};
+use crate::line::{Command, find, text, usage};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::request_op::Request;
 use crate::pb::{Compare, RequestOp, TxnRequest};
 use crate::print::{Keys, stdout, tell};
-use crate::tree::OPERATIONS;
 use std::io::BufRead;
 
-pub async fn txn(mut call: Call) -> Outcome {
+/// `grammar` is the command tree that operations are parsed with: `get`, `put` and `del`.
+pub async fn txn(mut call: Call, grammar: &'static Command) -> Outcome {
     call.expect_words(0, "txn command does not accept argument")?;
     let (client, printer, _) = call.connect().await?;
     let is_interactive = call.flags.bool("interactive");
@@ -25,9 +25,9 @@ pub async fn txn(mut call: Call) -> Outcome {
     prompt("compares:\n");
     let compare = lines()?.iter().map(|line| comparison(line)).collect::<Outcome<_>>()?;
     prompt("success requests (get, put, del):\n");
-    let success = operations()?;
+    let success = operations(grammar)?;
     prompt("failure requests (get, put, del):\n");
-    let failure = operations()?;
+    let failure = operations(grammar)?;
     client.txn(TxnRequest { compare, success, failure }, None).await?.print(printer)
 }
 
@@ -53,24 +53,24 @@ fn line() -> Outcome<Vec<u8>> {
 }
 
 /// A wrong operation is refused before the next one is read.
-fn operations() -> Outcome<Vec<RequestOp>> {
+fn operations(grammar: &'static Command) -> Outcome<Vec<RequestOp>> {
     let mut operations = Vec::new();
     loop {
         match line()? {
             line if line.is_empty() => return Ok(operations),
-            line => operations.push(RequestOp { request: Some(operation(&line)?) }),
+            line => operations.push(RequestOp { request: Some(operation(grammar, &line)?) }),
         }
     }
 }
 
 /// Reads `get`, `put` or `del` with their words and flags.
-fn operation(line: &[u8]) -> Outcome<Request> {
+fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
     let invalid = |what: &str| Exit::Because(INVALID_INPUT, format!("invalid txn {what}request: {}", text(line)));
     let words = split(line)?;
     if words.len() < 2 {
         return Err(invalid("compare "));
     }
-    let (path, words) = find(&OPERATIONS, &words).map_err(|_| invalid(""))?;
+    let (path, words) = find(grammar, &words).map_err(|_| invalid(""))?;
     let mut flags = path.flags();
     let words = flags.parse(&words).map_err(|_| {
         tell(format_args!("{}", usage(&path)));
