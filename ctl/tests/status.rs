@@ -1,5 +1,5 @@
-//! `rusd status` looks at clusters of three, of rusd's members and of etcd's. One member after the
-//! other is taken from them.
+//! End-to-end tests of `rusd status` against three-member clusters of rusd and of etcd, as members
+//! fail one by one.
 
 #[path = "../../tests/harness/ports.rs"]
 mod ports;
@@ -41,7 +41,7 @@ fn member<'a>(answer: &'a Value, name: &str) -> &'a Value {
 
 fn story(server: &Path, program: &str) {
     let mut cluster = Cluster::start(server);
-    // An etcd may serve before all members have told their names.
+    // etcd may serve before all members have published their names.
     let is_named = |answer: &Value| {
         let members = answer["members"].as_array().into_iter().flatten();
         members.filter(|member| ["a", "b", "c"].iter().any(|name| member["name"] == *name)).count() == 3
@@ -58,7 +58,7 @@ fn story(server: &Path, program: &str) {
     }
     cluster.says(&[], 0, "All is well.");
 
-    // The advice is followed to the letter.
+    // Run the suggested command verbatim.
     cluster.ctl(&["member", "add", "d", "--peer-urls=http://127.0.0.1:1", "--learner"]);
     let added = cluster.until("a member that never ran", |answer| names(answer) == ["member_unstarted"]);
     let next = added["findings"][0]["next"][0]["command"].as_str().expect("a command").to_owned();
@@ -90,7 +90,7 @@ fn users_are_asked_for() {
     cluster.says(&["--user=root:wrong"], 2, "authentication failed");
     let text = cluster.says(&["--user=root:secret"], 0, "All is well.");
     assert!(!text.contains("Note:"), "{text}");
-    // Who isn't root may not compare histories, and is told so.
+    // Only root may compare KV hashes; other users get a note.
     let note = "Note: The histories of the members weren't all compared: etcdserver: permission denied.";
     cluster.says(&["--user=app:other"], 0, note);
 }

@@ -1,24 +1,25 @@
-//! What isn't well with single members.
+//! Health checks of individual members: alarms, quota, disk space, certificate expiry and
+//! fragmentation.
 
 use super::member::Member;
 use super::scene::{Finding, Scene, Step, names};
 use crate::go::bytes;
 
-/// From this share of the quota on somebody should look.
+/// Quota usage at which a finding is reported.
 const QUOTA_PERCENT: u64 = 80;
-/// The log of a rusd begins to warn at the same time.
+/// Matches the threshold at which a rusd member starts to warn in its log.
 const CERTIFICATE_DAYS: i64 = 30;
 const DAY_SECS: i64 = 24 * 60 * 60;
-/// A page tells how much time is left, so it is some seconds off.
+/// The metric gives the remaining time, so the expiry derived from it is off by a few seconds.
 const SAME_SECS: u64 = 60;
-/// Smaller stores aren't worth a command.
+/// Smaller databases are not worth defragmenting.
 const LOOSE_BYTES: u64 = 100 << 20;
 
 fn finding(name: &'static str, member: &Member, text: String, next: Vec<Step>) -> Finding {
     Finding { name, members: vec![member.name.clone()], text, next }
 }
 
-/// What members have raised an alarm about. Each of them knows all alarms.
+/// Reports active alarms, deduplicated: every member lists all of them.
 pub fn alarms(scene: &Scene<'_>) -> Vec<Finding> {
     let mut alarms = Vec::new();
     for alarm in scene.answering().flat_map(|member| &member.alarms) {
@@ -52,7 +53,7 @@ pub fn alarms(scene: &Scene<'_>) -> Vec<Finding> {
     found
 }
 
-/// Says which of the two kinds of space a member lacks.
+/// Returns the remedy for NOSPACE, depending on whether the disk or the quota is exhausted.
 fn want(member: Option<&Member>) -> String {
     let quota = member.and_then(|member| Some((member.db_size_bytes?, member.quota_bytes?)));
     let disk = member.and_then(|member| Some((member.disk_free_bytes?, member.disk_low_bytes?)));
@@ -67,7 +68,7 @@ fn want(member: Option<&Member>) -> String {
     }
 }
 
-/// The commands that free space in stores.
+/// The commands that reclaim database space.
 fn free_space(scene: &Scene<'_>, is_alarmed: bool) -> Vec<Step> {
     let revision = scene.answering().filter_map(|member| member.revision).max().unwrap_or_default();
     let all: Vec<&Member> = scene.answering().collect();
@@ -76,7 +77,7 @@ fn free_space(scene: &Scene<'_>, is_alarmed: bool) -> Vec<Step> {
     steps
 }
 
-/// Quota and disk, before there is an alarm.
+/// Warns about quota and disk usage before an alarm is raised.
 pub fn space(scene: &Scene<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     let alarmed = |member: &Member| member.alarms.iter().any(|alarm| alarm.name == "NOSPACE" && alarm.member_id == member.id);
@@ -107,7 +108,7 @@ pub fn certificates(scene: &Scene<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for member in &scene.cluster.members {
         let sides = match (member.certificate_ends, member.peer_certificate_ends) {
-            // Most members show the same to both.
+            // Most members use one certificate for both.
             (Some(client), Some(peer)) if client.abs_diff(peer) < SAME_SECS => {
                 vec![("clients and members", "--cert-file and --peer-cert-file", client)]
             }
@@ -133,7 +134,7 @@ pub fn certificates(scene: &Scene<'_>) -> Vec<Finding> {
     found
 }
 
-/// A time for people.
+/// Formats a duration in minutes, hours or days.
 pub fn days(secs: i64) -> String {
     match secs {
         ..3600 => format!("{} min", (secs / 60).max(1)),
@@ -142,7 +143,7 @@ pub fn days(secs: i64) -> String {
     }
 }
 
-/// What members say for which there is no rule.
+/// Reports errors from members that no other check covers.
 pub fn complaints(scene: &Scene<'_>) -> Vec<Finding> {
     let of = |member: &Member| {
         let each = member.complaints.iter().map(|complaint| format!("{} answers, but: {complaint}.", member.name));
@@ -151,7 +152,7 @@ pub fn complaints(scene: &Scene<'_>) -> Vec<Finding> {
     scene.answering().flat_map(of).collect()
 }
 
-/// Stores that hold much more than they need.
+/// Reports databases that are mostly free space.
 pub fn loose(scene: &Scene<'_>) -> Vec<Finding> {
     let sizes = scene.answering().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
     let loose = sizes.filter(|(_, size, used)| *size > LOOSE_BYTES && size / 2 > *used);

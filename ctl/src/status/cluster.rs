@@ -1,5 +1,5 @@
-//! Looks at a whole cluster: asks the endpoints for the members, then looks at all of them at once,
-//! and compares them.
+//! Collects cluster state: lists the members through the endpoints, probes all of them
+//! concurrently, and compares their progress and KV hashes.
 
 use super::inspector::{Inspector, Seen, Silent};
 use super::member::{Again, Member};
@@ -11,15 +11,15 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the cluster may take to agree on its members. Without a majority it never does.
+/// Timeout for the member list and for hashes. Without quorum a linearizable list never returns.
 const LISTING: Duration = Duration::from_secs(2);
-/// Within this time a healthy member applies what is committed, also under load.
+/// A healthy member applies committed entries within this time, even under load.
 const CATCHING_UP: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
-/// A hash reads the whole history, so it would disturb the members of a large store.
+/// HashKV scans the whole history, which would slow down members with a larger database.
 const HASHED_BYTES_MAX: i64 = 256 << 20;
 const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
-/// What members answer to those whom they don't let in.
+/// Errors for failed authentication or authorization.
 const NOT_LET_IN: [&str; 4] = [
     "etcdserver: user name is empty",
     "etcdserver: authentication failed, invalid user ID or password",
@@ -27,15 +27,15 @@ const NOT_LET_IN: [&str; 4] = [
     "etcdserver: permission denied",
 ];
 
-/// What was found.
+/// The observed state of a cluster.
 #[derive(Debug, Default)]
 pub struct Cluster {
     pub members: Vec<Member>,
-    /// Whether a majority has just agreed on who the members are.
+    /// Whether a linearizable member list request has just succeeded.
     pub has_majority: bool,
-    /// Whether the members are known, and not only the endpoints.
+    /// Whether the member list is known, rather than only the endpoints.
     pub is_listed: bool,
-    /// What couldn't be looked at, and why. Nobody has to do anything.
+    /// Checks that were skipped, and why. Informational only.
     pub notes: Vec<String>,
 }
 
@@ -43,24 +43,24 @@ impl Cluster {
     pub async fn inspect(inspector: &Inspector) -> Outcome<Self> {
         let listed = list(inspector).await?;
         let is_listed = listed.is_some();
-        // Without a list each endpoint counts as a member, whose name nobody knows.
+        // Without a member list, treat each endpoint as an unnamed member.
         let mut members = listed.unwrap_or_else(|| {
             let unnamed = |endpoint: &String| pb::Member { client_ur_ls: vec![endpoint.clone()], ..pb::Member::default() };
             inspector.endpoints().iter().map(unnamed).collect()
         });
         let (mut cluster, agreed) = Self::of(inspector, &members).await;
-        // The endpoint that was the first to answer may have missed a change.
+        // The first endpoint to respond may have had a stale member list.
         if let Some(agreed) = agreed.filter(|agreed| is_listed && *agreed != members) {
             members = agreed;
             (cluster, _) = Self::of(inspector, &members).await;
         }
         cluster.is_listed = is_listed;
-        // Members that don't list the others may know a leader, as learners do.
+        // Members that cannot serve the list, such as learners, may still know a leader.
         cluster.has_majority |= !is_listed && cluster.members.iter().any(|member| member.has_leader);
         Ok(cluster)
     }
 
-    /// Looks at these members. Returns also whom a majority takes for the members, if there is one.
+    /// Probes `members`. Also returns the linearizable member list, if there is a quorum.
     async fn of(inspector: &Inspector, members: &[pb::Member]) -> (Self, Option<Vec<pb::Member>>) {
         let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
         let inspected = join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
@@ -92,7 +92,7 @@ impl Cluster {
     }
 }
 
-/// Asks all endpoints whom they know as members. The first answer counts.
+/// Requests the (serializable) member list from all endpoints. The first response wins.
 async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
     let asks = inspector.endpoints().iter().map(|endpoint| async move {
         let asking = async {
@@ -118,8 +118,8 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
     }
 }
 
-/// Asks for the members as a majority knows them. Nobody is asked who knows no leader, for that
-/// takes long and leads to nothing.
+/// Requests a linearizable member list. Skips members without a leader, where it would only time
+/// out.
 async fn agree(seen: &[Result<Seen, Silent>]) -> Option<Vec<pb::Member>> {
     let led = seen.iter().flatten().filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
     let asks = led.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
@@ -130,8 +130,8 @@ async fn agree(seen: &[Result<Seen, Silent>]) -> Option<Vec<pb::Member>> {
     Box::pin(answers.filter_map(future::ready)).next().await
 }
 
-/// Asks those that answer for a second time, when a healthy one has applied what was committed at
-/// the first, and for a hash of their history.
+/// Queries each reachable member again, once it should have applied what was committed at the first
+/// probe, and fetches its KV hash.
 async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<Again> {
     let asked = |seen: &Result<Seen, Silent>| {
         let seen = seen.as_ref().ok()?;
@@ -158,7 +158,7 @@ async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<
         (Again { status, hash, committed }, refusal)
     });
     let (again, refusals): (Vec<Again>, Vec<Option<String>>) = join_all(asks).await.into_iter().unzip();
-    // A learner never gives a hash.
+    // Learners never serve HashKV.
     if let Some(why) = refusals.into_iter().flatten().find(|why| why != NOT_FOR_LEARNERS) {
         notes.push(format!("The histories of the members weren't all compared: {why}."));
     }
@@ -170,7 +170,7 @@ async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, String> 
     client.call(method::HASH_KV, HashKvRequest { revision }, until).await.map_err(|failure| failure.to_string())
 }
 
-/// Waits until a member has applied an entry, or should have.
+/// Polls a member until it has applied `committed` or `CATCH_UP_TIMEOUT` has passed.
 async fn caught_up(client: &Client, committed: u64) -> Option<StatusResponse> {
     let until = Instant::now() + CATCHING_UP;
     loop {

@@ -1,22 +1,22 @@
-//! What isn't well with a cluster, and what to type next. All rules judge what was seen, and ask
-//! nobody.
+//! Cluster health checks, each with the commands to run next. The checks are pure functions of the
+//! observed state and send no requests.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `scene.rs` | what they look at, and what a finding is |
-//! | `findings.rs` | the order of the rules, and those about the cluster as a whole |
-//! | `ailments.rs` | those about single members: space, certificates, alarms |
+//! | `report.rs` | the checks' input (`CheckContext`) and output (`Finding`) |
+//! | `findings.rs` | the order of the checks, and the cluster-wide ones |
+//! | `member_checks.rs` | per-member checks: space, certificates, alarms |
 
 use super::ailments;
 use super::member::{Member, Role};
 use super::scene::{Finding, Scene, Step, names};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Clocks that differ by less do no harm.
+/// Smaller clock skew is harmless.
 const CLOCK_SECS: f64 = 1.0;
 
 impl Scene<'_> {
-    /// Finds all that isn't well, the most urgent first.
+    /// Runs all checks. The most urgent findings come first.
     pub fn findings(&self) -> Vec<Finding> {
         [
             self.majority(),
@@ -37,7 +37,7 @@ impl Scene<'_> {
         .concat()
     }
 
-    /// How many voters there are, how many of them answer, and how many are needed.
+    /// Returns the number of voters, the number of reachable voters, and the quorum size.
     fn quorum(&self) -> (usize, usize, usize) {
         let voters = || self.cluster.members.iter().filter(|member| member.is_voter);
         (voters().count(), voters().filter(|member| member.answers()).count(), voters().count() / 2 + 1)
@@ -61,7 +61,7 @@ impl Scene<'_> {
                      again. Only if they are lost for ever, start one that is left with --force-new-cluster, once.",
                     if needed - up == 1 { "one more runs".to_owned() } else { format!("{} more run", needed - up) }
                 );
-                // What to do with each of them follows below.
+                // Each unreachable member gets its own finding with the next step.
                 vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
             }
             () if self.answering().any(|member| member.has_leader) => {
@@ -81,7 +81,7 @@ impl Scene<'_> {
         }
     }
 
-    /// Nobody answers: perhaps nobody runs there, or the flags are wrong.
+    /// No endpoint responds: either no member is running there, or the flags are wrong.
     fn no_answer(&self, lost: &[&Member]) -> Finding {
         let reasons: BTreeSet<&str> = lost.iter().filter_map(|member| member.error.as_deref()).collect();
         let reasons = reasons.into_iter().collect::<Vec<_>>().join("; ");
@@ -128,7 +128,7 @@ impl Scene<'_> {
         down.map(finding).collect()
     }
 
-    /// Members that have the same log have the same history.
+    /// Members that have applied the same log must have the same revision and KV hash.
     fn histories(&self) -> Vec<Finding> {
         let mut hashes: BTreeMap<(i64, i64), BTreeMap<u32, Vec<&Member>>> = BTreeMap::new();
         let mut revisions: BTreeMap<u64, BTreeMap<i64, Vec<&Member>>> = BTreeMap::new();
@@ -220,12 +220,12 @@ impl Scene<'_> {
         }]
     }
 
-    /// The clock in the middle counts as right.
+    /// Detects clock skew, with the median clock as the reference.
     fn clocks(&self) -> Vec<Finding> {
         let mut clocks: Vec<(&Member, (f64, f64))> = self.answering().filter_map(|member| Some((member, member.clock?))).collect();
         clocks.sort_by(|(_, one), (_, other)| one.0.total_cmp(&other.0));
-        // Of two nobody knows which is right. The later one is told of, as it ends leases and
-        // certificates too early.
+        // With two clocks there is no median. Report the one that is ahead, since it expires leases
+        // and certificates early.
         let Some((right, (least, most))) = clocks.get(clocks.len().saturating_sub(1) / 2).copied() else { return Vec::new() };
         let is_off = |clock: (f64, f64)| clock.0 - most > CLOCK_SECS || least - clock.1 > CLOCK_SECS;
         let finding = |(member, clock): &(&Member, (f64, f64))| {

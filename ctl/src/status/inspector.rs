@@ -1,4 +1,5 @@
-//! Looks at one member: how it is reached, and what it tells over gRPC and on its page of metrics.
+//! Probes one member: connectivity, the Status RPC, `/metrics`, certificate expiry and clock
+//! offset.
 
 use crate::client::{Client, LATE, Page, Way, client_of, page};
 use crate::exit::{Exit, Outcome};
@@ -11,58 +12,59 @@ use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, timeout};
 
-/// How long it may take to find out whether anybody listens at all, once a member has said nothing
-/// for all of its time.
+/// Timeout for follow-up connections, such as checking whether the port is open after a member
+/// timed out.
 const PROBE: Duration = Duration::from_millis(500);
-/// A server gives the same date for a second, and leaves out what is left of that second.
+/// Maximum lag of the HTTP `Date` header: it is cached for a second and truncated to whole seconds.
 const DATE_SECS: f64 = 2.0;
 
-/// Looks at members.
+/// Probes members.
 pub struct Inspector {
     way: Way,
-    /// Accepts every certificate. It only reads when one has ended, and nothing is sent that way.
+    /// Skips certificate verification. Used only to diagnose TLS, such as reading the expiry; no
+    /// request is sent over it.
     careless: Way,
     settings: Settings,
-    /// How long a member may take to answer.
+    /// How long a member may take to respond.
     pub patience: Duration,
 }
 
-/// A member that answers.
+/// What a reachable member reported.
 pub struct Seen {
-    /// Where it answers.
+    /// The URL at which it responded.
     pub endpoint: String,
     pub client: Option<Client>,
-    /// What it says over gRPC, or why it doesn't.
+    /// The response to the Status RPC, or its error.
     pub status: Result<StatusResponse, String>,
     pub page: Page,
-    /// When the certificate ends that it has shown, in seconds since 1970.
+    /// Expiry of its server certificate, in Unix seconds.
     pub certificate_ends: Option<i64>,
-    /// How many seconds its clock is ahead of ours, at least and at most.
+    /// Lower and upper bound of its clock offset from ours, in seconds.
     pub clock: Option<(f64, f64)>,
 }
 
-/// A member that doesn't answer.
+/// A member that did not respond.
 #[derive(Clone, Debug, Default)]
 pub struct Silent {
     pub endpoint: String,
-    /// What the connection said.
+    /// The connection error.
     pub why: String,
     pub certificate_ends: Option<i64>,
 }
 
 impl Inspector {
-    /// Reads the files that the flags name.
+    /// Loads the TLS files named by the flags.
     pub fn new(settings: Settings, patience: Duration) -> Outcome<Self> {
         let careless = Way::new(&Secure { trusts_anybody: true, ..settings.secure.clone() })?;
         Ok(Self { way: Way::new(&settings.secure)?, careless, settings, patience })
     }
 
-    /// The URL of an endpoint, so that two ways to write it are the same.
+    /// Normalizes an endpoint to a URL, for comparison.
     pub fn url(&self, endpoint: &str) -> String {
         self.way.url(endpoint)
     }
 
-    /// Looks at a member at whichever of its URLs answers first.
+    /// Probes a member at whichever of its URLs connects first.
     pub async fn inspect(&self, urls: &[String]) -> Result<Seen, Silent> {
         if urls.is_empty() {
             return Err(Silent { why: "it has no URL for clients".into(), ..Silent::default() });
@@ -76,7 +78,7 @@ impl Inspector {
         let ((page, (sent, got)), (client, status)) = join(reading, self.ask(&endpoint)).await;
         let date = page.as_ref().and_then(|page| page.as_ref().ok()?.date_secs);
         let clock = date.map(|date| (date as f64 - got, date as f64 + DATE_SECS - sent));
-        // Who refuses a client's certificate, or its lack, says so only to those who read.
+        // A rejected or missing client certificate shows up only on the first read.
         let refusal = page.as_ref().and_then(|page| page.as_ref().err()).map(without_number);
         let hangs = page.is_none();
         let page = page.and_then(Result::ok).unwrap_or_default();
@@ -89,7 +91,7 @@ impl Inspector {
         }
     }
 
-    /// Says why somebody gives no answer that could be used.
+    /// Diagnoses why an endpoint gave no usable response.
     async fn explain(&self, endpoint: &str, why: String) -> String {
         let url = self.way.url(endpoint);
         let secret = url.replacen("http://", "https://", 1);
@@ -109,7 +111,7 @@ impl Inspector {
         match timeout(self.patience, self.way.dial_http(endpoint)).await {
             Ok(Ok(stream)) => Ok((endpoint.to_owned(), stream)),
             Ok(Err(error)) if error.raw_os_error().is_some() => Err(silent(without_number(&error))),
-            // It may be the certificate, and then one wants to know whether it has ended.
+            // The certificate may be at fault: fetch it to see whether it has expired.
             Ok(Err(error)) => {
                 let shown = timeout(PROBE, self.careless.dial_http(endpoint)).await.ok().and_then(Result::ok);
                 let certificate_ends = shown.and_then(|stream| Some(stream.remote().certificate.as_ref()?.valid_secs.1));
@@ -125,7 +127,7 @@ impl Inspector {
             let client = self.client(endpoint).await?;
             match client.status(Some(Instant::now() + self.patience)).await {
                 Ok(status) => Ok((client, status)),
-                // The text says what the call has waited for.
+                // The text names what the RPC was waiting for.
                 Err(failure) => Err(if failure.is_late { failure.text } else { failure.to_string() }),
             }
         };
@@ -136,7 +138,7 @@ impl Inspector {
         }
     }
 
-    /// Connects to an endpoint, and logs the user in.
+    /// Connects to an endpoint and authenticates.
     pub async fn client(&self, endpoint: &str) -> Result<Client, String> {
         client_of(&self.settings, &[endpoint.to_owned()], log::NOBODY).await.map_err(|exit| match exit {
             Exit::Because(_, why) | Exit::Misused(why) => why,
@@ -144,8 +146,8 @@ impl Inspector {
         })
     }
 
-    /// Looks at all endpoints that lead to none of these URLs. Members may be known by other names
-    /// where they run.
+    /// Probes the endpoints that are not among `urls`: a member's advertised URLs may not be
+    /// reachable from here.
     pub async fn inspect_others(&self, urls: &[String]) -> Vec<Seen> {
         let known: Vec<String> = urls.iter().map(|url| self.url(url)).collect();
         let others = self.settings.endpoints.iter().filter(|endpoint| !known.contains(&self.url(endpoint)));
@@ -159,7 +161,7 @@ impl Inspector {
 }
 
 impl Seen {
-    /// The id that it gives itself.
+    /// The member ID that it reports.
     pub fn id(&self) -> Option<u64> {
         let told = self.status.as_ref().ok().and_then(|status| status.header).map(|header| header.member_id);
         told.or_else(|| u64::from_str_radix(self.page.label("etcd_server_id")?, 16).ok())
@@ -170,7 +172,7 @@ fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// Says an error of the system without its number.
+/// Formats an OS error without its errno.
 fn without_number(error: &io::Error) -> String {
     let text = error.to_string();
     match text.split_once(" (os error") {

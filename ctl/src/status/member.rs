@@ -1,4 +1,4 @@
-//! What is known of a member. The names of the fields are those of `-w json`, so they stay.
+//! Per-member status. The field names are the schema of `-w json` and must not change.
 
 use super::inspector::{Seen, Silent};
 use crate::client::LATE;
@@ -6,28 +6,28 @@ use crate::pb::{self, HashKvResponse, StatusResponse};
 use chrono::{DateTime, Utc};
 use serde::{Serialize, Serializer};
 
-/// The id of an endpoint whose member isn't known.
+/// Member ID of an endpoint that is not in a member list.
 const UNKNOWN: &str = "0";
 
-/// What a member says when it is asked a second time.
+/// A member's responses to the second probe.
 #[derive(Clone, Debug, Default)]
 pub struct Again {
     pub status: Option<StatusResponse>,
     pub hash: Option<HashKvResponse>,
-    /// The last entry that was committed when members were asked for the first time.
+    /// The highest commit index seen in the first probe.
     pub committed: u64,
 }
 
-/// A member's part in the cluster.
+/// A member's role in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     Leader,
     Follower,
     Learner,
-    /// It was added to the cluster, and has never been there.
+    /// Added to the cluster, but never started.
     Unstarted,
-    /// It doesn't answer.
+    /// Unreachable.
     #[default]
     Down,
 }
@@ -44,58 +44,58 @@ impl Role {
     }
 }
 
-/// A member. What it doesn't tell is `null`.
+/// A member's status. Unreported values are `null`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Member {
     pub name: String,
-    /// In hexadecimal digits, as commands take it.
+    /// In hex, as commands accept it.
     pub id: String,
     pub role: Role,
     pub is_voter: bool,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
-    /// Where it was looked at.
+    /// The URL that was probed.
     pub endpoint: Option<String>,
-    /// Why it doesn't answer.
+    /// Why it is unreachable.
     pub error: Option<String>,
     /// `rusd` or `etcd`.
     pub program: Option<&'static str>,
-    /// The version of etcd that it is, or stands in for.
+    /// Its etcd version, or the version it is compatible with.
     pub version: Option<String>,
     pub rusd_version: Option<String>,
     pub revision: Option<i64>,
     pub raft_term: Option<u64>,
     pub raft_applied_index: Option<u64>,
-    /// Entries that were committed a second ago, and that it hasn't applied yet.
+    /// Entries committed a second ago that it has not applied yet.
     pub behind_entries: Option<u64>,
     pub db_size_bytes: Option<u64>,
     pub db_size_in_use_bytes: Option<u64>,
     pub quota_bytes: Option<u64>,
     pub disk_size_bytes: Option<u64>,
     pub disk_free_bytes: Option<u64>,
-    /// With less than this free it refuses writes.
+    /// Free space below which it rejects writes.
     pub disk_low_bytes: Option<u64>,
-    /// The end of the certificate that clients are shown.
+    /// Expiry of the certificate presented to clients.
     #[serde(serialize_with = "as_time")]
     pub certificate_ends: Option<i64>,
-    /// The end of the certificate that other members are shown.
+    /// Expiry of the certificate presented to peers.
     #[serde(serialize_with = "as_time")]
     pub peer_certificate_ends: Option<i64>,
-    /// How far its clock is ahead of that of this machine.
+    /// Its clock offset from this machine's.
     pub clock_offset_secs: Option<i64>,
-    /// Over its history up to a revision that all members have, and since a compaction.
+    /// KV hash from the last compaction up to a revision that all members have.
     pub hash: Option<Hash>,
     pub alarms: Vec<Alarm>,
-    /// What else it complains of.
+    /// Other errors that it reports.
     pub complaints: Vec<String>,
     #[serde(skip)]
     pub clock: Option<(f64, f64)>,
-    /// Whether nothing changed between two looks.
+    /// Whether revision and applied index were the same in both probes.
     #[serde(skip)]
     pub is_still: bool,
     #[serde(skip)]
     pub has_leader: bool,
-    /// The ids of members that it is connected with, in hexadecimal digits.
+    /// Hex IDs of the peers it is connected to.
     #[serde(skip)]
     pub connected: Vec<String>,
     #[serde(skip)]
@@ -109,16 +109,16 @@ pub struct Hash {
     pub compact_revision: i64,
 }
 
-/// An alarm that a member knows of, which may be about another one.
+/// An alarm listed by a member; it may concern another member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alarm {
     pub name: String,
-    /// The id of the member. Without digits nobody knows whose it is.
+    /// ID of the affected member; empty if unknown.
     pub member_id: String,
 }
 
 impl Member {
-    /// The version of its program, which is what an update changes.
+    /// The version of its binary, which is what an upgrade changes.
     pub fn own_version(&self) -> Option<&str> {
         self.rusd_version.as_deref().or(self.version.as_deref())
     }
@@ -185,17 +185,17 @@ impl Member {
         let left = page.metric("rusd_certificate_expiry_seconds{side=\"peer\"}");
         self.peer_certificate_ends = left.map(|left| Utc::now().timestamp().saturating_add(left as i64));
         self.clock = seen.clock;
-        // Dates leave out parts of seconds, so a clock that may be right counts as right.
+        // `Date` has whole seconds, so report 0 if that is within the bounds.
         self.clock_offset_secs = seen.clock.map(|(least, most)| 0f64.max(least).min(most).round() as i64);
         match &seen.status {
             Ok(status) => self.read_status(status, again),
-            // Without a leader no user can log in.
+            // Authentication needs a leader.
             Err(why) if why.contains(LATE) && !self.has_leader => {}
             Err(why) => self.complaints.push(why.clone()),
         }
     }
 
-    /// What is said over gRPC counts more than the page, whose figures may be some seconds old.
+    /// The Status RPC overrides the metrics, which may be a few seconds stale.
     fn read_status(&mut self, status: &StatusResponse, again: Again) {
         let latest = again.status.as_ref().unwrap_or(status);
         let of = |status: &StatusResponse| (status.header.map_or(0, |header| header.revision), status.raft_applied_index);
@@ -223,7 +223,7 @@ impl Member {
         for error in &latest.errors {
             match alarm(error) {
                 Some(alarm) => self.alarms.push(alarm),
-                // The cluster as a whole has a word for that.
+                // Reported by a cluster-wide check.
                 None if error.contains("no leader") => {}
                 None => self.complaints.push(error.clone()),
             }
@@ -231,8 +231,8 @@ impl Member {
     }
 }
 
-/// Reads an alarm as a status has it, `memberID:123 alarm:NOSPACE`. How many blanks there are
-/// changes between builds of etcd.
+/// Parses an alarm from a status error, `memberID:123 alarm:NOSPACE`. Whitespace varies between
+/// etcd builds.
 fn alarm(text: &str) -> Option<Alarm> {
     let field = |name: &str| text.split_whitespace().find_map(|word| word.strip_prefix(name));
     let member_id = match field("memberID:") {
@@ -246,7 +246,7 @@ fn as_time<S: Serializer>(secs: &Option<i64>, serializer: S) -> Result<S::Ok, S:
     secs.and_then(day).serialize(serializer)
 }
 
-/// Writes a time as RFC 3339 has it.
+/// Formats a Unix time as RFC 3339.
 fn day(secs: i64) -> Option<String> {
     Some(DateTime::<Utc>::from_timestamp(secs, 0)?.format("%Y-%m-%dT%H:%M:%SZ").to_string())
 }

@@ -1,15 +1,15 @@
-//! `rusd status`: one look at a whole cluster, of rusd's or etcd's members, and what to do about
-//! whatever isn't well.
+//! `rusd status`: a health check of a whole cluster, of rusd or etcd members, with a remedy for
+//! each problem.
 //!
 //! ```text
-//! cluster.rs: endpoints -> members -> inspector.rs: each of them at once
-//!   -> member.rs: what is known of it
-//!   -> findings.rs, ailments.rs: what isn't well
-//!   -> show.rs: lines for people, or JSON
+//! cluster.rs: endpoints -> members -> inspector.rs: probes each, concurrently
+//!   -> member.rs: per-member status
+//!   -> findings.rs, member_checks.rs: health checks
+//!   -> show.rs: text, or JSON
 //! ```
 //!
-//! It takes etcdctl's flags and variables. The code is 0 if all is well, 1 if something needs a
-//! human, and another one if the words are wrong or the user isn't let in.
+//! Accepts etcdctl's flags and environment variables. Exits with 0 if healthy, 1 if something needs
+//! attention, and another code on a usage or authentication error.
 
 mod ailments;
 mod cluster;
@@ -37,15 +37,15 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long a member may take, unless `--command-timeout` says otherwise.
+/// Per-member timeout, unless `--command-timeout` is set.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
-/// The code for wrong words, as other commands of rusd have it.
+/// Exit code for a usage error, as in rusd's other commands.
 const MISUSED: u8 = 2;
-/// The flags that a connection needs and that tell nothing secret.
+/// Connection flags that can be repeated in suggested commands without leaking a secret.
 const OF_CONNECTIONS: [&str; 8] =
     ["cacert", "cert", "key", "discovery-srv", "discovery-srv-name", "insecure-skip-tls-verify", "insecure-transport", "user"];
 
-/// The command.
+/// The `status` command.
 const COMMAND: Command = Command {
     usage: "status",
     about: "Look at all members of a cluster, and say what isn't well",
@@ -56,10 +56,10 @@ const COMMAND: Command = Command {
     ..BLANK
 };
 
-/// The program around it: the flags are etcdctl's.
+/// The root command, which carries etcdctl's global flags.
 static PROGRAM: Command = Command { usage: "rusd", shared: GLOBAL, below: &[COMMAND], ..BLANK };
 
-/// Runs `rusd status`. `arguments` are the words after it.
+/// Runs `rusd status`. `arguments` are those after the command name.
 pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
     let path = path();
     let typed: Vec<Word> = arguments.map(OsStringExt::into_vec).collect();
@@ -83,22 +83,21 @@ fn path() -> Path {
     Path(vec![&PROGRAM, &PROGRAM.below[0]])
 }
 
-/// What the command is for, in a line.
+/// One-line description of the command.
 pub const ABOUT: &str = COMMAND.about;
 
-/// Returns its help.
+/// Returns the help text.
 #[must_use]
 pub fn help() -> String {
     line::help(&path())
 }
 
-/// Lists its flags, for shells that complete them: name, letter, whether a value follows, and what
-/// it is for.
+/// Lists the flags for shell completion: long name, short name, whether it takes a value, and help.
 pub fn flags() -> impl Iterator<Item = (&'static str, Option<char>, bool, &'static str)> {
     PROGRAM.shared.iter().map(|flag| (flag.name, flag.letter, flag.kind != FlagKind::Bool, flag.help))
 }
 
-/// The whole answer in JSON.
+/// The output of `-w json`.
 #[derive(Serialize)]
 struct Answer<'a> {
     is_well: bool,
@@ -137,13 +136,13 @@ async fn status(mut call: Call) -> Outcome {
     if findings.is_empty() { Ok(()) } else { Err(Exit::Told(FAILED)) }
 }
 
-/// Remembers the flags that were typed, so that the commands in the answer reach the same cluster.
-/// Variables are still there then.
+/// Captures the connection flags, so that suggested commands reach the same cluster. Environment
+/// variables carry over by themselves.
 pub(crate) fn typed(call: &Call) -> Typed {
     let flags = &call.flags;
     let endpoints = flags.list("endpoints").join(",");
     let value = |name: &str| match name {
-        // The password may stand behind the name.
+        // Strip the password from `user:password`.
         "user" => flags.text(name).split(':').next().unwrap_or_default().to_owned(),
         _ => flags.shown(name),
     };
@@ -155,7 +154,7 @@ pub(crate) fn typed(call: &Call) -> Typed {
     }
 }
 
-/// Writes a word so that a shell takes it as it is.
+/// Quotes an argument for a POSIX shell.
 fn quoted(word: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_./:,@%+=".contains(char);
     if word.chars().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }

@@ -1,4 +1,4 @@
-//! What a finding is, and what the rules that find them look at.
+//! Input and output of the health checks: the observed cluster, findings, and suggested commands.
 
 use super::cluster::Cluster;
 use super::member::Member;
@@ -6,54 +6,54 @@ use super::quoted;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// Something that needs a human.
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What scripts know it by. These names stay.
+    /// Stable identifier for scripts.
     pub name: &'static str,
-    /// The names of the members that it is about.
+    /// Names of the affected members.
     pub members: Vec<String>,
-    /// What is wrong, and what follows from it.
+    /// The fault and its consequences.
     pub text: String,
-    /// What to type next.
+    /// Commands to run next.
     pub next: Vec<Step>,
 }
 
-/// A command.
+/// A suggested command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// The member on whose machine it is typed. `None` is here.
+    /// The member on whose host to run it; `None` for this host.
     pub on: Option<String>,
     pub command: String,
 }
 
-/// How commands reach the cluster: with the flags that were typed.
+/// The connection flags of this invocation, repeated in suggested commands.
 #[derive(Clone, Debug, Default)]
 pub struct Typed {
     /// ` --endpoints=...`, or nothing.
     pub endpoints: String,
-    /// All others that a connection needs, but for secrets.
+    /// The other connection flags, without secrets.
     pub others: String,
     /// Whether the endpoints come from the environment.
     pub has_variable: bool,
 }
 
 impl Typed {
-    /// A command of etcdctl, for the whole cluster.
+    /// An etcdctl command for the whole cluster.
     pub fn ctl(&self, words: &str) -> Step {
         Step { on: None, command: format!("rusd ctl{}{} {words}", self.endpoints, self.others) }
     }
 
-    /// A command that rusd has beside etcdctl's, and that takes the same flags.
+    /// One of rusd's own commands, which accept the same flags.
     pub fn rusd(&self, words: &str) -> Step {
         Step { on: None, command: format!("rusd {words}{}{}", self.endpoints, self.others) }
     }
 
-    /// A command of etcdctl for these members alone, at the URLs where they answer.
+    /// An etcdctl command for these members only, at the URLs where they responded.
     pub fn ctl_at(&self, members: &[&Member], words: &str) -> Step {
         let urls: Vec<&str> = members.iter().filter_map(|member| member.endpoint.as_deref()).collect();
         let urls = quoted(&urls.join(","));
-        // etcdctl refuses a flag beside a variable for the same.
+        // etcdctl rejects a flag that is also set in the environment.
         let command = match self.has_variable {
             true => format!("ETCDCTL_ENDPOINTS={urls} rusd ctl{} {words}", self.others),
             false => format!("rusd ctl --endpoints={urls}{} {words}", self.others),
@@ -62,7 +62,7 @@ impl Typed {
     }
 }
 
-/// What the rules look at.
+/// The input of the health checks.
 pub struct Scene<'a> {
     pub cluster: &'a Cluster,
     pub typed: &'a Typed,
@@ -74,7 +74,7 @@ impl Scene<'_> {
         self.cluster.members.iter().filter(|member| member.answers())
     }
 
-    /// The last lines of a member's log, where its machine has systemd.
+    /// The command that shows the tail of a member's log under systemd.
     pub fn log_of(&self, member: &Member) -> Step {
         let programs: BTreeSet<&str> = self.answering().filter_map(|member| member.program).collect();
         let program = member.program.or_else(|| programs.first().copied()).unwrap_or("rusd");

@@ -1,5 +1,5 @@
-//! One line for each member, and below them sentences and commands. All but commands fits into 80
-//! columns.
+//! Text output: a table of members, then findings and suggested commands. Everything except
+//! commands fits in 80 columns.
 
 use super::ailments::days;
 use super::cluster::Cluster;
@@ -12,12 +12,12 @@ use std::io::IsTerminal;
 
 const HEAD: [&str; 8] = ["NAME", "ROLE", "VERSION", "BEHIND", "SIZE", "FREE", "CERT", "ALARMS"];
 const WIDTH: usize = 80;
-/// Names aren't cut to less.
+/// Names are never truncated below this width.
 const NAME_MIN: usize = 8;
-/// What a member doesn't tell.
+/// Placeholder for an unreported value.
 const NOTHING: &str = "-";
 
-/// How wide the terminal is. Whatever isn't one counts as one of the usual width.
+/// The terminal width, or 80 if it is narrower or stdout is not a terminal.
 pub fn width() -> usize {
     let stdout = std::io::stdout();
     let columns = if stdout.is_terminal() { tcgetwinsize(&stdout).map_or(0, |size| size.ws_col.into()) } else { 0 };
@@ -49,18 +49,18 @@ fn table(text: &mut Text, members: &[Member], now_secs: i64, width: usize) {
     let rows: Vec<(&Member, [String; 8])> = members.iter().map(|member| (member, cells(member, now_secs))).collect();
     let mut widths = HEAD.map(str::len);
     for (member, row) in &rows {
-        // Those that don't answer have a sentence in place of figures.
+        // Unreachable members have an error message instead of values.
         let counted = if member.answers() { HEAD.len() } else { 2 };
         widths.iter_mut().zip(row).take(counted).for_each(|(width, cell)| *width = cell.chars().count().max(*width));
     }
-    // An alarm at the end of a line may stand out.
+    // An alarm in the last column may overflow.
     let others: usize = widths[1..7].iter().sum::<usize>() + HEAD[7].len() + 2 * (HEAD.len() - 1);
     widths[0] = widths[0].min(width.saturating_sub(others).max(NAME_MIN));
     let head = HEAD.iter().zip(widths).map(|(name, width)| format!("{name:width$}"));
     text.line(head.collect::<Vec<_>>().join("  ").trim_end());
     for (member, mut row) in rows {
         if member.answers() {
-            // The last column has no neighbour that it could push.
+            // The last column needs no padding or truncation.
             let last = std::mem::take(&mut row[7]);
             let padded = row.iter().zip(widths).take(7).map(|(cell, width)| format!("{:width$}", cut(cell, width)));
             text.line(format!("{}  {last}", padded.collect::<Vec<_>>().join("  ")));
@@ -94,7 +94,7 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
     ]
 }
 
-/// Takes out what would do something to a terminal.
+/// Replaces control characters, to prevent terminal escape injection.
 fn plain(text: &str) -> String {
     text.chars().map(|char| if char.is_control() { '?' } else { char }).collect()
 }

@@ -1,5 +1,5 @@
-//! The rules and the table, on clusters that are written down. `ctl/tests/status.rs` looks at real
-//! ones.
+//! Unit tests of the health checks and the table, on fixtures. `ctl/tests/status.rs` tests real
+//! clusters.
 
 use super::cluster::Cluster;
 use super::member::{Alarm, Hash, Member, Role};
@@ -41,7 +41,7 @@ fn findings(cluster: &Cluster) -> Vec<Finding> {
     Scene { cluster, typed: &typed, now_secs: NOW }.findings()
 }
 
-/// Changes a healthy cluster, and returns what is found then.
+/// Applies `change` to a healthy cluster and returns the findings.
 fn found(change: impl Fn(&mut Cluster)) -> Vec<(&'static str, String)> {
     let mut cluster = three();
     change(&mut cluster);
@@ -107,7 +107,7 @@ fn what_hangs_together_is_told_together() {
     let names: Vec<&str> = findings(&cluster).iter().map(|finding| finding.name).collect();
     assert_eq!(names, ["no_majority", "member_down", "member_down"]);
     assert!(findings(&cluster)[0].text.contains("1 of 3 voters can be reached, 2 are needed"));
-    // Endpoints that nobody answers at needn't be members.
+    // Unreachable endpoints are not necessarily members.
     cluster = Cluster { members: vec![member("a", Role::Down)], ..Cluster::default() };
     assert_eq!(findings(&cluster).iter().map(|finding| finding.name).collect::<Vec<_>>(), ["no_answer"]);
 }
@@ -117,7 +117,7 @@ fn commands_reach_the_same_cluster() {
     let mut cluster = three();
     cluster.members.push(member("d", Role::Learner));
     assert_eq!(findings(&cluster)[0].next[0].command, "rusd ctl --endpoints=http://a:2379 member promote d1");
-    // A URL is what a member says of itself, so it may be anything.
+    // URLs are self-reported, so they may contain anything.
     cluster.members[0].endpoint = Some("http://a;x".into());
     let all: Vec<&Member> = cluster.members[..2].iter().collect();
     let defragment = |has_variable| Typed { has_variable, ..Typed::default() }.ctl_at(&all, "defrag").command;

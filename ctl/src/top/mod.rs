@@ -1,12 +1,12 @@
-//! `rusd top`: what a cluster is full of, and busy with, now.
+//! `rusd top`: a live view of a cluster's storage use and load.
 //!
 //! ```text
-//! observer.rs: what the members say, once -> rates.rs: what has changed since -> rows
-//!     table.rs: rows as lines, or JSON <-'      screen.rs: the terminal, and keys that are pressed
+//! observer.rs: samples the members -> rates.rs: deltas between two samples -> rows
+//!     table.rs: rows as text, or JSON <-'      screen.rs: terminal output and key presses
 //! ```
 //!
-//! Members, their lag and latencies are seen of any etcd. Prefixes, clients and slow calls are only
-//! told by rusd.
+//! Members, lag and latencies are available from etcd too. Prefixes, clients and slow requests need
+//! rusd.
 
 mod observer;
 mod rates;
@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use view::{Next, View};
 
-/// Members would be busy with telling what they are busy with.
+/// Faster polling would itself be a load on the members.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 static TOP: Command = Command {
@@ -49,7 +49,7 @@ pub fn flags() -> impl Iterator<Item = Listed> {
     listed(&TOP)
 }
 
-/// `rusd top`. `arguments` are the words after it.
+/// Runs `rusd top`. `arguments` are those after the command name.
 #[must_use]
 pub fn top(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&TOP, arguments, environment, |call| Box::pin(run(call)))
@@ -77,7 +77,7 @@ async fn run(mut call: Call) -> Outcome {
     if is_once { once(observer, &prefix, interval, order, format).await } else { live(observer, View::new(prefix, order), interval).await }
 }
 
-/// Asks twice, since one answer tells no rates.
+/// Prints once. Takes two samples, since rates need a delta.
 async fn once(mut observer: Observer, prefix: &[u8], interval: Duration, order: (ByPrefixes, ByClients), format: Format) -> Outcome {
     let before = observer.observe(prefix).await?;
     sleep(interval).await;
@@ -91,7 +91,7 @@ async fn once(mut observer: Observer, prefix: &[u8], interval: Duration, order: 
     Ok(())
 }
 
-/// Shows it until somebody has seen enough.
+/// Runs the interactive view until the user quits.
 async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Outcome {
     let (screen, mut keys) = Screen::open().or_else(|error| refuse(crate::exit::FAILED, error))?;
     let mut before = None;
@@ -113,7 +113,7 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
                 }
             }
         }
-        // Somebody wants to see other keys.
+        // The user selected another prefix.
         let Some(now) = seen else { continue };
         view.take(Rates::between(before.as_ref(), &now, view.order()));
         before = Some(now);
@@ -131,7 +131,7 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
     }
 }
 
-/// Finds what a word stands for among those that a flag takes.
+/// Parses the value of an enumerated flag.
 fn chosen<T: Copy>(flag: &str, word: &str, known: &[(&str, T)]) -> Outcome<T> {
     match known.iter().find(|(name, _)| *name == word) {
         Some((_, found)) => Ok(*found),

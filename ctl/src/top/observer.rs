@@ -1,4 +1,4 @@
-//! Asks the members: all of them at once, each over a connection of its own that stays.
+//! Samples all members concurrently, each over its own persistent connection.
 
 use crate::client::{Client, Failure, PERMISSION_DENIED, Page, Until, client_of, method, page};
 use crate::exit::{Exit, Outcome};
@@ -12,36 +12,36 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
-/// How long a member may take, unless `--command-timeout` says otherwise.
+/// Per-member timeout, unless `--command-timeout` is set.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What one member says.
+/// One sample of one member.
 pub struct Seen {
     pub member: Member,
-    /// `None` if it doesn't answer, and then `error` says why.
+    /// `None` if it is unreachable; `error` then has the reason.
     pub status: Option<StatusResponse>,
     pub error: Option<String>,
-    /// How long its answer took.
+    /// Round-trip time of the Status RPC.
     pub answered_in: Duration,
     pub page: Page,
-    /// Nothing if it is no rusd, or if the user may not ask.
+    /// `None` if the member is not rusd, or the user lacks permission.
     pub clients: Option<ClientsResponse>,
 }
 
-/// What all of them say.
+/// One sample of the whole cluster.
 pub struct Observation {
     pub at: Instant,
     pub members: Vec<Seen>,
-    /// Of one member, or why it doesn't say it.
+    /// Prefix statistics from one member, or why they are unavailable.
     pub prefixes: Result<PrefixesResponse, String>,
     pub notes: Vec<String>,
 }
 
-/// Asks them again and again.
+/// Polls the members.
 pub struct Observer {
     settings: Settings,
     patience: Duration,
-    /// For what any member may answer.
+    /// For requests that any member can serve.
     any: Client,
     members: Vec<Member>,
     clients: HashMap<u64, Client>,
@@ -52,7 +52,7 @@ impl Observer {
         let any = client_of(&settings, &settings.endpoints, log::NOBODY).await?;
         let patience = if is_patient { settings.command_timeout } else { PATIENCE };
         let mut observer = Self { settings, patience, any, members: Vec::new(), clients: HashMap::new() };
-        // Others may reach a member by a name that means nothing here, so the endpoints count more.
+        // Advertised URLs may not resolve from here, so prefer the given endpoints.
         let known = join_all(observer.settings.endpoints.iter().map(|endpoint| observer.known(endpoint))).await;
         observer.clients = known.into_iter().flatten().collect();
         Ok(observer)
@@ -62,21 +62,21 @@ impl Observer {
         Some(Instant::now() + self.patience)
     }
 
-    /// Finds out which member is behind an endpoint.
+    /// Identifies the member behind an endpoint.
     async fn known(&self, endpoint: &str) -> Option<(u64, Client)> {
         let client = client_of(&self.settings, &[endpoint.to_owned()], log::NOBODY).await.ok()?;
         let id = client.status(self.until()).await.ok()?.header?.member_id;
         Some((id, client))
     }
 
-    /// Asks for the members, for what is in keys with a prefix, and for what each member does.
+    /// Fetches the member list, the statistics of `prefix`, and each member's load.
     ///
     /// # Errors
-    /// Nobody has ever answered, or the user isn't let in.
+    /// No member has ever responded, or authentication failed.
     pub async fn observe(&mut self, prefix: &[u8]) -> Outcome<Observation> {
         match self.any.members(false, self.until()).await {
             Ok(answer) => self.members = answer.members,
-            // Those that were known are looked at.
+            // Keep using the last known member list.
             Err(failure) if self.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
@@ -97,7 +97,8 @@ impl Observer {
         Ok(Observation { at: Instant::now(), members, prefixes: prefixes.map_err(|failure| denied(&failure)), notes })
     }
 
-    /// Looks at a member. Returns its client for the next time, and why it doesn't tell of clients.
+    /// Samples a member. Also returns its client for reuse, and why client statistics are
+    /// unavailable.
     async fn see(&self, member: &Member, prefix: &[u8]) -> (Seen, Option<Client>, Option<String>) {
         let silent = |why| Seen {
             member: member.clone(),
@@ -142,7 +143,7 @@ impl Observer {
     }
 }
 
-/// Says why something isn't told.
+/// Explains why statistics are unavailable.
 fn said(failure: &Failure) -> String {
     match &failure.text {
         text if failure.code == Code::Unimplemented || text.contains("unknown service") => "only members of rusd tell it".into(),
@@ -150,7 +151,8 @@ fn said(failure: &Failure) -> String {
     }
 }
 
-/// Says why no prefixes are told. Of some the user may read the keys.
+/// Explains why prefix statistics are unavailable. The user may still have access to a narrower
+/// prefix.
 fn denied(failure: &Failure) -> String {
     let advice = if failure.is(PERMISSION_DENIED) { "; `rusd top PREFIX` looks at keys that you may read" } else { "" };
     format!("{}{advice}", said(failure))

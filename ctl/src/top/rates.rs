@@ -1,5 +1,5 @@
-//! What has changed between two observations, in rows. The names of their fields are those of
-//! `-w json`, so they stay.
+//! Computes rates from two samples, as table rows. The field names are the schema of `-w json` and
+//! must not change.
 
 use super::chosen;
 use super::observer::{Observation, Seen};
@@ -11,7 +11,7 @@ use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-/// What prefixes are sorted by.
+/// Sort order of prefixes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ByPrefixes {
     Size,
@@ -35,12 +35,12 @@ impl ByPrefixes {
     }
 }
 
-/// What clients are sorted by.
+/// Sort order of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ByClients {
     Calls,
     Bytes,
-    /// For whoever asks who fills the store. Clients that only read much don't count.
+    /// Bytes written only, to find the client that fills the database.
     Written,
     Watches,
     Refused,
@@ -60,12 +60,12 @@ impl ByClients {
     }
 }
 
-/// Everything that is shown. What isn't known is `null`.
+/// Everything that is displayed. Unknown values are `null`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Rates {
     pub revision: i64,
     pub members: Vec<MemberRow>,
-    /// All keys that were asked for.
+    /// Totals for the requested prefix.
     pub keys: Option<PrefixRow>,
     pub prefixes: Vec<PrefixRow>,
     pub clients: Vec<ClientRow>,
@@ -77,17 +77,17 @@ pub struct Rates {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct MemberRow {
     pub name: String,
-    /// In hexadecimal digits, as commands take it.
+    /// In hex, as commands accept it.
     pub id: String,
     /// `leader`, `follower`, `learner` or `down`.
     pub role: &'static str,
     /// Why it is down.
     pub error: Option<String>,
-    /// Entries that others have committed, and that it hasn't applied.
+    /// Committed entries that it has not applied.
     pub behind_entries: u64,
-    /// How long it took to answer this program.
+    /// Round-trip time of the Status RPC.
     pub answer_millis: f64,
-    /// How long its disk takes to sync a write.
+    /// Mean WAL fsync latency.
     pub sync_millis: Option<f64>,
     pub calls_per_second: Option<f64>,
     pub size_bytes: u64,
@@ -95,7 +95,7 @@ pub struct MemberRow {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct PrefixRow {
-    /// What isn't printable is escaped.
+    /// Non-printable bytes are escaped.
     pub prefix: String,
     #[serde(skip)]
     pub name: Vec<u8>,
@@ -104,7 +104,7 @@ pub struct PrefixRow {
     pub keys: u64,
     pub bytes: u64,
     pub revisions: u64,
-    /// Bytes of all these revisions: what the prefix takes until the next compaction.
+    /// Bytes of all these revisions: the space the prefix uses until the next compaction.
     pub history: u64,
     pub history_growth_per_second: Option<f64>,
     pub changes_per_second: Option<f64>,
@@ -113,7 +113,7 @@ pub struct PrefixRow {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ClientRow {
-    /// Its address, or `other` for all that aren't counted by themselves.
+    /// Its address, or `other` for all clients not tracked individually.
     pub client: String,
     pub user: String,
     pub calls_per_second: Option<f64>,
@@ -121,17 +121,17 @@ pub struct ClientRow {
     pub written_bytes_per_second: Option<f64>,
     pub sent_bytes_per_second: Option<f64>,
     pub watchers: u64,
-    /// Since members count.
+    /// Cumulative.
     pub written_bytes: u64,
-    /// Since members count.
+    /// Cumulative.
     pub late_events: u64,
-    /// Calls that a limit has refused.
+    /// Requests rejected by a limit.
     pub refused_per_second: Option<f64>,
-    /// Since members count.
+    /// Cumulative.
     pub refused: u64,
-    /// What it asks for most among the keys that are looked at, such as `Put /config/*`.
+    /// Its most frequent requests under the selected prefix, such as `Put /config/*`.
     pub asks_for: Vec<String>,
-    /// Whether any of that may write.
+    /// Whether any of those requests may write.
     #[serde(skip)]
     pub writes_here: bool,
 }
@@ -149,7 +149,7 @@ pub struct SlowRow {
 }
 
 impl Rates {
-    /// Without an earlier observation there are no rates.
+    /// Rates are `None` without an earlier sample.
     pub fn between(before: Option<&Observation>, now: &Observation, order: (ByPrefixes, ByClients)) -> Self {
         let seconds = before.map_or(0.0, |before| now.at.duration_since(before.at).as_secs_f64());
         let earlier = |id| before.and_then(|before| before.members.iter().find(|seen| seen.member.id == id));
@@ -182,7 +182,7 @@ impl Rates {
         rates
     }
 
-    /// The first ones have most.
+    /// Sorts in descending order.
     pub fn sort(&mut self, (prefixes, clients): (ByPrefixes, ByClients)) {
         let most = |figure: Option<f64>| Reverse(figure.unwrap_or_default() as i64);
         self.prefixes.sort_by_key(|row| match prefixes {
@@ -196,13 +196,13 @@ impl Rates {
                 let bytes = row.written_bytes_per_second.unwrap_or_default() + row.sent_bytes_per_second.unwrap_or_default();
                 (most(Some(bytes)), Reverse(row.watchers))
             }
-            // Who has filled the store may have stopped.
+            // Break ties by the total: the client that filled the database may have stopped.
             ByClients::Written => (most(row.written_bytes_per_second), Reverse(row.written_bytes)),
             ByClients::Watches => (Reverse(i64::try_from(row.watchers).unwrap_or(i64::MAX)), Reverse(0)),
             ByClients::Refused => (most(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.refused)),
         });
         if clients == ByClients::Written {
-            // Others may write more, but not the keys that are looked at.
+            // Clients that write under the selected prefix come first.
             self.clients.sort_by_key(|row| !row.writes_here);
         }
     }
@@ -212,7 +212,7 @@ fn all(prefixes: &PrefixesResponse) -> impl Iterator<Item = &inspect::Prefix> {
     prefixes.whole.iter().chain(&prefixes.parts)
 }
 
-/// Two digits behind the point are enough for people, and scripts needn't round.
+/// Rounds to two decimals, so that scripts need not.
 fn rate(more: f64, seconds: f64) -> Option<f64> {
     (seconds > 0.0).then(|| rounded(more / seconds))
 }
@@ -228,7 +228,7 @@ fn member(before: Option<&Seen>, now: &Seen, committed: u64, seconds: f64) -> Me
     let Some(status) = &now.status else { return MemberRow { role: "down", error: now.error.clone(), ..row } };
     let grown = |family: &str| {
         let more = total(&now.page, family)? - total(&before?.page, family)?;
-        // A member that was started in between counts from zero.
+        // Counters reset when a member restarts.
         (more >= 0.0).then_some(more)
     };
     let synced = grown("etcd_disk_wal_fsync_duration_seconds_sum").zip(grown("etcd_disk_wal_fsync_duration_seconds_count"));
@@ -247,13 +247,13 @@ fn member(before: Option<&Seen>, now: &Seen, committed: u64, seconds: f64) -> Me
     }
 }
 
-/// Adds up all series of a family; `None` if there is none.
+/// Sums all series of a metric family; `None` if there is none.
 fn total(page: &Page, family: &str) -> Option<f64> {
     let series = page.text.lines().filter_map(|line| line.strip_prefix(family)).filter(|rest| rest.starts_with(['{', ' ']));
     series.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok()).reduce(|sum, value| sum + value)
 }
 
-/// Escapes what isn't printable.
+/// Escapes non-printable bytes.
 fn printable(name: &[u8]) -> String {
     let quoted = quote(name);
     quoted[1..quoted.len() - 1].to_owned()
@@ -274,10 +274,10 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, lately_millis: u64, seconds:
     }
 }
 
-/// Calls, writes, their bytes, bytes sent, watchers, late events, refusals.
+/// Requests, writes, bytes written, bytes sent, watchers, late events, rejections.
 type Figures = [u64; 7];
 
-/// Adds up what members say of the same client.
+/// Sums each client's counters across members.
 fn sums<'a>(answers: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a str, &'a str), Figures> {
     let mut sums: HashMap<(&str, &str), Figures> = HashMap::new();
     for client in answers.flat_map(|answer| &answer.clients) {
@@ -291,7 +291,7 @@ fn sums<'a>(answers: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a 
 
 fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec<ClientRow> {
     let earlier = |seen: &Seen| before?.members.iter().find(|was| was.member.id == seen.member.id)?.clients.as_ref();
-    // Of a member that didn't answer before nobody knows what is new.
+    // A member without an earlier sample contributes no delta.
     let was = sums(now.members.iter().filter_map(|seen| earlier(seen).or(seen.clients.as_ref())));
     let mut asks: HashMap<(&str, &str), Vec<&inspect::Ask>> = HashMap::new();
     for client in now.members.iter().filter_map(|seen| seen.clients.as_ref()).flat_map(|answer| &answer.clients) {

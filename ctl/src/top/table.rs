@@ -1,24 +1,23 @@
-//! Rows as lines of a table. Figures stand on the right of their columns, and the names, which may
-//! be long, at the end of the line.
+//! Renders rows as text tables. Numbers are right-aligned; names, which may be long, come last.
 
 use super::rates::{ClientRow, MemberRow, PrefixRow, Rates, SlowRow};
 use crate::go::{bytes, escaped};
 
-/// How many rows of each kind are printed where no terminal says how many fit.
+/// Rows per table when there is no terminal height to fit.
 const ROWS: usize = 20;
-/// How much of what a client asks for fits into its line.
+/// How many of a client's most frequent requests are shown.
 const ASKS: usize = 2;
-/// What isn't known, or not yet.
+/// Placeholder for an unknown value.
 const NOTHING: &str = "-";
 
-/// A table: its head, and a line for each row.
+/// A rendered table: the header, and a line per row.
 pub struct Table {
     pub head: String,
     pub lines: Vec<String>,
 }
 
 impl Table {
-    /// The last `texts` columns hold words.
+    /// The last `text_columns` columns hold text.
     fn new(head: &[&str], texts: usize, rows: Vec<Vec<String>>) -> Self {
         let width =
             |column: usize| rows.iter().map(|row| row[column].chars().count()).chain([head[column].len()]).max().unwrap_or_default();
@@ -29,7 +28,7 @@ impl Table {
     }
 }
 
-/// Puts cells beside each other. Those from `words` on stand on the left of their columns.
+/// Joins cells into a line. Those from `first_text_column` on are left-aligned.
 fn line(cells: &[String], widths: &[usize], words: usize) -> String {
     let cells = cells.iter().zip(widths).enumerate().map(|(column, (cell, width))| match column < words {
         true => format!("{cell:>width$}"),
@@ -38,7 +37,7 @@ fn line(cells: &[String], widths: &[usize], words: usize) -> String {
     cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
 }
 
-/// Everything, one table below the other.
+/// Renders all tables, one after another.
 pub fn all(rates: &Rates) -> Vec<String> {
     let mut lines = Vec::new();
     for (table, what) in [
@@ -141,7 +140,7 @@ fn figure(value: Option<f64>) -> String {
     }
 }
 
-/// A compaction makes a history smaller.
+/// Formats a signed byte rate: compaction shrinks the history.
 fn size(value: Option<f64>) -> String {
     let Some(value) = value else { return NOTHING.into() };
     format!("{}{}", if value <= -1.0 { "-" } else { "" }, bytes(value.abs() as u64))

@@ -1,32 +1,32 @@
-//! What somebody looks at: which keys, sorted by what, and which row is chosen.
+//! State of the interactive view: current prefix, sort order and selected row.
 
 use super::rates::{ByClients, ByPrefixes, Rates};
 use super::screen::{Key, Line, Style};
 use super::table::{self, Table};
 use crate::go::{bytes, quote};
 
-/// Below the tables.
+/// The footer line.
 const HELP: &str = "q quit   up/down choose   enter deeper   backspace back   s sort prefixes   c sort clients";
-/// Clients and slow calls get this part of the lines each: one in so many.
+/// Clients and slow requests each get at most 1/N of the lines.
 const PART: usize = 4;
 
-/// What follows from a key.
+/// The effect of a key press.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Nobody wants to see more.
+    /// Exit.
     End,
-    /// Other keys are wanted, so the members must be asked.
+    /// The prefix changed, so the members must be sampled again.
     Ask,
     /// Only the screen changes.
     Show,
 }
 
 pub struct View {
-    /// The prefixes that somebody went through, the present one last.
+    /// The prefixes navigated through, the current one last.
     way: Vec<Vec<u8>>,
     rates: Option<Rates>,
     order: (ByPrefixes, ByClients),
-    /// The row that is chosen among the prefixes.
+    /// Index of the selected prefix row.
     chosen: usize,
 }
 
@@ -43,7 +43,7 @@ impl View {
         self.order
     }
 
-    /// Shows this from now on. What was chosen stays so, wherever it has got.
+    /// Replaces the displayed data. The selection follows its prefix.
     pub fn take(&mut self, rates: Rates) {
         let name = self.rates.as_ref().and_then(|rates| rates.prefixes.get(self.chosen)).map(|row| (row.name.clone(), row.is_key));
         self.rates = Some(rates);
@@ -52,7 +52,7 @@ impl View {
 
     fn choose(&mut self, name: Option<(Vec<u8>, bool)>) {
         let Some(rates) = &self.rates else { return };
-        // Whoever looks at the first row wants to see who is first.
+        // A selection on the first row stays there, to track the top entry.
         let place = name
             .filter(|_| self.chosen > 0)
             .and_then(|(name, is_key)| rates.prefixes.iter().position(|row| row.name == name && row.is_key == is_key));
@@ -90,13 +90,13 @@ impl View {
         Next::Show
     }
 
-    /// Fills the screen.
+    /// Renders the screen.
     pub fn lines(&self, (_, rows): (usize, usize)) -> Vec<Line> {
         let Some(rates) = &self.rates else { return vec![(Style::Bold, "The members are asked ...".into())] };
         let mut lines = vec![(Style::Bold, self.title(rates)), (Style::Plain, String::new())];
         add(&mut lines, table::members(&rates.members), rates.members.len(), None);
         lines.extend(rates.notes.iter().map(|note| (Style::Plain, crate::go::escaped(note))));
-        // Heads and empty lines of the other tables, and the help.
+        // Reserve lines for the other tables' headers and separators, and the footer.
         let left = rows.saturating_sub(lines.len() + 7);
         let part = |count: usize| count.min(left / PART);
         let (clients, slow) = (part(rates.clients.len()), part(rates.slow_calls.len()));
@@ -119,7 +119,7 @@ impl View {
     }
 }
 
-/// Adds as many rows of a table as there are lines for them, so that the chosen one is among them.
+/// Appends up to `rows` rows of a table, scrolled so that the selected one is visible.
 fn add(lines: &mut Vec<Line>, table: Table, rows: usize, chosen: Option<usize>) {
     if table.lines.is_empty() || rows == 0 {
         return;
@@ -169,7 +169,7 @@ mod tests {
             assert_eq!(view.press(Key::Down), Next::Show);
         }
         view.press(Key::Up);
-        // Sorted otherwise the place stays, with another prefix.
+        // After re-sorting, the selection keeps its index.
         view.press(Key::Letter('s'));
         view.press(Key::Letter('s'));
         assert!(chosen(&view, 24).ends_with(" /1/*"), "{}", chosen(&view, 24));

@@ -1,4 +1,4 @@
-//! A cluster of three, and `rusd status` beside it.
+//! Test harness: a three-member cluster, and helpers that run `rusd status` against it.
 
 use crate::ports;
 use serde_json::Value;
@@ -8,29 +8,29 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// After this time something counts as not happening.
+/// How long to wait for an expected state.
 const PATIENCE: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// One cluster at a time: a machine that is too busy makes members lag, which is what they are
-/// looked at for.
+/// Runs one cluster at a time: an overloaded machine makes members lag, which `status` would
+/// report.
 static ALONE: Mutex<()> = Mutex::new(());
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A real tool, if it was built.
+/// Path of an upstream binary, if it was built.
 pub fn tool(name: &str) -> Option<PathBuf> {
     root().join("tools/bin").join(name).canonicalize().ok()
 }
 
-/// The program that is tested.
+/// Path of the binary under test.
 pub fn rusd() -> Option<PathBuf> {
     let built = ["debug", "release"].map(|profile| root().join("target").join(profile).join("rusd"));
     std::env::var_os("RUSD_BIN").map(PathBuf::from).or_else(|| built.into_iter().find(|path| path.exists()))
 }
 
-/// Runs `rusd status`. Returns its code, and all that it has said.
+/// Runs `rusd status`. Returns its exit code and combined output.
 pub fn run(program: &Path, words: &[&str]) -> (i32, String) {
     let output = Command::new(program).arg("status").args(words).stdin(Stdio::null()).output().expect("it runs");
     let said = [output.stdout, output.stderr].concat();
@@ -76,12 +76,12 @@ impl Cluster {
         rusd().expect("tests without it are skipped")
     }
 
-    /// Returns the code of `rusd status`, and all that it has said.
+    /// Returns the exit code and combined output of `rusd status`.
     pub fn text(&self, words: &[&str]) -> (i32, String) {
         run(&Self::program(), &[&["--endpoints", &self.endpoints][..], words].concat())
     }
 
-    /// Looks at the cluster until it is as expected.
+    /// Polls `rusd status` until `predicate` holds.
     pub fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// Runs `rusd status` until it ends with this code and says this, wherever its lines break.
+    /// Polls `rusd status` until it exits with `code` and prints `expected`, ignoring line breaks.
     pub fn says(&self, words: &[&str], code: i32, expected: &str) -> String {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -107,8 +107,8 @@ impl Cluster {
         }
     }
 
-    /// Runs a command of etcdctl, as often as it takes: a new cluster refuses changes of its
-    /// members for a while.
+    /// Retries an etcdctl command until it succeeds: a new cluster rejects membership changes at
+    /// first.
     pub fn ctl(&self, words: &[&str]) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -120,7 +120,7 @@ impl Cluster {
         }
     }
 
-    /// Types a command that was advised, letter by letter.
+    /// Runs a suggested command verbatim in a shell.
     pub fn follow(&self, command: &str) {
         let bin = self.directory.path().join("bin");
         std::fs::create_dir_all(&bin).expect("it is ours");
@@ -140,7 +140,7 @@ impl Cluster {
         member.wait().expect("it has ended");
     }
 
-    /// Makes a member hang, so that it takes connections and says nothing.
+    /// Freezes a member with SIGSTOP, so that it accepts connections but never responds.
     pub fn stop(&mut self, name: &str) {
         let member = self.member(name).id().to_string();
         assert!(Command::new("kill").args(["-STOP", &member]).status().expect("there is kill").success());
