@@ -46,7 +46,7 @@ fn story(server: &Path, program: &str) {
         let members = answer["members"].as_array().into_iter().flatten();
         members.filter(|member| ["a", "b", "c"].iter().any(|name| member["name"] == *name)).count() == 3
     };
-    let well = cluster.until("all is well", |answer| answer["is_well"] == true && is_named(answer));
+    let well = cluster.until("a healthy cluster", |answer| answer["is_well"] == true && is_named(answer));
     assert_eq!(well["members"].as_array().map(Vec::len), Some(3));
     let leaders = ["a", "b", "c"].iter().filter(|name| member(&well, name)["role"] == "leader").count();
     assert_eq!(leaders, 1);
@@ -64,7 +64,7 @@ fn story(server: &Path, program: &str) {
     let next = added["findings"][0]["next"][0]["command"].as_str().expect("a command").to_owned();
     assert!(next.starts_with("rusd ctl --endpoints=") && next.contains(" member remove "), "{next}");
     cluster.follow(&next);
-    cluster.until("advice that helped", |answer| answer["is_well"] == true);
+    cluster.until("recovery after the suggested command", |answer| answer["is_well"] == true);
 
     cluster.kill("c");
     let down = cluster.until("a dead member", |answer| answer["has_majority"] == true && names(answer) == ["member_down"]);
@@ -72,39 +72,39 @@ fn story(server: &Path, program: &str) {
     assert!(member(&down, "c")["error"].as_str().is_some_and(|why| why.contains("refused")), "{down}");
 
     cluster.stop("b");
-    let lost = cluster.until("no majority", |answer| names(answer) == ["no_majority", "member_down", "member_down"]);
-    assert!(member(&lost, "b")["error"].as_str().is_some_and(|why| why.contains("hasn't answered")), "{lost}");
-    let text = cluster.says(&[], 1, "1 of 3 voters can be reached, 2 are needed");
+    let lost = cluster.until("quorum loss", |answer| names(answer) == ["no_majority", "member_down", "member_down"]);
+    assert!(member(&lost, "b")["error"].as_str().is_some_and(|why| why.contains("no response within")), "{lost}");
+    let text = cluster.says(&[], 1, "Quorum lost: 1 of 3 voters reachable, 2 needed");
     assert!(text.lines().filter(|line| !line.starts_with("    ")).all(|line| line.chars().count() <= 80), "{text}");
 }
 
 #[test]
 fn users_are_asked_for() {
-    let Some(server) = rusd() else { return skipped::skipped("rusd status with users", "rusd isn't built") };
+    let Some(server) = rusd() else { return skipped::skipped("rusd status with authentication", "rusd isn't built") };
     let cluster = Cluster::start(&server);
-    cluster.until("all is well", |answer| answer["is_well"] == true);
+    cluster.until("a healthy cluster", |answer| answer["is_well"] == true);
     for words in ["user add root:secret", "user grant-role root root", "user add app:other", "auth enable"] {
         cluster.ctl(&words.split(' ').collect::<Vec<_>>());
     }
-    cluster.says(&[], 2, "user name is empty; name one with --user=NAME");
+    cluster.says(&[], 2, "user name is empty; set --user=NAME");
     cluster.says(&["--user=root:wrong"], 2, "authentication failed");
     let text = cluster.says(&["--user=root:secret"], 0, "All is well.");
     assert!(!text.contains("Note:"), "{text}");
     // Only root may compare KV hashes; other users get a note.
-    let note = "Note: The histories of the members weren't all compared: etcdserver: permission denied.";
+    let note = "Note: KV hashes not compared on all members: etcdserver: permission denied.";
     cluster.says(&["--user=app:other"], 0, note);
 }
 
 #[test]
 fn wrong_words_are_explained() {
-    let Some(server) = rusd() else { return skipped::skipped("rusd status with wrong words", "rusd isn't built") };
+    let Some(server) = rusd() else { return skipped::skipped("rusd status with bad arguments", "rusd isn't built") };
     let run = |words: &[&str]| status::cluster::run(&server, words);
     for (words, code, expected) in [
         (&["--endpoint=x"][..], 2, "unknown flag: --endpoint"),
-        (&["127.0.0.1:2379"], 2, "write --endpoints=127.0.0.1:2379"),
+        (&["127.0.0.1:2379"], 2, "use --endpoints=127.0.0.1:2379"),
         (&["-w", "protobuf"], 2, "-w json"),
         (&["--cacert=/nowhere"], 128, "/nowhere"),
-        (&["--endpoints=127.0.0.1:1"], 1, "No endpoint answers: connection refused."),
+        (&["--endpoints=127.0.0.1:1"], 1, "No endpoint reachable: connection refused."),
         (&["--help"], 0, "learner_ready"),
     ] {
         let (found, text) = run(words);

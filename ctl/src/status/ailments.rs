@@ -31,22 +31,21 @@ pub fn alarms(scene: &Scene<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = Vec::new();
     for alarm in alarms {
         let member = of(alarm);
-        let name = member.map_or("Somebody", |member| &member.name);
+        let name = member.map_or("unknown member", |member| &member.name);
         let members: Vec<&Member> = member.into_iter().collect();
         let (kind, text, next) = match &alarm.name[..] {
             "NOSPACE" => {
-                ("alarm_nospace", format!("{name} has no space, so the cluster refuses writes. {}", want(member)), free_space(scene, true))
+                ("alarm_nospace", format!("NOSPACE alarm on {name}: the cluster rejects writes. {}", want(member)), free_space(scene, true))
             }
             "CORRUPT" => (
                 "alarm_corrupt",
                 format!(
-                    "The data of {} differ from those of the others, so nothing can be written. Find out whose are wrong, keep that data dir, \
-                     replace that member, and disarm the alarm.",
+                    "CORRUPT alarm: data on {} is inconsistent with the other members, so writes are rejected. Find the corrupt member, keep its data dir, replace it, and disarm the alarm.",
                     member.map_or("some member", |member| &member.name)
                 ),
                 vec![scene.typed.ctl("endpoint hashkv --cluster"), scene.typed.ctl("alarm disarm")],
             ),
-            other => ("alarm", format!("{name} has raised the alarm {other}."), vec![scene.typed.ctl("alarm list")]),
+            other => ("alarm", format!("{other} alarm on {name}."), vec![scene.typed.ctl("alarm list")]),
         };
         found.push(Finding { name: kind, members: names(&members), text, next });
     }
@@ -59,12 +58,12 @@ fn want(member: Option<&Member>) -> String {
     let disk = member.and_then(|member| Some((member.disk_free_bytes?, member.disk_low_bytes?)));
     match (quota, disk) {
         (_, Some((free, low))) if free < low => {
-            format!("Its disk has {} left. Free some, then disarm the alarm.", bytes(free))
+            format!("Its disk has {} free. Free disk space, then disarm the alarm.", bytes(free))
         }
         (Some((size, quota)), _) => {
-            format!("Its store has {} of {}. Give up history, and disarm the alarm; the keys stay.", bytes(size), bytes(quota))
+            format!("Its database uses {} of a {} quota. Compact, defragment and disarm the alarm; current keys are kept.", bytes(size), bytes(quota))
         }
-        _ => "Give up history, and disarm the alarm; the keys stay.".to_owned(),
+        _ => "Compact, defragment and disarm the alarm; current keys are kept.".to_owned(),
     }
 }
 
@@ -87,8 +86,7 @@ pub fn space(scene: &Scene<'_>) -> Vec<Finding> {
             && percent >= u128::from(QUOTA_PERCENT)
         {
             let text = format!(
-                "The store of {} has reached {percent} % of its quota, {}. When it is full, writes are refused. Give up history, or raise \
-                 --quota-backend-bytes on all members.",
+                "Quota nearly exhausted: {} uses {percent}% of {}. Writes are rejected once it is full. Compact and defragment, or raise --quota-backend-bytes on all members.",
                 member.name,
                 bytes(quota)
             );
@@ -97,7 +95,7 @@ pub fn space(scene: &Scene<'_>) -> Vec<Finding> {
         if let (Some(free), Some(low)) = (member.disk_free_bytes, member.disk_low_bytes)
             && free < low.saturating_mul(2)
         {
-            let text = format!("The disk of {} has {} left. With less than {} writes are refused.", member.name, bytes(free), bytes(low));
+            let text = format!("Low disk space on {}: {} free. Writes are rejected below {}.", member.name, bytes(free), bytes(low));
             found.push(finding("disk", member, text, vec![Step { on: Some(member.name.clone()), command: "df -h".into() }]));
         }
     }
@@ -110,11 +108,11 @@ pub fn certificates(scene: &Scene<'_>) -> Vec<Finding> {
         let sides = match (member.certificate_ends, member.peer_certificate_ends) {
             // Most members use one certificate for both.
             (Some(client), Some(peer)) if client.abs_diff(peer) < SAME_SECS => {
-                vec![("clients and members", "--cert-file and --peer-cert-file", client)]
+                vec![("client and peer", "--cert-file and --peer-cert-file", client)]
             }
             (client, peer) => {
-                let client = client.map(|ends| ("clients", "--cert-file", ends));
-                client.into_iter().chain(peer.map(|ends| ("members", "--peer-cert-file", ends))).collect()
+                let client = client.map(|ends| ("client", "--cert-file", ends));
+                client.into_iter().chain(peer.map(|ends| ("peer", "--peer-cert-file", ends))).collect()
             }
         };
         for (whom, flag, ends) in sides {
@@ -122,9 +120,9 @@ pub fn certificates(scene: &Scene<'_>) -> Vec<Finding> {
             if left >= CERTIFICATE_DAYS * DAY_SECS {
                 continue;
             }
-            let when = if left < 0 { format!("has ended {} ago", days(-left)) } else { format!("ends in {}", days(left)) };
+            let when = if left < 0 { format!("expired {} ago", days(-left)) } else { format!("expires in {}", days(left)) };
             let text = format!(
-                "The certificate that {} shows to {whom} {when}. Put a new one into the file of {flag}; no restart is needed.",
+                "The {whom} certificate of {} {when}. Replace the file given by {flag}; no restart is needed.",
                 member.name
             );
             let command = "openssl x509 -noout -subject -enddate -in FILE".into();
@@ -146,7 +144,7 @@ pub fn days(secs: i64) -> String {
 /// Reports errors from members that no other check covers.
 pub fn complaints(scene: &Scene<'_>) -> Vec<Finding> {
     let of = |member: &Member| {
-        let each = member.complaints.iter().map(|complaint| format!("{} answers, but: {complaint}.", member.name));
+        let each = member.complaints.iter().map(|complaint| format!("Error on {}: {complaint}.", member.name));
         each.map(|text| finding("complaint", member, text, vec![scene.log_of(member)])).collect::<Vec<_>>()
     };
     scene.answering().flat_map(of).collect()
@@ -157,7 +155,7 @@ pub fn loose(scene: &Scene<'_>) -> Vec<Finding> {
     let sizes = scene.answering().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
     let loose = sizes.filter(|(_, size, used)| *size > LOOSE_BYTES && size / 2 > *used);
     let text = |name: &str, size, used| {
-        format!("The store of {name} takes {}, and needs {} of it. The rest can go back to the disk.", bytes(size), bytes(used))
+        format!("Fragmented database on {name}: {} allocated, {} in use. Defragment it to release the rest.", bytes(size), bytes(used))
     };
     loose
         .map(|(member, size, used)| {

@@ -73,7 +73,7 @@ impl Cluster {
                 (Some(place), Err(silent)) => {
                     let other = others.swap_remove(place);
                     cluster.notes.push(format!(
-                        "{} answers at {}, but not from here at the URLs that it tells clients ({}): {}.",
+                        "{} is reachable at {}, but not from here at its advertised client URLs ({}): {}.",
                         member.name,
                         other.endpoint,
                         member.client_ur_ls.join(", "),
@@ -112,7 +112,7 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
         }
     }
     match refusal {
-        Some(why) if why == NOT_LET_IN[0] => refuse(NO_CONNECTION, format!("{why}; name one with --user=NAME, or with ETCDCTL_USER")),
+        Some(why) if why == NOT_LET_IN[0] => refuse(NO_CONNECTION, format!("{why}; set --user=NAME or ETCDCTL_USER")),
         Some(why) => refuse(NO_CONNECTION, why),
         None => Ok(None),
     }
@@ -144,7 +144,7 @@ async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<
     let size = answers().map(|status| status.db_size_in_use).max().unwrap_or_default();
     let is_hashed = answers().count() > 1 && revision > 0 && size <= HASHED_BYTES_MAX;
     if answers().count() > 1 && size > HASHED_BYTES_MAX {
-        notes.push("The histories of the members weren't compared, for that takes long: rusd ctl endpoint hashkv --cluster".into());
+        notes.push("KV hashes not compared: the database is too large. Run: rusd ctl endpoint hashkv --cluster".into());
     }
     let asks = members.iter().map(|member| async move {
         let Some((client, _)) = member else { return (Again::default(), None) };
@@ -160,7 +160,7 @@ async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<
     let (again, refusals): (Vec<Again>, Vec<Option<String>>) = join_all(asks).await.into_iter().unzip();
     // Learners never serve HashKV.
     if let Some(why) = refusals.into_iter().flatten().find(|why| why != NOT_FOR_LEARNERS) {
-        notes.push(format!("The histories of the members weren't all compared: {why}."));
+        notes.push(format!("KV hashes not compared on all members: {why}."));
     }
     again
 }

@@ -57,24 +57,21 @@ impl Scene<'_> {
             () if self.cluster.has_majority => Vec::new(),
             () if up < needed => {
                 let text = format!(
-                    "There is no majority: {up} of {voters} voters can be reached, {needed} are needed. Nothing can be written until {} \
-                     again. Only if they are lost for ever, start one that is left with --force-new-cluster, once.",
-                    if needed - up == 1 { "one more runs".to_owned() } else { format!("{} more run", needed - up) }
+                    "Quorum lost: {up} of {voters} voters reachable, {needed} needed. Writes are unavailable until {} back. Only if they are permanently lost, start one survivor with --force-new-cluster, once.",
+                    if needed - up == 1 { "one more is".to_owned() } else { format!("{} more are", needed - up) }
                 );
                 // Each unreachable member gets its own finding with the next step.
                 vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
             }
             () if self.answering().any(|member| member.has_leader) => {
                 let text =
-                    "The members have a leader, but couldn't agree on anything for two seconds. Their disks may be too slow, or the \
-                            way between them."
+                    "Linearizable read timed out after 2 s, although there is a leader. Check for slow disks or a slow peer network."
                         .into();
                 finding("no_agreement", text, &self.answering().collect::<Vec<_>>())
             }
             () => {
                 let all: Vec<&Member> = self.answering().collect();
-                let text = "There is no leader, though members answer. They may not reach each other at their URLs for members, or they \
-                            are electing one just now."
+                let text = "No leader, although members are reachable. They may be unable to reach each other's peer URLs, or an election is in progress."
                     .into();
                 finding("no_leader", text, &all)
             }
@@ -86,19 +83,19 @@ impl Scene<'_> {
         let reasons: BTreeSet<&str> = lost.iter().filter_map(|member| member.error.as_deref()).collect();
         let reasons = reasons.into_iter().collect::<Vec<_>>().join("; ");
         let (advice, next) = match () {
-            () if reasons.contains("unknown authority") => ("Name the file of the CA that vouches for them with --cacert=FILE.", None),
-            () if reasons.contains("remote error: tls") => ("They want a certificate that they trust: --cert=FILE --key=FILE.", None),
-            () if reasons.contains("speaks TLS") => ("Name that URL with --endpoints.", None),
-            () if reasons.contains("it takes connections") => (
-                "So a member runs there. It probably waits for a majority, and its log says for whom.",
+            () if reasons.contains("unknown authority") => ("Pass the CA certificate with --cacert=FILE.", None),
+            () if reasons.contains("remote error: tls") => ("A trusted client certificate is required: --cert=FILE --key=FILE.", None),
+            () if reasons.contains("uses TLS") => ("Pass that URL with --endpoints.", None),
+            () if reasons.contains("connected, but no response") => (
+                "A member is running there, probably waiting for quorum; its log names the missing peers.",
                 Some(Step { on: None, command: "journalctl -u rusd -n 20".into() }),
             ),
             () => (
-                "If members run elsewhere, name them with --endpoints=URL,URL. If one should run here, its log says why it doesn't.",
+                "If the members run elsewhere, pass --endpoints=URL,URL. If one should be running here, check its log.",
                 Some(Step { on: None, command: "journalctl -u rusd -n 20".into() }),
             ),
         };
-        let text = format!("No endpoint answers: {reasons}. {advice}");
+        let text = format!("No endpoint reachable: {reasons}. {advice}");
         Finding { name: "no_answer", members: names(lost), text, next: next.into_iter().collect() }
     }
 
@@ -117,11 +114,11 @@ impl Scene<'_> {
                 .map(|endpoint| format!(" at {endpoint}"))
                 .unwrap_or_default();
             let why = member.error.as_deref().unwrap_or_default();
-            let brink = if is_brink && member.is_voter { " If one more voter is lost, nothing can be written." } else { "" };
+            let brink = if is_brink && member.is_voter { " One more voter failure loses quorum." } else { "" };
             Finding {
                 name: "member_down",
                 members: vec![member.name.clone()],
-                text: format!("{} doesn't answer{at}: {why}.{brink}", member.name),
+                text: format!("Member {} is unreachable{at}: {why}.{brink}", member.name),
                 next: vec![self.log_of(member)],
             }
         };
@@ -145,8 +142,7 @@ impl Scene<'_> {
         let mut found = Vec::new();
         for ((revision, _), by_hash) in hashes.iter().filter(|(_, by_hash)| by_hash.len() > 1) {
             let text = format!(
-                "The members have different histories up to revision {revision}: {}. Stop writing, keep the data dirs, and replace those that \
-                 are in the minority.",
+                "Data inconsistency: KV hashes differ at revision {revision}: {}. Stop writes, keep the data dirs, and replace the members in the minority.",
                 groups(by_hash.values().collect())
             );
             found.push(Finding {
@@ -158,8 +154,7 @@ impl Scene<'_> {
         }
         for (applied, by_revision) in revisions.iter().filter(|(_, by_revision)| by_revision.len() > 1) {
             let text = format!(
-                "The members have applied the same log, up to entry {applied}, but are at different revisions: {}. Replace those that are in \
-                 the minority.",
+                "Data inconsistency: revisions differ at applied index {applied}: {}. Replace the members in the minority.",
                 groups(by_revision.values().collect())
             );
             found.push(Finding {
@@ -178,7 +173,7 @@ impl Scene<'_> {
             name: "member_lags",
             members: vec![member.name.clone()],
             text: format!(
-                "{} is {behind} entries behind, and hasn't caught up within a second. Its disk may be slow, or the way to it.",
+                "Member {} is lagging: {behind} entries behind after 1 s. Check its disk and network latency.",
                 member.name
             ),
             next: vec![self.log_of(member)],
@@ -192,7 +187,7 @@ impl Scene<'_> {
             name: "member_unstarted",
             members: vec![member.name.clone()],
             text: format!(
-                "A member was added for {} and has never run. Start it there with --initial-cluster-state=existing, or remove it.",
+                "Unstarted member: {} was added but has never started. Start it there with --initial-cluster-state=existing, or remove it.",
                 member.peer_urls.join(", ")
             ),
             next: vec![self.typed.ctl(&format!("member remove {}", member.id))],
@@ -209,8 +204,8 @@ impl Scene<'_> {
         }
         let each: Vec<String> = versions.iter().map(|(version, members)| format!("{version} on {}", names(members).join(", "))).collect();
         let is_downgraded = self.answering().any(|member| member.is_downgraded);
-        let end = if is_downgraded { "A downgrade is under way; finish it, or cancel it." } else { "Update those that are older." };
-        let text = format!("The members have different versions: {}. {end}", each.join("; "));
+        let end = if is_downgraded { "A downgrade is in progress; finish or cancel it." } else { "Upgrade the older members." };
+        let text = format!("Version skew: {}. {end}", each.join("; "));
         let next = if is_downgraded { "downgrade cancel" } else { "endpoint status --cluster -w table" };
         vec![Finding {
             name: "versions_differ",
@@ -235,7 +230,7 @@ impl Scene<'_> {
                 name: "clocks_differ",
                 members: vec![member.name.clone()],
                 text: format!(
-                    "The clock of {} is {} s {side} that of {}. Certificates and signed tokens are judged by it, and logs can't be compared.",
+                    "Clock skew: {} is {} s {side} {}. This affects the validity of certificates and signed tokens, and log timestamps.",
                     member.name,
                     off.abs(),
                     right.name
@@ -251,7 +246,7 @@ impl Scene<'_> {
         let finding = |member: &Member| Finding {
             name: "learner_ready",
             members: vec![member.name.clone()],
-            text: format!("{} is a learner that has caught up. Give it a vote.", member.name),
+            text: format!("Learner {} has caught up. Promote it.", member.name),
             next: vec![self.typed.ctl(&format!("member promote {}", member.id))],
         };
         ready.filter(|_| self.cluster.has_majority).map(finding).collect()
@@ -263,10 +258,10 @@ impl Scene<'_> {
             return Vec::new();
         }
         let bears = match voters {
-            2 => "If either of the two voters is lost, nothing can be written.".to_owned(),
-            _ => format!("{voters} voters bear the loss of {}, as {} do.", voters / 2 - 1, voters - 1),
+            2 => "Even number of voters: with 2, any failure loses quorum.".to_owned(),
+            _ => format!("Even number of voters: {voters} tolerate the loss of {}, the same as {}.", voters / 2 - 1, voters - 1),
         };
-        let text = format!("{bears} Add a member, or remove one.");
+        let text = format!("{bears} Add or remove a member.");
         let next = vec![self.typed.rusd("add NAME --peer-urls=URL")];
         vec![Finding { name: "even_voters", members: Vec::new(), text, next }]
     }

@@ -67,7 +67,7 @@ impl Inspector {
     /// Probes a member at whichever of its URLs connects first.
     pub async fn inspect(&self, urls: &[String]) -> Result<Seen, Silent> {
         if urls.is_empty() {
-            return Err(Silent { why: "it has no URL for clients".into(), ..Silent::default() });
+            return Err(Silent { why: "no client URL".into(), ..Silent::default() });
         }
         let (endpoint, mut stream) = select_ok(urls.iter().map(|url| Box::pin(self.dial(url)))).await?.0;
         let certificate_ends = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
@@ -96,13 +96,13 @@ impl Inspector {
         let url = self.way.url(endpoint);
         let secret = url.replacen("http://", "https://", 1);
         if secret != url && matches!(timeout(self.patience, self.careless.dial_http(&secret)).await, Ok(Ok(_))) {
-            return format!("it speaks TLS, so its URL is {secret}");
+            return format!("the server uses TLS, so its URL is {secret}");
         }
         if why.contains(LATE) { self.silence() } else { why }
     }
 
     fn silence(&self) -> String {
-        format!("it takes connections, but hasn't answered for {:?}", self.patience)
+        format!("connected, but no response within {:?}", self.patience)
     }
 
     /// Connects to an endpoint.
@@ -118,7 +118,7 @@ impl Inspector {
                 Err(Silent { certificate_ends, ..silent(without_number(&error)) })
             }
             Err(_) if port_is_open(&[self.way.url(endpoint)], PROBE).await => Err(silent(self.silence())),
-            Err(_) => Err(silent(format!("nothing came back for {:?}: there is no way to it, or a firewall", self.patience))),
+            Err(_) => Err(silent(format!("connection timed out after {:?}: no route, or a firewall", self.patience))),
         }
     }
 

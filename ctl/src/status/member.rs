@@ -137,7 +137,7 @@ impl Member {
             Err(silent) => {
                 let is_unstarted = listed.name.is_empty() && listed.client_ur_ls.is_empty();
                 member.role = if is_unstarted { Role::Unstarted } else { Role::Down };
-                member.error = Some(if is_unstarted { "it was added, and has never run".into() } else { silent.why.clone() });
+                member.error = Some(if is_unstarted { "added but never started".into() } else { silent.why.clone() });
                 member.certificate_ends = silent.certificate_ends;
                 member.endpoint = Some(silent.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
             }
@@ -159,7 +159,7 @@ impl Member {
         let is = |name: &str| page.metric(name) == Some(1.0);
         match seen.id().map(|id| format!("{id:x}")) {
             Some(id) if self.id == UNKNOWN => self.id = id,
-            Some(id) if self.id != id => self.complaints.push(format!("its URL for clients leads to another member, {id}")),
+            Some(id) if self.id != id => self.complaints.push(format!("its client URL points to another member, {id}")),
             _ => {}
         }
         self.endpoint = Some(seen.endpoint.clone());

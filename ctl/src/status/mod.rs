@@ -48,7 +48,7 @@ const OF_CONNECTIONS: [&str; 8] =
 /// The `status` command.
 const COMMAND: Command = Command {
     usage: "status",
-    about: "Look at all members of a cluster, and say what isn't well",
+    about: "Check the health of all members of a cluster",
     details: DETAILS,
     examples: "  rusd status --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --user=root\n  \
                rusd status -w json | jq '.findings[].text'",
@@ -67,7 +67,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterato
     let words = match flags.parse(&typed) {
         Ok(words) => words,
         Err(sentence) => {
-            crate::print::tell(format_args!("Error: {}. `rusd status --help` shows all flags.", crate::own::with_spelling(&sentence)));
+            crate::print::tell(format_args!("Error: {}. See `rusd status --help`.", crate::own::with_spelling(&sentence)));
             return ExitCode::from(MISUSED);
         }
     };
@@ -109,13 +109,13 @@ struct Answer<'a> {
 
 async fn status(mut call: Call) -> Outcome {
     if let Some(word) = call.words.first() {
-        return refuse(MISUSED, format!("status takes flags only; to look elsewhere, write --endpoints={}", text(word)));
+        return refuse(MISUSED, format!("status takes no arguments; to choose an endpoint, use --endpoints={}", text(word)));
     }
     let typed = typed(&call);
     let settings = call.settings().await?;
     let format = settings.printer.format;
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
-        return refuse(MISUSED, "status is written as text, or with -w json");
+        return refuse(MISUSED, "unsupported output format: status prints text, or -w json");
     }
     let patience = if call.flags.is_set("command-timeout") { settings.command_timeout } else { PATIENCE };
     let cluster = Cluster::inspect(&Inspector::new(settings, patience)?).await?;
@@ -160,15 +160,15 @@ fn quoted(word: &str) -> String {
     if word.chars().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-const DETAILS: &str = r"Asks the endpoints for the members, looks at each of them at its own URLs
-for clients, and prints a line for each: name, role, version, entries that it
-is behind, size of its store and share of the quota, free disk, time until its
-first certificate ends, alarms. Below stands what isn't well, and what to type
-next. An etcd tells neither free disk nor certificates for members.
+const DETAILS: &str = r"Lists the members, probes each at its client URLs, and prints a line for each:
+name, role, version, apply lag in entries, database size and quota usage, free
+disk space, time to the earliest certificate expiry, and alarms. Problems
+follow, with the commands to run next. etcd members report neither free disk
+space nor their peer certificate.
 
-The code is 0 if all is well, and 1 if something needs a human.
+Exits with 0 if the cluster is healthy, and 1 if something needs attention.
 
--w json prints an object. What a member doesn't tell is null:
+-w json prints an object. Unreported values are null:
   is_well, has_majority
   members[]
     name, id, is_voter, peer_urls, client_urls, endpoint, error, version
@@ -184,7 +184,7 @@ The code is 0 if all is well, and 1 if something needs a human.
   findings[]
     name, members[], text
     next[]            on, command
-  notes[]             what couldn't be looked at
+  notes[]             checks that were skipped
 
 Names of findings: no_answer, no_majority, no_agreement, no_leader,
 member_down, alarm_nospace, alarm_corrupt, alarm, histories_differ,

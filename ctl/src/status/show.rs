@@ -78,7 +78,7 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
     let share = member.db_size_bytes.zip(member.quota_bytes).and_then(|(size, quota)| percent(size, quota));
     let share = share.map(|share| format!(" {share}%")).unwrap_or_default();
     let first_end = member.certificate_ends.into_iter().chain(member.peer_certificate_ends).min();
-    let certificate = first_end.map(|ends| if ends <= now_secs { "ended".to_owned() } else { days(ends - now_secs) });
+    let certificate = first_end.map(|ends| if ends <= now_secs { "expired".to_owned() } else { days(ends - now_secs) });
     let own = member.alarms.iter().filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
     let alarms: Vec<String> = own.map(|alarm| plain(&alarm.name)).collect();
     let role = if member.role == Role::Unstarted { "new" } else { member.role.name() };

@@ -100,13 +100,13 @@ fn what_hangs_together_is_told_together() {
     let mut cluster = three();
     cluster.members[2] = member("c", Role::Down);
     let down = &findings(&cluster)[0];
-    assert_eq!(down.text, "c doesn't answer at http://c:2379: connection refused. If one more voter is lost, nothing can be written.");
+    assert_eq!(down.text, "Member c is unreachable at http://c:2379: connection refused. One more voter failure loses quorum.");
     assert_eq!(down.next[0].on.as_deref(), Some("c"));
     cluster.members[1] = member("b", Role::Down);
     cluster.has_majority = false;
     let names: Vec<&str> = findings(&cluster).iter().map(|finding| finding.name).collect();
     assert_eq!(names, ["no_majority", "member_down", "member_down"]);
-    assert!(findings(&cluster)[0].text.contains("1 of 3 voters can be reached, 2 are needed"));
+    assert!(findings(&cluster)[0].text.contains("Quorum lost: 1 of 3 voters reachable, 2 needed"));
     // Unreachable endpoints are not necessarily members.
     cluster = Cluster { members: vec![member("a", Role::Down)], ..Cluster::default() };
     assert_eq!(findings(&cluster).iter().map(|finding| finding.name).collect::<Vec<_>>(), ["no_answer"]);
@@ -139,15 +139,15 @@ fn a_line_has_eighty_columns() {
     };
     cluster.members[1] = Member { name: "b\u{1b}[2J".into(), error: Some("no way ".repeat(30)), ..member("b", Role::Down) };
     let found = findings(&cluster);
-    let text = String::from_utf8(show::show(&cluster, &found, NOW, 80).into_bytes()).expect("it is text");
+    let text = String::from_utf8(show::show(&cluster, &found, NOW, 80).into_bytes()).expect("valid UTF-8");
     for line in text.lines().filter(|line| !line.starts_with("    ")) {
         assert!(line.chars().count() <= 80, "{line}");
         assert!(!line.contains(char::is_control), "{line:?}");
     }
     assert!(text.lines().nth(1).is_some_and(|line| line.starts_with("ip-10") && line.contains("…  leader ")), "{text}");
-    let wide = String::from_utf8(show::show(&cluster, &found, NOW, 200).into_bytes()).expect("it is text");
+    let wide = String::from_utf8(show::show(&cluster, &found, NOW, 200).into_bytes()).expect("valid UTF-8");
     assert!(wide.contains(long));
-    let well = String::from_utf8(show::show(&three(), &[], NOW, 80).into_bytes()).expect("it is text");
+    let well = String::from_utf8(show::show(&three(), &[], NOW, 80).into_bytes()).expect("valid UTF-8");
     assert_eq!(
         well,
         "NAME  ROLE      VERSION  BEHIND  SIZE      FREE  CERT  ALARMS\n\

@@ -36,10 +36,10 @@ const INTERVAL_MIN: Duration = Duration::from_millis(200);
 static TOP: Command = Command {
     usage: "top [PREFIX]",
     flags: &[
-        Flag::bool("once", "Print it once, after one interval, and end. So it does without a terminal"),
-        Flag::new("interval", FlagKind::Duration, "2s", "How often the members are asked"),
-        Flag::new("sort", FlagKind::Text, "size", "Prefixes by size, growth or writes"),
-        Flag::new("sort-clients", FlagKind::Text, "calls", "Clients by calls, bytes, bytes written, watches or refused calls"),
+        Flag::bool("once", "Print one sample after one interval and exit (the default without a terminal)"),
+        Flag::new("interval", FlagKind::Duration, "2s", "Refresh interval"),
+        Flag::new("sort", FlagKind::Text, "size", "Sort prefixes by size, growth or writes"),
+        Flag::new("sort-clients", FlagKind::Text, "calls", "Sort clients by calls, bytes, bytes written, watches or refused calls"),
     ],
     ..BLANK
 };
@@ -59,11 +59,11 @@ async fn run(mut call: Call) -> Outcome {
     let prefix = match &call.words[..] {
         [] => Vec::new(),
         [prefix] => prefix.clone(),
-        [_, second, ..] => return refuse(MISUSED, format!("{} is one word too many: keys begin in one way", quote(second))),
+        [_, second, ..] => return refuse(MISUSED, format!("unexpected argument {}: top takes one prefix", quote(second))),
     };
     let interval = call.flags.duration("interval");
     if interval < INTERVAL_MIN {
-        return refuse(MISUSED, format!("--interval takes a time from {INTERVAL_MIN:?} on"));
+        return refuse(MISUSED, format!("--interval must be at least {INTERVAL_MIN:?}"));
     }
     let order = (ByPrefixes::named(&call.flags.text("sort"))?, ByClients::named(&call.flags.text("sort-clients"))?);
     let is_patient = call.flags.is_set("command-timeout");
@@ -137,7 +137,7 @@ fn chosen<T: Copy>(flag: &str, word: &str, known: &[(&str, T)]) -> Outcome<T> {
         Some((_, found)) => Ok(*found),
         None => {
             let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-            refuse(MISUSED, format!("--{flag} takes {}, and not {}", names.join(", "), quote(word.as_bytes())))
+            refuse(MISUSED, format!("--{flag} must be one of {}, not {}", names.join(", "), quote(word.as_bytes())))
         }
     }
 }

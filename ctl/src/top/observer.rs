@@ -93,7 +93,7 @@ impl Observer {
             members.push(seen);
             refusal = refusal.or(why);
         }
-        let notes = refusal.map(|why| format!("Clients and slow calls aren't shown: {why}.")).into_iter().collect();
+        let notes = refusal.map(|why| format!("Clients and slow requests unavailable: {why}.")).into_iter().collect();
         Ok(Observation { at: Instant::now(), members, prefixes: prefixes.map_err(|failure| denied(&failure)), notes })
     }
 
@@ -134,11 +134,11 @@ impl Observer {
             return Ok(client.clone());
         }
         if member.client_ur_ls.is_empty() {
-            return Err("it was added, and has never run".into());
+            return Err("added but never started".into());
         }
         client_of(&self.settings, &member.client_ur_ls, log::NOBODY).await.map_err(|exit| match exit {
             Exit::Because(_, why) | Exit::Misused(why) => why,
-            Exit::Told(_) => "it can't be reached".into(),
+            Exit::Told(_) => "unreachable".into(),
         })
     }
 }
@@ -146,7 +146,7 @@ impl Observer {
 /// Explains why statistics are unavailable.
 fn said(failure: &Failure) -> String {
     match &failure.text {
-        text if failure.code == Code::Unimplemented || text.contains("unknown service") => "only members of rusd tell it".into(),
+        text if failure.code == Code::Unimplemented || text.contains("unknown service") => "not supported by etcd members".into(),
         text => text.clone(),
     }
 }
@@ -154,6 +154,6 @@ fn said(failure: &Failure) -> String {
 /// Explains why prefix statistics are unavailable. The user may still have access to a narrower
 /// prefix.
 fn denied(failure: &Failure) -> String {
-    let advice = if failure.is(PERMISSION_DENIED) { "; `rusd top PREFIX` looks at keys that you may read" } else { "" };
+    let advice = if failure.is(PERMISSION_DENIED) { "; run `rusd top PREFIX` with a prefix that you can read" } else { "" };
     format!("{}{advice}", said(failure))
 }

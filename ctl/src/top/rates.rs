@@ -175,7 +175,7 @@ impl Rates {
                 rates.keys = prefixes.whole.as_ref().map(row);
                 rates.prefixes = prefixes.parts.iter().map(row).collect();
             }
-            Err(why) => rates.notes.push(format!("Prefixes aren't shown: {why}.")),
+            Err(why) => rates.notes.push(format!("Prefixes unavailable: {why}.")),
         }
         rates.slow_calls.sort_by_key(|call| call.seconds_ago);
         rates.sort(order);

@@ -44,7 +44,7 @@ pub fn all(rates: &Rates) -> Vec<String> {
         (members(&rates.members), "members"),
         (prefixes(&rates.prefixes), "prefixes"),
         (clients(&rates.clients), "clients"),
-        (slow_calls(&rates.slow_calls), "slow calls"),
+        (slow_calls(&rates.slow_calls), "slow requests"),
     ] {
         if table.lines.is_empty() {
             continue;
@@ -80,7 +80,7 @@ pub fn members(rows: &[MemberRow]) -> Table {
             name,
         ]
     };
-    Table::new(&["BEHIND", "ANSWERS IN", "SYNCS IN", "CALLS/S", "SIZE", "ROLE", "MEMBER"], 2, rows.iter().map(cells).collect())
+    Table::new(&["LAG", "LATENCY", "FSYNC", "REQ/S", "SIZE", "ROLE", "MEMBER"], 2, rows.iter().map(cells).collect())
 }
 
 pub fn prefixes(rows: &[PrefixRow]) -> Table {
@@ -114,7 +114,7 @@ pub fn clients(rows: &[ClientRow]) -> Table {
             escaped(&row.asks_for[..row.asks_for.len().min(ASKS)].join(", ")),
         ]
     };
-    let head = ["CALLS/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "ASKS FOR"];
+    let head = ["REQ/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "TOP REQUESTS"];
     Table::new(&head, 3, rows.iter().map(cells).collect())
 }
 
@@ -129,7 +129,7 @@ pub fn slow_calls(rows: &[SlowRow]) -> Table {
             escaped(&row.content),
         ]
     };
-    Table::new(&["AGO", "TOOK", "SLOW CALL", "CODE", "CLIENT", "KEYS"], 4, rows.iter().map(cells).collect())
+    Table::new(&["AGO", "TOOK", "SLOW REQUEST", "CODE", "CLIENT", "KEYS"], 4, rows.iter().map(cells).collect())
 }
 
 fn figure(value: Option<f64>) -> String {

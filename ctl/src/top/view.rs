@@ -6,7 +6,7 @@ use super::table::{self, Table};
 use crate::go::{bytes, quote};
 
 /// The footer line.
-const HELP: &str = "q quit   up/down choose   enter deeper   backspace back   s sort prefixes   c sort clients";
+const HELP: &str = "q quit   up/down select   enter open   backspace back   s sort prefixes   c sort clients";
 /// Clients and slow requests each get at most 1/N of the lines.
 const PART: usize = 4;
 
@@ -92,7 +92,7 @@ impl View {
 
     /// Renders the screen.
     pub fn lines(&self, (_, rows): (usize, usize)) -> Vec<Line> {
-        let Some(rates) = &self.rates else { return vec![(Style::Bold, "The members are asked ...".into())] };
+        let Some(rates) = &self.rates else { return vec![(Style::Bold, "Loading...".into())] };
         let mut lines = vec![(Style::Bold, self.title(rates)), (Style::Plain, String::new())];
         add(&mut lines, table::members(&rates.members), rates.members.len(), None);
         lines.extend(rates.notes.iter().map(|note| (Style::Plain, crate::go::escaped(note))));
@@ -111,11 +111,11 @@ impl View {
     fn title(&self, rates: &Rates) -> String {
         let keys = match self.prefix() {
             [] => "all keys".into(),
-            prefix => format!("keys with the prefix {}", quote(prefix)),
+            prefix => format!("prefix {}", quote(prefix)),
         };
         let whole =
             rates.keys.as_ref().map(|keys| format!(": {} in {}, {} with history", keys.keys, bytes(keys.bytes), bytes(keys.history)));
-        format!("{keys}{}, by {}", whole.unwrap_or_default(), self.order.0.name())
+        format!("{keys}{}, sorted by {}", whole.unwrap_or_default(), self.order.0.name())
     }
 }
 

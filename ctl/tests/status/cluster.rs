@@ -34,7 +34,7 @@ pub fn rusd() -> Option<PathBuf> {
 pub fn run(program: &Path, words: &[&str]) -> (i32, String) {
     let output = Command::new(program).arg("status").args(words).stdin(Stdio::null()).output().expect("it runs");
     let said = [output.stdout, output.stderr].concat();
-    (output.status.code().expect("no signal"), String::from_utf8(said).expect("it is text"))
+    (output.status.code().expect("no signal"), String::from_utf8(said).expect("valid UTF-8"))
 }
 
 pub struct Cluster {
@@ -91,7 +91,7 @@ impl Cluster {
             if is_so(&answer) {
                 return answer;
             }
-            assert!(Instant::now() < deadline, "{what} didn't come, logs are in {:?}: {answer:#}", self.directory.path());
+            assert!(Instant::now() < deadline, "timed out waiting for {what}, logs are in {:?}: {answer:#}", self.directory.path());
         }
     }
 
@@ -103,7 +103,7 @@ impl Cluster {
             if found == code && text.replace('\n', " ").contains(expected) {
                 return text;
             }
-            assert!(Instant::now() < deadline, "{words:?} didn't say {expected:?} with {code}, but {found}: {text}");
+            assert!(Instant::now() < deadline, "{words:?}: expected {expected:?} and exit code {code}, got {found}: {text}");
         }
     }
 
@@ -137,7 +137,7 @@ impl Cluster {
     pub fn kill(&mut self, name: &str) {
         let member = self.member(name);
         member.kill().expect("it runs");
-        member.wait().expect("it has ended");
+        member.wait().expect("it has exited");
     }
 
     /// Freezes a member with SIGSTOP, so that it accepts connections but never responds.
