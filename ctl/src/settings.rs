@@ -1,5 +1,5 @@
-//! What the global flags, and the `ETCDCTL_*` variables beside them, say: where the servers are,
-//! how they are reached, who asks.
+//! Client configuration from the global flags and `ETCDCTL_*` environment variables: endpoints,
+//! TLS, timeouts and credentials.
 
 use crate::exit::{self, BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
 use crate::line::text;
@@ -14,37 +14,37 @@ use std::time::Duration;
 pub const RUSD: &str = "rusd";
 
 const PREFIX: &str = "ETCDCTL_";
-/// Variables of one command, which are no flags.
+/// Variables of `watch` that have no corresponding flag.
 const OF_WATCH: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-/// How servers are reached.
+/// Connection and output settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub endpoints: Vec<String>,
     pub dial_timeout: Duration,
     pub command_timeout: Duration,
-    /// After so much silence a server is asked whether it is there, and has so much time to answer.
+    /// Keepalive interval and timeout.
     pub keep_alive: (Duration, Duration),
-    /// Bytes of a request and of an answer.
+    /// Maximum request and response size in bytes.
     pub sizes_max: (usize, usize),
     pub secure: Secure,
     pub user: User,
     pub printer: Printer,
 }
 
-/// What flags say about TLS.
+/// The TLS flags.
 #[derive(Clone, Debug, Default)]
 pub struct Secure {
     pub certificate: String,
     pub key: String,
     pub authority: String,
-    /// Certificates must be for this name, whatever the endpoint says.
+    /// Name to verify server certificates against, overriding the endpoint's host.
     pub server_name: String,
     pub is_plain: bool,
     pub trusts_anybody: bool,
 }
 
-/// Who sends the requests.
+/// The client's credentials.
 #[derive(Clone, Debug, Default)]
 pub enum User {
     #[default]
@@ -54,8 +54,8 @@ pub enum User {
 }
 
 impl Call {
-    /// Adds what the environment says, and reads the global flags. Variables count where there is
-    /// no flag; with both nobody would know which was meant.
+    /// Merges the environment into the global flags and parses them. Setting both a flag and its
+    /// variable is an error.
     pub async fn settings(&mut self) -> Outcome<Settings> {
         self.read_environment()?;
         if self.flags.bool("debug") {
@@ -78,7 +78,7 @@ impl Call {
         let secure = self.secure()?;
         let user = self.user()?;
         let Some(format) = Format::named(&self.flags.text("write-out")) else {
-            // etcdctl says no more, and scripts may compare its words.
+            // etcdctl's message has no hint, and scripts may match on it.
             let is_own = self.path.0[0].name() == RUSD;
             return refuse(BAD_VALUE, format!("unsupported output format{}", if is_own { ": say -w simple or -w json" } else { "" }));
         };
@@ -120,12 +120,12 @@ impl Call {
         Ok(())
     }
 
-    /// The value of an environment variable; empty if there is none.
+    /// The value of an environment variable; empty if unset.
     pub fn variable(&self, name: &str) -> Vec<u8> {
         self.environment.iter().find(|(known, _)| known == name.as_bytes()).map(|(_, value)| value.clone()).unwrap_or_default()
     }
 
-    /// The endpoints that DNS knows of a domain, or else those of the flag.
+    /// The endpoints from DNS SRV discovery, or else from `--endpoints`.
     async fn endpoints(&self) -> Outcome<Vec<String>> {
         let domain = self.flags.text("discovery-srv");
         let named: Vec<String> = self.flags.list("endpoints").iter().map(|endpoint| endpoint.trim().to_owned()).collect();
@@ -181,8 +181,7 @@ impl Call {
 }
 
 impl User {
-    /// A user may stand with the password in one word, `user:password`. If there is none anywhere,
-    /// it is asked for.
+    /// Parses `user` or `user:password`. Prompts if no password is given.
     pub fn read(user: &str, password: String, prompt: &str) -> Outcome<Self> {
         Ok(match (user, user.split_once(':')) {
             ("", _) => Self::Nobody,
@@ -200,7 +199,7 @@ fn variable(flag: &str) -> String {
 /// What a terminal sends for Ctrl-C.
 const INTERRUPT: u8 = 3;
 
-/// Asks for a password. What is typed on a terminal doesn't show.
+/// Prompts for a password, with terminal echo disabled.
 pub fn ask(prompt: &str) -> std::io::Result<String> {
     let (stdin, mut stdout) = (std::io::stdin(), std::io::stdout());
     write!(stdout, "{prompt}")?;
@@ -208,8 +207,7 @@ pub fn ask(prompt: &str) -> std::io::Result<String> {
     let shown = if stdin.is_terminal() { Some(tcgetattr(&stdin)?) } else { None };
     if let Some(mut hidden) = shown.clone() {
         hidden.local_modes.remove(LocalModes::ECHO);
-        // Ctrl-C ends the line rather than the program, which would leave a terminal
-        // that shows nothing.
+        // Make Ctrl-C end the line: killing the process here would leave echo disabled.
         hidden.special_codes[SpecialCodeIndex::VINTR] = 0;
         hidden.special_codes[SpecialCodeIndex::VEOL] = INTERRUPT;
         tcsetattr(&stdin, OptionalActions::Now, &hidden)?;

@@ -1,5 +1,5 @@
-//! All commands with their flags. Names, types and defaults are those of etcdctl 3.7; the
-//! sentences are ours.
+//! The etcdctl command tree. Command and flag names, types and defaults are those of etcdctl 3.7;
+//! the help texts are our own.
 
 mod users;
 
@@ -15,7 +15,7 @@ const fn int(name: &'static str, help: &'static str) -> Flag {
     Flag::new(name, FlagKind::Int, "0", help)
 }
 
-/// The program. Its flags may stand anywhere.
+/// The root command. Its flags may appear anywhere on the command line.
 pub static PROGRAM: Command = Command {
     usage: "etcdctl",
     about: "Reads, writes and looks after etcd from the command line.",
@@ -217,13 +217,13 @@ pub static PROGRAM: Command = Command {
     ..BLANK
 };
 
-/// The operations of a txn, as commands of their own.
+/// The commands allowed as operations of a txn.
 static OPERATIONS: Command = Command { below: &[PUT, GET, DEL], ..BLANK };
 
 const ALL_MEMBERS: Flag = Flag::bool("cluster", "Look at all members, and not only at the endpoints");
 const CONSISTENCY: Flag = Flag::new("consistency", FlagKind::Text, "l", "Linearizable (l), or serializable (s), which may be old");
 
-/// How servers are reached, who asks, and how answers are printed.
+/// The global flags: connection, credentials and output format.
 pub const GLOBAL: &[Flag] = &[
     Flag::new("endpoints", FlagKind::List, "127.0.0.1:2379", "Servers, with commas between them"),
     Flag::bool("debug", "Print what the variables and flags amount to"),

@@ -1,8 +1,8 @@
-//! Tables of members and endpoints.
+//! Box-drawn tables for `-w table`, laid out as etcdctl's.
 
 use super::Text;
 
-/// Prints rows below a head. Heads stand in the middle, cells on the right.
+/// Prints a table with centered headers and right-aligned cells.
 pub fn table(head: &[&str], rows: &[Vec<String>]) {
     let head: Vec<String> = head.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
     let width = |column: usize| {

@@ -1,4 +1,4 @@
-//! The commands for users and roles.
+//! The `user` and `role` subtrees of the command tree.
 
 use super::string;
 use crate::commands::{access, role};
