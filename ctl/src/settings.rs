@@ -80,7 +80,7 @@ impl Call {
         let Some(format) = Format::named(&self.flags.text("write-out")) else {
             // etcdctl's message has no hint, and scripts may match on it.
             let is_own = self.path.0[0].name() == RUSD;
-            return refuse(BAD_VALUE, format!("unsupported output format{}", if is_own { ": say -w simple or -w json" } else { "" }));
+            return refuse(BAD_VALUE, format!("unsupported output format{}", if is_own { ": use -w simple or -w json" } else { "" }));
         };
         let flags = &self.flags;
         Ok(Settings {

@@ -18,7 +18,7 @@ const fn int(name: &'static str, help: &'static str) -> Flag {
 /// The root command. Its flags may appear anywhere on the command line.
 pub static PROGRAM: Command = Command {
     usage: "etcdctl",
-    about: "Reads, writes and looks after etcd from the command line.",
+    about: "Command line client for etcd and rusd.",
     shared: GLOBAL,
     below: &[
         GET,
@@ -26,35 +26,35 @@ pub static PROGRAM: Command = Command {
         DEL,
         Command {
             usage: "txn [options]",
-            about: "Do several operations at once, or others if a condition doesn't hold",
+            about: "Run a transaction read from stdin",
             details: TXN,
             group: KEYS,
-            flags: &[Flag::bool("interactive", "Say what is expected next").short('i')],
+            flags: &[Flag::bool("interactive", "Prompt for each part of the transaction").short('i')],
             run: Some(|call| Box::pin(txn::txn(call, &OPERATIONS))),
             ..BLANK
         },
         Command {
             usage: "compaction [options] <revision>",
-            about: "Give up what keys were before a revision",
-            details: "Gives up what keys were before a revision. \"now\" stands for the newest one.\n",
+            about: "Compact the key history up to a revision",
+            details: "Discards the key history before a revision. \"now\" means the current revision.\n",
             group: KEYS,
-            flags: &[Flag::bool("physical", "Wait until it is gone from the disk, too")],
+            flags: &[Flag::bool("physical", "Wait until the old revisions are removed from disk")],
             run: Some(|call| Box::pin(keys::compaction(call))),
             ..BLANK
         },
         Command {
             usage: "alarm <subcommand>",
-            about: "List alarms, or end them",
+            about: "List or disarm alarms",
             group: CLUSTER,
             below: &[
-                Command { usage: "disarm", about: "End all alarms", run: Some(|call| Box::pin(cluster::disarm(call))), ..BLANK },
+                Command { usage: "disarm", about: "Disarm all alarms", run: Some(|call| Box::pin(cluster::disarm(call))), ..BLANK },
                 Command { usage: "list", about: "List all alarms", run: Some(|call| Box::pin(cluster::alarms(call))), ..BLANK },
             ],
             ..BLANK
         },
         Command {
             usage: "defrag",
-            about: "Give space that members don't use back to their disks",
+            about: "Defragment members to release unused disk space",
             group: CLUSTER,
             shared: &[ALL_MEMBERS],
             run: Some(|call| Box::pin(endpoint::defrag(call))),
@@ -62,29 +62,27 @@ pub static PROGRAM: Command = Command {
         },
         Command {
             usage: "endpoint <subcommand>",
-            about: "Look at members one by one",
+            about: "Query individual endpoints",
             group: CLUSTER,
             shared: &[ALL_MEMBERS],
             below: &[
                 Command {
                     usage: "health",
-                    about: "Say whether each endpoint can read what the cluster agrees on",
+                    about: "Check the health of each endpoint with a linearizable read",
                     run: Some(|call| Box::pin(endpoint::health(call))),
                     ..BLANK
                 },
                 Command {
                     usage: "status",
-                    about: "Print versions, sizes, leader and log positions of each endpoint",
-                    details: "Prints a line for each endpoint: endpoint, id, version, storage version, size of the database, how much of it is \
-                              in use, the share that isn't, quota, whether it leads, whether it is a learner, Raft's term, last index and \
-                              applied index, errors, the version of a downgrade and whether there is one.\n",
+                    about: "Print the version, database size, leader and Raft indexes of each endpoint",
+                    details: "Prints a line for each endpoint: endpoint, ID, version, storage version, database size, size in use, percentage not in use, quota, is leader, is learner, Raft term, Raft index, applied index, errors, downgrade target version, downgrade enabled.\n",
                     run: Some(|call| Box::pin(endpoint::status(call))),
                     ..BLANK
                 },
                 Command {
                     usage: "hashkv",
-                    about: "Print a hash over the history of keys of each endpoint",
-                    shared: &[int("rev", "Leave out what came after this revision (default: nothing)")],
+                    about: "Print the KV history hash of each endpoint",
+                    shared: &[int("rev", "Highest revision to hash (default: the latest)")],
                     run: Some(|call| Box::pin(endpoint::hash_kv(call))),
                     ..BLANK
                 },
@@ -93,22 +91,22 @@ pub static PROGRAM: Command = Command {
         },
         Command {
             usage: "move-leader <transferee-member-id>",
-            about: "Make another member the leader",
-            details: "Makes another member the leader. Its name stands for its ID, too. The present leader must be among the endpoints.\n",
+            about: "Transfer leadership to another member",
+            details: "Transfers leadership to the member with this ID or name. The current leader must be among the endpoints.\n",
             group: CLUSTER,
             run: Some(|call| Box::pin(cluster::move_leader(call))),
             ..BLANK
         },
         Command {
             usage: "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-            about: "Print changes of keys as they happen, or run a command for each",
+            about: "Watch keys and print each event, or run a command for it",
             group: KEYS,
             flags: &[
-                Flag::bool("interactive", "Read watches from stdin, one a line").short('i'),
+                Flag::bool("interactive", "Read watch requests from stdin, one per line").short('i'),
                 Flag::bool("prefix", "Watch all keys with this prefix"),
-                int("rev", "Begin at this revision"),
-                Flag::bool("prev-kv", "Print what a key was before it changed"),
-                Flag::bool("progress-notify", "Print from time to time how far the watch is"),
+                int("rev", "Revision to start watching from"),
+                Flag::bool("prev-kv", "Print the previous key-value pair of each event"),
+                Flag::bool("progress-notify", "Request periodic progress notifications"),
             ],
             run: Some(|call| Box::pin(watch::watch(call))),
             ..BLANK
@@ -118,12 +116,12 @@ pub static PROGRAM: Command = Command {
         MEMBER,
         Command {
             usage: "snapshot <subcommand>",
-            about: "Save the whole state of a member",
+            about: "Save snapshots of a member",
             examples: SNAPSHOT,
             group: CLUSTER,
             below: &[Command {
                 usage: "save <filename>",
-                about: "Write the state of the endpoint to a file",
+                about: "Save a snapshot of the endpoint to a file",
                 examples: SNAPSHOT,
                 run: Some(|call| Box::pin(snapshot::save(call))),
                 ..BLANK
@@ -132,7 +130,7 @@ pub static PROGRAM: Command = Command {
         },
         Command {
             usage: "make-mirror [options] <destination>",
-            about: "Copy keys to another cluster, and go on with their changes",
+            about: "Mirror keys continuously to another cluster",
             group: UTILITY,
             flags: MIRROR,
             run: Some(|call| Box::pin(mirror::mirror(call))),
@@ -140,28 +138,28 @@ pub static PROGRAM: Command = Command {
         },
         Command {
             usage: "lock <lockname> [exec-command arg1 arg2 ...]",
-            about: "Take a lock, and hold it as long as a command runs",
+            about: "Acquire a named lock, optionally while a command runs",
             group: CONCURRENCY,
-            flags: &[Flag::new("ttl", FlagKind::Int, "10", "Seconds after which the lock of somebody who has vanished is free")],
+            flags: &[Flag::new("ttl", FlagKind::Int, "10", "Session TTL in seconds: the lock is released this long after its holder dies")],
             run: Some(|call| Box::pin(lock::lock(call))),
             ..BLANK
         },
         Command {
             usage: "elect <election-name> [proposal]",
-            about: "Stand for election, or see who is elected",
+            about: "Campaign in a leader election, or observe it",
             group: CONCURRENCY,
-            flags: &[Flag::bool("listen", "Only print who leads").short('l')],
+            flags: &[Flag::bool("listen", "Only observe the election").short('l')],
             run: Some(|call| Box::pin(elect::elect(call))),
             ..BLANK
         },
         Command {
             usage: "auth <enable or disable>",
-            about: "Turn authentication on or off",
+            about: "Enable or disable authentication",
             group: ACCESS,
             below: &[
-                Command { usage: "enable", about: "Let only users in", run: Some(|call| Box::pin(access::enable(call))), ..BLANK },
-                Command { usage: "disable", about: "Let everybody in", run: Some(|call| Box::pin(access::disable(call))), ..BLANK },
-                Command { usage: "status", about: "Say whether it is on", run: Some(|call| Box::pin(access::status(call))), ..BLANK },
+                Command { usage: "enable", about: "Enable authentication", run: Some(|call| Box::pin(access::enable(call))), ..BLANK },
+                Command { usage: "disable", about: "Disable authentication", run: Some(|call| Box::pin(access::disable(call))), ..BLANK },
+                Command { usage: "status", about: "Print whether authentication is enabled", run: Some(|call| Box::pin(access::status(call))), ..BLANK },
             ],
             ..BLANK
         },
@@ -169,19 +167,19 @@ pub static PROGRAM: Command = Command {
         ROLE,
         Command {
             usage: "check <subcommand>",
-            about: "Try how a cluster bears a load",
+            about: "Run load tests against a cluster",
             group: UTILITY,
             below: &[
                 Command {
                     usage: "perf [options]",
-                    about: "Write for a minute, and judge speed and evenness",
+                    about: "Write for 60 s and check throughput and latency",
                     flags: &[LOAD, Flag::new("prefix", FlagKind::Text, "/etcdctl-check-perf/", PREFIX), COMPACT, DEFRAG],
                     run: Some(|call| Box::pin(check::perf(call))),
                     ..BLANK
                 },
                 Command {
                     usage: "datascale [options]",
-                    about: "Write many keys, and say how much memory the first endpoint needs for them",
+                    about: "Write many keys and report the memory usage of the first endpoint",
                     flags: &[LOAD, Flag::new("prefix", FlagKind::Text, "/etcdctl-check-datascale/", PREFIX), COMPACT, DEFRAG],
                     run: Some(|call| Box::pin(check::datascale(call))),
                     ..BLANK
@@ -191,7 +189,7 @@ pub static PROGRAM: Command = Command {
         },
         Command {
             usage: "completion [bash|zsh|fish|powershell]",
-            about: "Print a script with which a shell completes commands and flags",
+            about: "Generate a shell completion script",
             details: COMPLETION,
             group: UTILITY,
             run: Some(|call| Box::pin(about::completion(call))),
@@ -200,15 +198,15 @@ pub static PROGRAM: Command = Command {
         DOWNGRADE,
         Command {
             usage: "options",
-            about: "List the flags of all commands",
+            about: "List the global flags",
             group: UTILITY,
             run: Some(|call| Box::pin(about::options(call))),
             ..BLANK
         },
         Command {
             usage: "help [command]",
-            about: "Explain a command",
-            details: "Explains a command. Its name may have several words, as `etcdctl help endpoint health`.",
+            about: "Show help for a command",
+            details: "Shows help for a command or subcommand, as in `etcdctl help endpoint health`.",
             group: UTILITY,
             run: Some(|call| Box::pin(about::help(call))),
             ..BLANK
@@ -220,54 +218,54 @@ pub static PROGRAM: Command = Command {
 /// The commands allowed as operations of a txn.
 static OPERATIONS: Command = Command { below: &[PUT, GET, DEL], ..BLANK };
 
-const ALL_MEMBERS: Flag = Flag::bool("cluster", "Look at all members, and not only at the endpoints");
-const CONSISTENCY: Flag = Flag::new("consistency", FlagKind::Text, "l", "Linearizable (l), or serializable (s), which may be old");
+const ALL_MEMBERS: Flag = Flag::bool("cluster", "Use all endpoints from the cluster's member list");
+const CONSISTENCY: Flag = Flag::new("consistency", FlagKind::Text, "l", "Read consistency: linearizable (l), or serializable (s), which may be stale");
 
 /// The global flags: connection, credentials and output format.
 pub const GLOBAL: &[Flag] = &[
-    Flag::new("endpoints", FlagKind::List, "127.0.0.1:2379", "Servers, with commas between them"),
-    Flag::bool("debug", "Print what the variables and flags amount to"),
-    Flag::new("write-out", FlagKind::Text, "simple", "Format of the output (fields, json, protobuf, simple, table)").short('w'),
-    Flag::bool("hex", "Print bytes as hexadecimal digits"),
-    Flag::new("dial-timeout", FlagKind::Duration, "2s", "How long logging in may take"),
-    Flag::new("command-timeout", FlagKind::Duration, "5s", "How long a short command may take after that"),
-    Flag::new("keepalive-time", FlagKind::Duration, "2s", "After so much silence a server is asked whether it is there"),
-    Flag::new("keepalive-timeout", FlagKind::Duration, "6s", "How long it may take to say so"),
-    int("max-request-bytes", "Size of a request at most (0: 2 MiB)"),
-    int("max-recv-bytes", "Size of an answer at most (0: 2 GiB)"),
-    Flag::new("insecure-transport", FlagKind::Bool, "true", "Speak without TLS where neither endpoints nor certificates ask for it"),
-    Flag::new("insecure-discovery", FlagKind::Bool, "true", "Accept servers without TLS that DNS names"),
-    Flag::bool("insecure-skip-tls-verify", "Accept every certificate. Anybody can then pretend to be the server"),
-    string("cert", "File with the client's certificate"),
-    string("key", "File with the certificate's key"),
-    string("cacert", "File with the certificates of those who vouch for servers"),
-    string("auth-jwt-token", "JWT to log in with, in place of --user and --password"),
-    string("user", "username[:password] to log in with. A password that isn't there is asked for"),
-    string("password", "Password to log in with"),
-    string("discovery-srv", "Domain whose SRV records name the servers").short('d'),
-    string("discovery-srv-name", "Which of the domain's clusters is meant"),
+    Flag::new("endpoints", FlagKind::List, "127.0.0.1:2379", "Comma-separated client endpoints"),
+    Flag::bool("debug", "Print the effective flags and environment variables"),
+    Flag::new("write-out", FlagKind::Text, "simple", "Output format (fields, json, protobuf, simple, table)").short('w'),
+    Flag::bool("hex", "Print byte strings in hex"),
+    Flag::new("dial-timeout", FlagKind::Duration, "2s", "Timeout for connecting and authenticating"),
+    Flag::new("command-timeout", FlagKind::Duration, "5s", "Timeout for short-running commands, excluding the dial timeout"),
+    Flag::new("keepalive-time", FlagKind::Duration, "2s", "Idle time before a keepalive ping is sent"),
+    Flag::new("keepalive-timeout", FlagKind::Duration, "6s", "Timeout for a keepalive ping"),
+    int("max-request-bytes", "Maximum request size in bytes (0: 2 MiB)"),
+    int("max-recv-bytes", "Maximum response size in bytes (0: 2 GiB)"),
+    Flag::new("insecure-transport", FlagKind::Bool, "true", "Disable TLS unless the endpoints or certificate flags require it"),
+    Flag::new("insecure-discovery", FlagKind::Bool, "true", "Accept plaintext endpoints from SRV records"),
+    Flag::bool("insecure-skip-tls-verify", "Skip server certificate verification (allows man-in-the-middle attacks)"),
+    string("cert", "TLS client certificate file"),
+    string("key", "TLS client key file"),
+    string("cacert", "CA bundle for verifying server certificates"),
+    string("auth-jwt-token", "JWT for authentication, instead of --user and --password"),
+    string("user", "username[:password] for authentication (prompts if the password is omitted)"),
+    string("password", "Password for authentication"),
+    string("discovery-srv", "Domain to query for SRV records of the endpoints").short('d'),
+    string("discovery-srv-name", "Service name suffix for SRV discovery"),
 ];
 
 const GET: Command = Command {
     usage: "get [options] <key> [range_end]",
-    about: "Print a key, or several",
+    about: "Get a key or a range of keys",
     group: KEYS,
     flags: &[
         CONSISTENCY,
-        string("order", "ASCEND or DESCEND (ASCEND by default)"),
-        string("sort-by", "CREATE, KEY, MODIFY, VALUE, or VERSION"),
-        int("limit", "Print only so many"),
-        Flag::bool("prefix", "Print all keys with this prefix"),
-        Flag::bool("from-key", "Print this key and all after it"),
-        int("rev", "Print what there was at this revision"),
-        Flag::bool("keys-only", "Print no values"),
-        Flag::bool("count-only", "Print only how many there are"),
-        Flag::bool("print-value-only", "Print no keys in the format \"simple\""),
-        int("min-create-rev", "Leave out keys that were created before"),
-        int("max-create-rev", "Leave out keys that were created later"),
-        int("min-mod-rev", "Leave out keys that were changed last before"),
-        int("max-mod-rev", "Leave out keys that were changed later"),
-        Flag::bool("stream", "Let the server send them in pieces"),
+        string("order", "Sort order: ASCEND (default) or DESCEND"),
+        string("sort-by", "Sort target: CREATE, KEY, MODIFY, VALUE, or VERSION"),
+        int("limit", "Maximum number of results"),
+        Flag::bool("prefix", "Get all keys with this prefix"),
+        Flag::bool("from-key", "Get all keys greater than or equal to this key"),
+        int("rev", "Revision to read at"),
+        Flag::bool("keys-only", "Get only the keys"),
+        Flag::bool("count-only", "Get only the count"),
+        Flag::bool("print-value-only", "Print only the values in the \"simple\" format"),
+        int("min-create-rev", "Minimum create revision"),
+        int("max-create-rev", "Maximum create revision"),
+        int("min-mod-rev", "Minimum modification revision"),
+        int("max-mod-rev", "Maximum modification revision"),
+        Flag::bool("stream", "Stream the response in chunks"),
     ],
     run: Some(|call| Box::pin(keys::get(call))),
     ..BLANK
@@ -276,14 +274,13 @@ const GET: Command = Command {
 const PUT: Command = Command {
     usage: "put [options] <key> <value> (<value> can also be given from stdin)",
     about: "Set a key to a value",
-    details: "Sets a key to a value. Without a value it is read from stdin:\n\n  cat file | etcdctl put <key>\n\nA value that begins with '-' \
-              needs a mark before it, or it is taken for a flag:\n\n  etcdctl put <key> -- <value>\n",
+    details: "Sets a key to a value. If the value is omitted, it is read from stdin:\n\n  cat file | etcdctl put <key>\n\nPut -- before a value that begins with '-', or it is parsed as a flag:\n\n  etcdctl put <key> -- <value>\n",
     group: KEYS,
     flags: &[
-        Flag::new("lease", FlagKind::Text, "0", "Lease (in hexadecimal digits) with which the key ends"),
-        Flag::bool("prev-kv", "Print what the key was before"),
-        Flag::bool("ignore-value", "Keep the value that the key has"),
-        Flag::bool("ignore-lease", "Keep the lease that the key has"),
+        Flag::new("lease", FlagKind::Text, "0", "ID (in hex) of the lease to attach the key to"),
+        Flag::bool("prev-kv", "Print the previous key-value pair"),
+        Flag::bool("ignore-value", "Keep the key's current value"),
+        Flag::bool("ignore-lease", "Keep the key's current lease"),
     ],
     run: Some(|call| Box::pin(keys::put(call))),
     ..BLANK
@@ -291,13 +288,13 @@ const PUT: Command = Command {
 
 const DEL: Command = Command {
     usage: "del [options] <key> [range_end]",
-    about: "Delete a key, or those from one up to another",
+    about: "Delete a key or a range of keys",
     group: KEYS,
     flags: &[
         Flag::bool("prefix", "Delete all keys with this prefix"),
-        Flag::bool("prev-kv", "Print what is deleted"),
-        Flag::bool("from-key", "Delete this key and all after it"),
-        Flag::bool("range", "Delete a range at once, without time for second thoughts"),
+        Flag::bool("prev-kv", "Print the deleted key-value pairs"),
+        Flag::bool("from-key", "Delete all keys greater than or equal to this key"),
+        Flag::bool("range", "Delete a range without the warning delay"),
     ],
     run: Some(|call| Box::pin(keys::del(call))),
     ..BLANK
@@ -305,23 +302,23 @@ const DEL: Command = Command {
 
 const LEASE: Command = Command {
     usage: "lease <subcommand>",
-    about: "Make, keep and end leases, which keys can depend on",
+    about: "Grant, renew and revoke leases",
     group: KEYS,
     below: &[
-        Command { usage: "grant <ttl>", about: "Make a lease for some seconds", run: Some(|call| Box::pin(lease::grant(call))), ..BLANK },
-        Command { usage: "revoke <leaseID>", about: "End a lease and its keys", run: Some(|call| Box::pin(lease::revoke(call))), ..BLANK },
+        Command { usage: "grant <ttl>", about: "Grant a lease with a TTL in seconds", run: Some(|call| Box::pin(lease::grant(call))), ..BLANK },
+        Command { usage: "revoke <leaseID>", about: "Revoke a lease and delete its keys", run: Some(|call| Box::pin(lease::revoke(call))), ..BLANK },
         Command {
             usage: "timetolive <leaseID> [options]",
-            about: "Say how long a lease still lives",
-            flags: &[Flag::bool("keys", "Print its keys, too")],
+            about: "Print the remaining TTL of a lease",
+            flags: &[Flag::bool("keys", "Also print the attached keys")],
             run: Some(|call| Box::pin(lease::time_to_live(call))),
             ..BLANK
         },
         Command { usage: "list", about: "List all leases", run: Some(|call| Box::pin(lease::list(call))), ..BLANK },
         Command {
             usage: "keep-alive [options] <leaseID>",
-            about: "Keep a lease from ending",
-            flags: &[Flag::bool("once", "Renew it once, and end")],
+            about: "Keep a lease alive",
+            flags: &[Flag::bool("once", "Renew the lease once and exit")],
             run: Some(|call| Box::pin(lease::keep(call))),
             ..BLANK
         },
@@ -331,67 +328,66 @@ const LEASE: Command = Command {
 
 const MEMBER: Command = Command {
     usage: "member <subcommand>",
-    about: "List, add, remove and change members",
-    details: "Lists, adds, removes and changes members. The name of a member or one of its peer URLs stands for its ID, too.\n",
+    about: "Manage cluster membership",
+    details: "Lists, adds, removes and updates members. A member's name or one of its peer URLs may be given instead of its ID.\n",
     group: CLUSTER,
     below: &[
         Command {
             usage: "add <memberName> [options]",
-            about: "Let a new member join",
+            about: "Add a member",
             flags: &[
-                string("peer-urls", "Where the others reach it, with commas between URLs"),
-                Flag::bool("learner", "Let it join without a vote"),
+                string("peer-urls", "Comma-separated peer URLs of the new member"),
+                Flag::bool("learner", "Add it as a non-voting learner"),
             ],
             run: Some(|call| Box::pin(member::add(call))),
             ..BLANK
         },
         Command {
             usage: "remove <memberID>",
-            about: "Remove a member for good",
+            about: "Remove a member permanently",
             run: Some(|call| Box::pin(member::remove(call))),
             ..BLANK
         },
         Command {
             usage: "update <memberID> [options]",
-            about: "Change where the others reach a member",
-            flags: &[string("peer-urls", "Its new URLs, with commas between them")],
+            about: "Update a member's peer URLs",
+            flags: &[string("peer-urls", "Comma-separated new peer URLs")],
             run: Some(|call| Box::pin(member::update(call))),
             ..BLANK
         },
         Command {
             usage: "list",
             about: "List all members",
-            details: "Prints a line for each member: id, whether it has ever started, name, URLs for members, URLs for clients, whether it is a \
-                      learner.\n",
+            details: "Prints a line for each member: ID, status, name, peer URLs, client URLs, is learner.\n",
             flags: &[CONSISTENCY],
             run: Some(|call| Box::pin(member::list(call))),
             ..BLANK
         },
-        Command { usage: "promote <memberID>", about: "Give a learner a vote", run: Some(|call| Box::pin(member::promote(call))), ..BLANK },
+        Command { usage: "promote <memberID>", about: "Promote a learner to voter", run: Some(|call| Box::pin(member::promote(call))), ..BLANK },
     ],
     ..BLANK
 };
 
 const DOWNGRADE: Command = Command {
     usage: "downgrade <TARGET_VERSION>",
-    about: "Prepare a cluster for an older version",
+    about: "Downgrade the cluster version",
     group: CLUSTER,
     below: &[
         Command {
             usage: "validate <TARGET_VERSION>",
-            about: "Say whether the cluster could go back to a version",
+            about: "Check whether the cluster can be downgraded to a version",
             run: Some(|call| Box::pin(cluster::validate_downgrade(call))),
             ..BLANK
         },
         Command {
             usage: "enable <TARGET_VERSION>",
-            about: "Begin to go back",
+            about: "Start a downgrade",
             run: Some(|call| Box::pin(cluster::enable_downgrade(call))),
             ..BLANK
         },
         Command {
             usage: "cancel",
-            about: "Stay with the version after all",
+            about: "Cancel the downgrade in progress",
             run: Some(|call| Box::pin(cluster::cancel_downgrade(call))),
             ..BLANK
         },
@@ -400,29 +396,29 @@ const DOWNGRADE: Command = Command {
 };
 
 const MIRROR: &[Flag] = &[
-    string("prefix", "Copy only keys with this prefix"),
-    int("rev", "Copy only what has changed from this revision on"),
-    Flag::new("max-txn-ops", FlagKind::Uint, "128", "How many changes one transaction may hold"),
-    string("dest-prefix", "What stands in place of the prefix there"),
-    Flag::bool("no-dest-prefix", "Leave the prefix out there"),
-    string("dest-cert", "File with the client's certificate for the destination"),
-    string("dest-key", "File with that certificate's key"),
-    string("dest-cacert", "File with the certificates of those who vouch for the destination"),
-    Flag::new("dest-insecure-transport", FlagKind::Bool, "true", "Speak without TLS with the destination"),
+    string("prefix", "Mirror only keys with this prefix"),
+    int("rev", "Revision to start mirroring from"),
+    Flag::new("max-txn-ops", FlagKind::Uint, "128", "Maximum number of operations per transaction"),
+    string("dest-prefix", "Prefix that replaces --prefix at the destination"),
+    Flag::bool("no-dest-prefix", "Strip the prefix at the destination"),
+    string("dest-cert", "TLS client certificate file for the destination"),
+    string("dest-key", "TLS client key file for the destination"),
+    string("dest-cacert", "CA bundle for verifying the destination's certificates"),
+    Flag::new("dest-insecure-transport", FlagKind::Bool, "true", "Disable TLS for the destination"),
     string("dest-user", "username[:password] for the destination"),
     string("dest-password", "Password for the destination"),
 ];
 
-const LOAD: Flag = Flag::new("load", FlagKind::Text, "s", "How much is written: s(small), m(medium), l(large), xl(xLarge)");
-const COMPACT: Flag = Flag::bool("auto-compact", "Compact when it is over");
-const DEFRAG: Flag = Flag::bool("auto-defrag", "Defragment when it is over");
-const PREFIX: &str = "What the keys that are written begin with";
+const LOAD: Flag = Flag::new("load", FlagKind::Text, "s", "Workload size: s(small), m(medium), l(large), xl(xLarge)");
+const COMPACT: Flag = Flag::bool("auto-compact", "Compact after the test");
+const DEFRAG: Flag = Flag::bool("auto-defrag", "Defragment after the test");
+const PREFIX: &str = "Prefix of the test keys";
 
 const TXN: &str = r#"Reads three groups of lines from stdin, each of which ends with an empty line:
 
   1. comparisons: value, version, create, mod or lease of a key, with =, !=, < or >
-  2. operations that are done if all comparisons hold: get, put, del
-  3. operations that are done otherwise
+  2. operations to run if all comparisons succeed: get, put, del
+  3. operations to run otherwise
 
 For example:
 
@@ -433,16 +429,16 @@ For example:
   put key1 "it is new"
 "#;
 
-const SNAPSHOT: &str = "  # Save what the local member has
+const SNAPSHOT: &str = "  # Save a snapshot of the local member
   etcdctl snapshot save backup.db
-  # Save what a member elsewhere has, as a user, over TLS
+  # Save a snapshot of a remote member, with authentication and TLS
   etcdctl --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --user=root:secret snapshot save backup.db";
 
-const COMPLETION: &str = r#"To complete in this shell only:
+const COMPLETION: &str = r#"To load completions in the current shell:
 
   source <(etcdctl completion bash)
 
-To complete in every new one:
+To load them in every new shell:
 
   etcdctl completion bash > /etc/bash_completion.d/etcdctl
   etcdctl completion zsh > "${fpath[1]}/_etcdctl"
