@@ -1,32 +1,32 @@
-//! How a command ends: etcdctl's exit codes.
+//! Command failures and etcdctl's exit codes.
 
-/// It didn't work.
+/// General error.
 pub const FAILED: u8 = 1;
-/// There is no way to the server, or it doesn't let the user in.
+/// The connection or authentication failed.
 pub const NO_CONNECTION: u8 = 2;
-/// What came from stdin can't be used.
+/// Invalid input on stdin.
 pub const INVALID_INPUT: u8 = 3;
-/// A flag has a value that it can't have.
+/// Unsupported flag value.
 pub const BAD_VALUE: u8 = 4;
-/// The server, or a signal, has put an end to it.
+/// Interrupted by the server or by a signal.
 pub const INTERRUPTED: u8 = 5;
-/// Wrong words, or flags that contradict each other.
+/// Invalid arguments, or conflicting flags.
 pub const BAD_WORDS: u8 = 128;
 
-/// Why a command ends before its end.
+/// Why a command failed.
 #[derive(Debug)]
 pub enum Exit {
-    /// It ends with this code, after this sentence.
+    /// Print this message and exit with this code.
     Because(u8, String),
-    /// It ends with this code. The reason stands on stderr already.
+    /// Exit with this code. The error has already been written to stderr.
     Told(u8),
-    /// The words are refused, and the usage is shown.
+    /// A usage error: print this message and the usage.
     Misused(String),
 }
 
 pub type Outcome<T = ()> = Result<T, Exit>;
 
-/// Ends a command with a code and a sentence.
+/// Fails a command with an exit code and a message.
 pub fn refuse<T>(code: u8, sentence: impl ToString) -> Outcome<T> {
     Err(Exit::Because(code, sentence.to_string()))
 }

@@ -1,8 +1,9 @@
-//! `etcdctl`: the command line client of etcd, for rusd and for any other etcd.
+//! The command line clients built into rusd: `etcdctl`, `etcdutl`, and rusd's own cluster commands.
+//! They work with rusd and with etcd.
 //!
-//! Words, flags, `ETCDCTL_*` variables, output formats, error texts and exit codes are those of
-//! etcdctl 3.7, for scripts depend on all of them. Only the sentences in help texts are ours.
-//! `tests/alike.rs` runs some hundreds of command lines with both programs and compares.
+//! Arguments, flags, `ETCDCTL_*` variables, output formats, error messages and exit codes match
+//! etcdctl 3.7, because scripts depend on all of them. Only the help texts differ. `tests/alike.rs`
+//! runs several hundred command lines through both binaries and compares the results.
 //!
 //! | commands | where |
 //! |---|---|
@@ -14,23 +15,22 @@
 //! | `defrag`, `move-leader`, `alarm`, `downgrade` | `commands/cluster.rs` |
 //! | `member` | `commands/member.rs` |
 //! | `snapshot` | `commands/snapshot.rs` |
-//! | `auth`, `user`, `role` | `commands/access.rs`, `commands/role.rs` |
+//! | `auth`, `user`, `role` | `commands/auth.rs`, `commands/role.rs` |
 //! | `lock`, `elect` | `commands/lock.rs`, `commands/elect.rs` |
 //! | `make-mirror` | `commands/mirror.rs` |
 //! | `check` | `commands/check.rs` |
 //! | `help`, `options`, `version`, `completion` | `commands/about.rs` |
-//! | `rusd status`, which etcdctl doesn't have | `status/` |
-//! | `rusd top`, which etcdctl doesn't have | `top/` |
-//! | `rusd limit`, which etcdctl doesn't have | `limits/` |
-//! | `etcdutl`, a program of its own | `utl/` |
-//! | `rusd history`, `rusd diff`, which etcdctl doesn't have | `undo/` |
-//! | `rusd undo`, `rusd snapshot get`, which etcdctl doesn't have | `undo/` |
-//! | `rusd add`, `rusd replace`, which etcdctl doesn't have | `members/` |
+//! | `etcdutl` | `utl/` |
+//! | `rusd status` | `status/` |
+//! | `rusd top` | `top/` |
+//! | `rusd limit` | `limits/` |
+//! | `rusd history`, `rusd diff`, `rusd undo`, `rusd snapshot get` | `undo/` |
+//! | `rusd add`, `rusd replace` | `members/` |
 //!
 //! ```text
-//! line: words -> a command of tree.rs, its flags -> commands: what it does
-//!                settings.rs: flags, variables   -> client: connections, calls, watches
-//!                                                   print: answers in five formats
+//! args: arguments -> a command of tree.rs, its flags -> commands: the implementations
+//!                    settings.rs: flags, environment -> client: connections, RPCs, watches
+//!                                                       print: responses in five formats
 //! ```
 
 mod client;
@@ -60,23 +60,23 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-/// What a command does.
+/// A command's handler.
 type Run = fn(Call) -> LocalBoxFuture<'static, Outcome>;
 
-/// A command as somebody calls it.
+/// One invocation of a command: its flags, arguments and environment.
 #[derive(Clone, Debug)]
 struct Call {
     path: Path,
     flags: Flags,
-    /// What isn't a flag.
+    /// The positional arguments.
     words: Vec<Word>,
-    /// All words after the program's name, as they were typed.
+    /// All arguments after the binary name, unparsed.
     typed: Vec<Word>,
     environment: Vec<(Word, Word)>,
 }
 
-/// Returns the words for this program, if another one is called by its name, as a link does it, or
-/// with `ctl` as its first word.
+/// Returns etcdctl's arguments if the binary was invoked as `etcdctl` (through a link) or as `rusd
+/// ctl`.
 pub fn words(mut arguments: impl Iterator<Item = OsString>) -> Option<impl Iterator<Item = OsString>> {
     let name = arguments.next().unwrap_or_default();
     let is_named = std::path::Path::new(&name).file_name().is_some_and(|name| name == tree::PROGRAM.name());
@@ -85,13 +85,13 @@ pub fn words(mut arguments: impl Iterator<Item = OsString>) -> Option<impl Itera
     is_asked.then_some(arguments)
 }
 
-/// The whole program. `arguments` are the words after its name.
+/// Entry point of etcdctl. `arguments` exclude the binary name.
 #[must_use]
 pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
     start(&tree::PROGRAM, arguments, environment)
 }
 
-/// Finds the command that is meant, and runs it.
+/// Resolves the command, parses its flags and runs it.
 fn start(
     program: &'static Command,
     arguments: impl Iterator<Item = OsString>,
@@ -123,7 +123,7 @@ fn start(
     perform(Call { path, flags, words, typed, environment }, run)
 }
 
-/// Runs a command to its end, and says why if it can't do what it should.
+/// Runs a command on a new runtime, reports its error if any, and returns the exit code.
 fn perform(call: Call, run: impl FnOnce(Call) -> LocalBoxFuture<'static, Outcome>) -> ExitCode {
     let path = call.path.clone();
     let runtime = match tokio::runtime::Runtime::new() {
@@ -134,7 +134,7 @@ fn perform(call: Call, run: impl FnOnce(Call) -> LocalBoxFuture<'static, Outcome
         }
     };
     let outcome = runtime.block_on(run(call));
-    // Somebody may still wait for a line from the terminal, which can't be called off.
+    // A blocking read of stdin may still be pending, and cannot be cancelled.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -153,7 +153,7 @@ fn misused(path: &Path, sentence: &str) -> ExitCode {
     ExitCode::from(exit::FAILED)
 }
 
-/// etcdutl says once more what is wrong, below its usage. etcdctl doesn't.
+/// etcdutl repeats the error below its usage; etcdctl does not.
 fn again(program: &Command, sentence: &str) {
     if program.name() == utl::NAME {
         tell(format_args!("Error: {sentence}"));

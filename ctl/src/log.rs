@@ -1,17 +1,17 @@
-//! The log lines of etcdctl: JSON on stderr, for those who look for the reason behind an error.
+//! etcdctl's diagnostic log: JSON lines on stderr.
 
 use crate::print::tell;
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// Who says it. The names are those under which etcdctl's logs are searched.
+/// The logger name. The names match etcdctl's, so that log searches keep working.
 pub type Logger = Option<&'static str>;
 
 /// The client of most commands.
 pub const CLIENT: Logger = Some("etcd-client");
-/// The client of commands that look at one member.
+/// The client of commands that query a single member.
 pub const ONE: Logger = Some("client");
-/// The client of a command that tells of failures in its own words. Nothing is logged.
+/// Logs nothing, for commands that report failures themselves.
 pub const NOBODY: Logger = Some("");
 
 pub fn info(logger: Logger, message: &str, fields: &[(&str, Value)]) {

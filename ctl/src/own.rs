@@ -1,5 +1,5 @@
-//! What the commands share that rusd has beside etcdctl's: they take the flags and variables of
-//! etcdctl, and whoever shows them in a help of its own finds their flags here.
+//! Shared entry point of rusd's own commands, which etcdctl lacks. They accept etcdctl's global
+//! flags and variables, and export their flags for rusd's help and completion.
 
 use crate::exit::Outcome;
 use crate::line::{BLANK, Command, FlagKind, Path, Word};
@@ -12,33 +12,33 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-/// The code for wrong words, as other commands of rusd have it.
+/// Exit code for a usage error, as in rusd's other commands.
 pub const MISUSED: u8 = 2;
 
-/// The program around these commands.
+/// The root command above them.
 pub static PROGRAM: Command = Command { usage: RUSD, shared: GLOBAL, ..BLANK };
 
-/// What a program is told of its environment.
+/// Environment variables, as names and values.
 pub type Environment = Vec<(OsString, OsString)>;
 
-/// A flag, for whoever lists it in a help of its own.
+/// A flag's description, for help that is rendered outside this crate.
 #[derive(Clone, Copy, Debug)]
 pub struct Listed {
-    /// Behind two dashes.
+    /// The long name, without `--`.
     pub name: &'static str,
-    /// Behind one dash.
+    /// The short name, without `-`.
     pub letter: Option<char>,
-    /// What it takes; nothing if it stands alone.
+    /// Placeholder for its value; `None` for a switch.
     pub takes: Option<&'static str>,
-    /// What counts without it.
+    /// The default value.
     pub default: &'static str,
-    /// One line.
+    /// One-line description.
     pub help: &'static str,
-    /// Whether it says how servers are reached, as `etcdctl` has it for all its commands.
+    /// Whether it is one of etcdctl's global flags.
     pub is_common: bool,
 }
 
-/// The flags of a command, its own first.
+/// The flags of a command, followed by the global ones.
 pub fn listed(command: &'static Command) -> impl Iterator<Item = Listed> {
     command.flags.iter().map(|flag| (flag, false)).chain(PROGRAM.shared.iter().map(|flag| (flag, true))).map(|(flag, is_common)| {
         let takes = match flag.kind {
@@ -53,7 +53,7 @@ pub fn listed(command: &'static Command) -> impl Iterator<Item = Listed> {
     })
 }
 
-/// Reads the words behind the name of a command, and runs it.
+/// Parses the arguments after a command's name, and runs it.
 pub fn start(
     command: &'static Command,
     arguments: Vec<OsString>,
@@ -75,7 +75,7 @@ pub fn start(
     }
 }
 
-/// Adds the right spelling to Go's sentence about a duration that it can't read.
+/// Appends a syntax hint to Go's error for an invalid duration.
 pub fn with_spelling(sentence: &str) -> String {
     let spelling = if sentence.contains(" flag: time: ") { ". Write it as 90s, 5m or 24h; there is no larger unit" } else { "" };
     format!("{sentence}{spelling}")

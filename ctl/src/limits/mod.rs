@@ -1,4 +1,5 @@
-//! `rusd limit`: sets, lists and removes what keys, users and clients may use of a cluster.
+//! `rusd limit`: manages size quotas and write rate limits for prefixes, and concurrency limits for
+//! users and clients.
 
 mod show;
 mod values;
@@ -59,36 +60,36 @@ pub fn list_flags() -> impl Iterator<Item = Listed> {
     listed(&LIST)
 }
 
-/// `rusd limit set`. `arguments` are the words after it.
+/// Runs `rusd limit set`. `arguments` are those after the command name.
 #[must_use]
 pub fn set(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&SET, arguments, environment, |call| Box::pin(run_set(call)))
 }
 
-/// `rusd limit remove`. `arguments` are the words after it.
+/// Runs `rusd limit remove`. `arguments` are those after the command name.
 #[must_use]
 pub fn remove(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&REMOVE, arguments, environment, |call| Box::pin(run_remove(call)))
 }
 
-/// `rusd limit list`. `arguments` are the words after it.
+/// Runs `rusd limit list`. `arguments` are those after the command name.
 #[must_use]
 pub fn list(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&LIST, arguments, environment, |call| Box::pin(show::list(call)))
 }
 
-/// What a limit is for.
+/// What a limit applies to.
 #[derive(Debug, PartialEq, Eq)]
 enum Subject {
-    /// Keys that begin so.
+    /// Keys with this prefix.
     Keys(Word),
-    /// Calls of a user or of a client.
+    /// Requests of a user or a client.
     Calls(Kind, String),
 }
 
 impl Subject {
-    /// Finds it among the words and flags. With neither a prefix nor a client `--user` names whose
-    /// limit it is, and somebody else may have to log in.
+    /// Parses the subject. Without a prefix or `--client`, `--user` names the subject, and
+    /// credentials come from `--login`.
     fn of(call: &mut Call) -> Outcome<Self> {
         let (client, user) = (call.flags.text("client"), call.flags.text("user"));
         let subject = match &call.words[..] {
@@ -112,7 +113,7 @@ impl Subject {
     }
 }
 
-/// Lets `--login` take the place of `--user`.
+/// Uses `--login` as the credentials, in place of `--user`.
 fn log_in(call: &mut Call) -> Outcome {
     let login = call.flags.bytes("login");
     match () {
@@ -175,7 +176,7 @@ fn done() -> Outcome {
     Ok(())
 }
 
-/// Ends the command because a member doesn't do what it should.
+/// Fails the command with the error of an RPC.
 fn refused<T>(failure: Failure) -> Outcome<T> {
     Err(Exit::Because(FAILED, why(failure)))
 }

@@ -1,4 +1,4 @@
-//! `rusd limit list`: all limits, and what is used of them.
+//! `rusd limit list`: prints all limits and their current usage.
 
 use super::{log_in, why};
 use crate::Call;
@@ -15,7 +15,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Everything that is shown. The names of fields are those of `-w json`, so they stay.
+/// The field names are the schema of `-w json` and must not change.
 #[derive(Serialize)]
 struct Limits {
     limits: Vec<Row>,
@@ -25,13 +25,13 @@ struct Limits {
 struct Row {
     /// `size`, `writes`, `user` or `client`.
     kind: &'static str,
-    /// How keys begin, a user, or an address. What isn't printable is escaped.
+    /// A prefix, a user or an address. Non-printable bytes are escaped.
     name: String,
-    /// Bytes, writes in a second, or calls in flight.
+    /// Bytes, writes per second, or requests in flight.
     limit: u64,
-    /// What is used, at the member that uses most.
+    /// The highest usage on any member.
     used: u64,
-    /// How many calls the members have refused that were asked.
+    /// Rejected requests, summed over the queried members.
     refused: u64,
 }
 
@@ -69,7 +69,7 @@ async fn ask(settings: &Settings, endpoint: &str) -> Result<ListResponse, String
     client.call(method::LIMITS_LIST, ListRequest {}, settings.until()).await.map_err(why)
 }
 
-/// Puts together what members say.
+/// Merges the members' responses.
 fn rows(answers: Vec<ListResponse>) -> Vec<Row> {
     let mut rows: BTreeMap<(i32, Vec<u8>), Row> = BTreeMap::new();
     for told in answers.into_iter().flat_map(|answer| answer.limits) {
@@ -79,7 +79,7 @@ fn rows(answers: Vec<ListResponse>) -> Vec<Row> {
             Ok(Kind::Writes) => ("writes", prefix, kind),
             Ok(Kind::User) => ("user", name.into_bytes(), kind),
             Ok(Kind::Client) => ("client", name.into_bytes(), kind),
-            // Of a later release.
+            // A kind from a later release.
             Ok(Kind::None) | Err(_) => continue,
         };
         let quoted = quote(&name);
@@ -90,9 +90,9 @@ fn rows(answers: Vec<ListResponse>) -> Vec<Row> {
     rows.into_values().collect()
 }
 
-/// For whom the limit is, what is used, and how much there may be.
+/// Formats the subject, the usage and the limit.
 fn figures(row: &Row) -> [String; 3] {
-    // No prefix means all keys.
+    // An empty prefix means all keys.
     let name = if row.name.is_empty() { "\"\"".to_owned() } else { escaped(&row.name) };
     match row.kind {
         "size" => [name, bytes(row.used), bytes(row.limit)],

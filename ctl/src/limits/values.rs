@@ -1,10 +1,10 @@
-//! Sizes and rates as people write them.
+//! Parsers for human-readable sizes and rates.
 
 use crate::exit::{Outcome, refuse};
 use crate::go::quote;
 use crate::own::MISUSED;
 
-/// What stands behind a number, and how many bytes it means.
+/// Unit suffixes and their multipliers.
 const UNITS: [(&str, u64); 9] = [
     ("", 1),
     ("k", 1000),
@@ -17,7 +17,7 @@ const UNITS: [(&str, u64); 9] = [
     ("ti", 1 << 40),
 ];
 
-/// Reads `1GiB`, `500MB`, `1.5Gi` or a number of bytes.
+/// Parses `1GiB`, `500MB`, `1.5Gi` or a number of bytes.
 pub fn size(text: &str) -> Outcome<u64> {
     let lower = text.trim().to_lowercase();
     let (number, unit) = lower.split_at(lower.find(|letter: char| letter.is_alphabetic()).unwrap_or(lower.len()));
@@ -34,7 +34,7 @@ pub fn size(text: &str) -> Outcome<u64> {
     }
 }
 
-/// Reads `200/s`, or the number alone.
+/// Parses `200/s`, or a bare number.
 pub fn rate(text: &str) -> Outcome<u64> {
     match text.trim().trim_end_matches("/s").parse() {
         Ok(rate) => Ok(rate),

@@ -1,39 +1,39 @@
-//! The tree of commands, and how words lead to one of them.
+//! The command tree, and resolution of arguments to a command, as in cobra.
 
 use super::{Flag, Flags, Word, text};
 use crate::Run;
 use crate::go::quote;
 
-/// A command, or a group of them.
+/// A command, or a group of subcommands.
 #[derive(Debug)]
 pub struct Command {
-    /// The name, and after it what the command takes.
+    /// The name, followed by the argument synopsis.
     pub usage: &'static str,
-    /// One line.
+    /// One-line description.
     pub about: &'static str,
-    /// What help says in place of that line.
+    /// Long description, shown in the command's help instead of `about`.
     pub details: &'static str,
     pub examples: &'static str,
-    /// The heading under which the program's help lists the command.
+    /// The heading under which the root help lists the command.
     pub group: &'static str,
     pub flags: &'static [Flag],
-    /// Flags that the commands below have, too.
+    /// Flags that subcommands inherit.
     pub shared: &'static [Flag],
     pub below: &'static [Command],
     pub run: Option<Run>,
 }
 
-/// The command that lists the flags of the program, so that the help of others needn't.
+/// The command that lists the global flags, so that other help texts can omit them.
 const OPTIONS: &str = "options";
 
-/// Nothing yet, so that a table of commands names only what each has.
+/// Defaults for struct update syntax in command tables.
 pub const BLANK: Command =
     Command { usage: "", about: "", details: "", examples: "", group: "", flags: &[], shared: &[], below: &[], run: None };
 
-/// Every command has it.
+/// The `--help` flag of every command.
 static HELP: Flag = Flag::bool("help", "").short('h');
 
-/// How many letters may differ between a word and the command that it is taken for.
+/// Maximum edit distance for "Did you mean this?".
 const ALIKE: usize = 2;
 
 impl Command {
@@ -41,12 +41,12 @@ impl Command {
         self.usage.split(' ').next().unwrap_or_default()
     }
 
-    /// Whether a command of the program lists its flags.
+    /// Whether there is an `options` subcommand that lists the global flags.
     pub fn has_options(&self) -> bool {
         self.below.iter().any(|command| command.name() == OPTIONS)
     }
 
-    /// Finds a command by its name, or by its first letters if there is only one.
+    /// Finds a subcommand by its name or an unambiguous prefix.
     fn next(&self, word: &[u8]) -> Option<&'static Command> {
         let mut alike = self.below.iter().filter(|command| command.name().as_bytes().starts_with(word));
         let exact = self.below.iter().find(|command| command.name().as_bytes() == word);
@@ -54,7 +54,7 @@ impl Command {
     }
 }
 
-/// A command and those above it, the program first.
+/// A command and its ancestors, the root first.
 #[derive(Clone, Debug)]
 pub struct Path(pub Vec<&'static Command>);
 
@@ -63,7 +63,7 @@ impl Path {
         self.0.last().expect("the program itself is a command")
     }
 
-    /// The names, as one types them.
+    /// The full command name, such as `etcdctl member add`.
     pub fn name(&self) -> String {
         self.0.iter().map(|command| command.name()).collect::<Vec<_>>().join(" ")
     }
@@ -75,11 +75,10 @@ impl Path {
     }
 }
 
-/// Finds the command that words lead to. Flags may stand before it. Returns it with the
-/// words that are left.
+/// Resolves arguments to a command; flags may precede it. Returns it with the remaining arguments.
 ///
 /// # Errors
-/// The program has no such command.
+/// There is no such command.
 pub fn find(program: &'static Command, words: &[Word]) -> Result<(Path, Vec<Word>), String> {
     let (mut path, mut words) = (Path(vec![program]), words.to_vec());
     while let Some(place) = first_word(&words, &path.flags()) {
@@ -95,7 +94,7 @@ pub fn find(program: &'static Command, words: &[Word]) -> Result<(Path, Vec<Word
     Ok((path, words))
 }
 
-/// Where the first word stands that is neither a flag nor a flag's value.
+/// Index of the first argument that is neither a flag nor a flag's value.
 fn first_word(words: &[Word], flags: &Flags) -> Option<usize> {
     let mut place = 0;
     while let Some(word) = words.get(place) {

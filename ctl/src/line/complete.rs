@@ -1,8 +1,9 @@
-//! Completion: each shell gets a short script, which asks the program itself what fits.
+//! Shell completion. Each shell gets a short script that calls the hidden `__complete` command for
+//! candidates.
 
 use super::{Command, Word, find};
 
-/// Words that flags take.
+/// Values of enumerated flags.
 const VALUES: [(&str, &[&str]); 5] = [
     ("write-out", &["fields", "json", "protobuf", "simple", "table"]),
     ("consistency", &["l", "s"]),
@@ -38,7 +39,7 @@ const POWERSHELL: &str = r#"Register-ArgumentCompleter -Native -CommandName 'etc
 }
 "#;
 
-/// Returns the script with which a shell completes a program, if there is one.
+/// Returns the completion script of `program` for `shell`, if that shell is supported.
 pub fn script(shell: &str, program: &str) -> Option<String> {
     let script = match shell {
         "bash" => BASH,
@@ -50,11 +51,11 @@ pub fn script(shell: &str, program: &str) -> Option<String> {
     Some(script.replace("etcdctl", program))
 }
 
-/// Returns what may stand in place of the last word, one each line.
+/// Returns the completions of the last argument, one per line.
 pub fn complete(program: &'static Command, words: &[Word]) -> String {
     let Some((current, before)) = words.split_last() else { return String::new() };
     let Ok((path, _)) = find(program, before) else { return String::new() };
-    // In some shells an equals sign is a word of its own.
+    // Some shells pass `=` as a separate argument.
     let flag = before.iter().rev().find(|word| *word != b"=").filter(|word| path.flags().takes_next(word));
     let offered: Vec<String> = if let Some(flag) = flag {
         let name = super::text(flag.trim_ascii()).trim_start_matches('-').to_owned();

@@ -1,11 +1,11 @@
-//! Flags: `--name value`, `--name=value`, `-n value`, `-nvalue`, before, between and
-//! after other words.
+//! Flag parsing as in pflag: `--name value`, `--name=value`, `-n value` and `-nvalue`, interspersed
+//! with positional arguments.
 
 use super::{Word, text};
 use crate::go;
 use std::time::Duration;
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlagKind {
     Bool,
@@ -13,11 +13,11 @@ pub enum FlagKind {
     Uint,
     Duration,
     Text,
-    /// Several texts with commas between them. If the flag is repeated, they add up.
+    /// Comma-separated strings. Repeating the flag appends to the list.
     List,
 }
 
-/// A flag as it is declared.
+/// A flag's declaration.
 #[derive(Debug)]
 pub struct Flag {
     pub name: &'static str,
@@ -40,7 +40,7 @@ impl Flag {
         Self { letter: Some(letter), ..self }
     }
 
-    /// Whether the name alone is enough, so that the next word is not its value.
+    /// Whether the flag takes no value, so that the next argument is not consumed.
     fn stands_alone(&self) -> bool {
         self.kind == FlagKind::Bool
     }
@@ -57,13 +57,14 @@ enum Value {
     List(Vec<String>),
 }
 
-/// One flag of a command, with the value that it has.
+/// A flag and its current value.
 #[derive(Clone, Debug)]
 struct Row {
     flag: &'static Flag,
     value: Value,
     is_set: bool,
-    /// Whether it comes from a command above. Only those can be set by the environment.
+    /// Whether it is inherited from an ancestor command. Only such flags can be set from the
+    /// environment.
     is_inherited: bool,
 }
 
@@ -72,7 +73,7 @@ struct Row {
 pub struct Flags(Vec<Row>);
 
 impl Flags {
-    /// The flags have their defaults. `own` hide inherited ones of the same name.
+    /// Creates the flags with their defaults. `own` shadow inherited flags of the same name.
     pub fn new(own: impl Iterator<Item = &'static Flag>, inherited: impl Iterator<Item = &'static Flag>) -> Self {
         let mut flags = Self(Vec::new());
         for (flag, is_inherited) in own.map(|flag| (flag, false)).chain(inherited.map(|flag| (flag, true))) {
@@ -102,8 +103,7 @@ impl Flags {
         self.0.iter().position(|row| row.flag.letter == Some(char::from(letter)))
     }
 
-    /// Whether a word is a flag whose value is the next word, as far as one can tell
-    /// by these flags.
+    /// Whether `arg` is a flag that consumes the next argument, judging by these flags.
     pub fn takes_next(&self, word: &[u8]) -> bool {
         let alone = |place: Option<usize>| place.is_some_and(|place| self.0[place].flag.stands_alone());
         match word {
@@ -113,10 +113,10 @@ impl Flags {
         }
     }
 
-    /// Reads all flags and returns the other words.
+    /// Parses all flags and returns the positional arguments.
     ///
     /// # Errors
-    /// The sentence says what is wrong with a flag.
+    /// pflag's message for an invalid flag.
     pub fn parse(&mut self, words: &[Word]) -> Result<Vec<Word>, String> {
         let (mut rest, mut words) = (Vec::new(), words.iter());
         while let Some(word) = words.next() {
@@ -172,21 +172,20 @@ impl Flags {
         })
     }
 
-    /// The names of the flags that the environment may set, and whether the command line has
-    /// set them already.
+    /// The flags that the environment may set, each with whether the command line has set it.
     pub fn inherited(&self) -> Vec<(&'static str, bool)> {
         self.0.iter().filter(|row| row.is_inherited).map(|row| (row.flag.name, row.is_set)).collect()
     }
 
-    /// Sets a flag from the environment. Like etcdctl this says nothing about a value that is
-    /// wrong: what could be read of it counts.
+    /// Sets a flag from the environment. Like etcdctl, ignores a parse error and keeps the partial
+    /// value.
     pub fn take(&mut self, name: &str, value: &[u8]) {
         if let Some(place) = self.place(name) {
             let _ = self.0[place].read(value);
         }
     }
 
-    /// Makes a flag as if nobody had set it.
+    /// Resets a flag to its default and marks it unset.
     pub fn forget(&mut self, name: &str) {
         if let Some(row) = self.0.iter_mut().find(|row| row.flag.name == name) {
             row.read(row.flag.default.as_bytes()).expect("defaults are right");
@@ -199,7 +198,7 @@ impl Flags {
         self.0.iter().map(|row| row.flag.name)
     }
 
-    /// A value as Go shows it.
+    /// Formats a value as Go does.
     pub fn shown(&self, name: &str) -> String {
         match &self.row(name).value {
             Value::Bool(value) => value.to_string(),
@@ -252,8 +251,7 @@ impl Flags {
 impl Row {
     fn read(&mut self, word: &[u8]) -> Result<(), String> {
         let string = text(word);
-        // The value that couldn't be read leaves something behind, too, and with it Go goes on
-        // where it overlooks the error.
+        // A failed parse still stores a value, which Go uses wherever it ignores the error.
         let (value, read) = match self.flag.kind {
             FlagKind::Bool => kept(go::parse_bool(&string), Value::Bool),
             FlagKind::Int => kept(go::parse_int(&string, 0), Value::Int),

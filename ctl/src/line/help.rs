@@ -1,4 +1,4 @@
-//! Usage and help, laid out as people and scripts know them from etcdctl.
+//! Usage and help texts in cobra's layout, as etcdctl prints them.
 
 use super::command::{Command, Path};
 use super::{Flag, FlagKind};
@@ -11,12 +11,12 @@ pub const CONCURRENCY: &str = "Concurrency commands";
 pub const ACCESS: &str = "Authentication commands";
 pub const UTILITY: &str = "Utility commands";
 
-/// The headings of commands, in their order.
+/// Command group headings, in display order.
 const GROUPS: [&str; 6] = ["", KEYS, CLUSTER, CONCURRENCY, ACCESS, UTILITY];
-/// The least width of a column of names.
+/// Minimum width of the name column.
 const NAMES: usize = 11;
 
-/// Returns what a command is for, and its usage.
+/// Returns a command's description and usage.
 pub fn help(path: &Path) -> String {
     let command = path.command();
     let about = if command.details.is_empty() { command.about } else { command.details };
@@ -28,7 +28,7 @@ pub fn help(path: &Path) -> String {
     format!("{}\n\n{}{options}", about.trim_end(), usage(path))
 }
 
-/// Returns how a command is used: its words, the commands below it, its flags.
+/// Returns a command's usage: synopsis, subcommands and flags.
 pub fn usage(path: &Path) -> String {
     let (command, name) = (path.command(), path.name());
     let mut usage = String::from("Usage:");
@@ -45,7 +45,7 @@ pub fn usage(path: &Path) -> String {
     }
     below(command, &mut usage);
     let own: Vec<&Flag> = command.flags.iter().chain(command.shared).collect();
-    // The flags of the program may have a command of their own that shows them.
+    // Global flags are omitted if the `options` command lists them.
     let hidden = usize::from(path.0[0].has_options());
     if path.0.len() > hidden {
         let _ = write!(usage, "\n\nFlags:\n{}", table(&own, Some(command.name())).trim_end());
@@ -60,7 +60,7 @@ pub fn usage(path: &Path) -> String {
     usage + "\n"
 }
 
-/// Lists the commands below one, in their groups.
+/// Lists the subcommands by group.
 fn below(command: &Command, usage: &mut String) {
     let groups = GROUPS.iter().filter(|group| command.below.iter().any(|command| command.group == **group));
     let width = command.below.iter().map(|command| command.name().len()).max().unwrap_or_default().max(NAMES);
@@ -74,13 +74,13 @@ fn below(command: &Command, usage: &mut String) {
     }
 }
 
-/// Returns the flags that every command takes.
+/// Returns the table of global flags.
 pub fn options(program: &'static Command) -> String {
     table(&program.shared.iter().collect::<Vec<_>>(), None)
 }
 
-/// Lists flags by their names, with what they take and their defaults. With the name of a command
-/// its `--help` is among them.
+/// Lists flags by name, with their types and defaults. Includes `--help` if `command_name` is
+/// given.
 fn table(flags: &[&Flag], helped: Option<&str>) -> String {
     let mut rows: Vec<(&str, String, String)> = flags.iter().map(|flag| (flag.name, head(flag), described(flag))).collect();
     rows.extend(helped.map(|name| ("help", "  -h, --help".to_owned(), format!("help for {name}"))));

@@ -1,13 +1,13 @@
-//! The command line as etcdctl's libraries (cobra and pflag) read it. Scripts depend on more of
-//! their ways than a library with ways of its own could be taught: flags anywhere, `-wjson`,
-//! commands by their first letters, which texts go to stderr and with which code.
+//! Argument parsing compatible with etcdctl's libraries, cobra and pflag. Scripts depend on details
+//! that another parser cannot be configured to match: interspersed flags, `-wjson`, command
+//! prefixes, and the exact stderr output and exit codes.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `flags.rs` | flags, their values, and where they stand among the words |
-//! | `command.rs` | the tree of commands, and the way to one of them |
+//! | `flags.rs` | flag parsing and values |
+//! | `command.rs` | the command tree and command resolution |
 //! | `help.rs` | usage and help |
-//! | `complete.rs` | scripts for shells |
+//! | `complete.rs` | shell completion |
 
 mod command;
 mod complete;
@@ -19,10 +19,10 @@ pub use complete::{complete, script};
 pub use flags::{Flag, FlagKind, Flags};
 pub use help::{ACCESS, CLUSTER, CONCURRENCY, KEYS, UTILITY, help, options, usage};
 
-/// A word of the command line. Keys and values may be any bytes.
+/// A command line argument. Keys and values may be arbitrary bytes.
 pub type Word = Vec<u8>;
 
-/// A word as text, for names, numbers and messages.
+/// Converts an argument to a string, lossily, for names, numbers and messages.
 pub fn text(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
 }

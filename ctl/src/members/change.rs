@@ -1,6 +1,6 @@
-//! Removes and adds members, and makes sure that it has happened. An answer may be lost although
-//! the change was made, and a healthy cluster refuses changes for some seconds after it was
-//! disturbed.
+//! Membership changes with retries, verified against the member list. A response can be lost
+//! although the change was applied, and a healthy cluster rejects changes for a few seconds after a
+//! disruption.
 
 use crate::client::{Client, Failure, method};
 use crate::exit::{FAILED, Outcome, refuse};
@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-/// How long one call may take. A leader that is to go hands over first.
+/// Timeout of one RPC. Removing the leader includes a leader transfer.
 const CALL: Duration = Duration::from_secs(10);
-/// How long the cluster may refuse what it should accept.
+/// How long transient errors are retried.
 const INSISTING: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
-/// It is told so often why a change isn't made yet.
+/// How often the reason for the wait is printed.
 const TELL: Duration = Duration::from_secs(4);
-/// What members say that are connected for less than five seconds, or that have just elected a
+/// Errors from members that have been connected for less than five seconds, or have just elected a
 /// leader.
 const PASSING: [&str; 8] = [
     "etcdserver: unhealthy cluster",
@@ -33,11 +33,11 @@ const PASSING: [&str; 8] = [
 /// A member that was added.
 pub struct Added {
     pub id: u64,
-    /// All members, with this one.
+    /// All members, including the new one.
     pub members: Vec<Member>,
 }
 
-/// Removes a member for ever.
+/// Removes a member permanently.
 pub async fn remove(client: &Client, id: u64) -> Outcome {
     let ask = async || {
         let request = MemberRemoveRequest { id };
@@ -46,7 +46,7 @@ pub async fn remove(client: &Client, id: u64) -> Outcome {
     insist("remove it", client, ask, |members| members.iter().all(|member| member.id != id).then_some(())).await
 }
 
-/// Adds a member at these URLs. `before` are the ids of those that were there already.
+/// Adds a member with these peer URLs. `before` holds the IDs of the existing members.
 pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before: &[u64]) -> Outcome<Added> {
     let ask = async || {
         let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
@@ -59,8 +59,8 @@ pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before
     .await
 }
 
-/// Finds the member that has come to these URLs. Who was there before isn't it: the cluster may
-/// refuse a new member just because of that one.
+/// Finds the new member with these URLs. An existing member does not count: it may be the very
+/// reason that the add was rejected.
 fn newcomer<'m>(members: &'m [Member], peer_urls: &[String], before: &[u64]) -> Option<&'m Member> {
     members.iter().find(|member| !before.contains(&member.id) && are_same(&member.peer_ur_ls, peer_urls))
 }
@@ -70,7 +70,7 @@ pub fn overlap(these: &[String], those: &[String]) -> bool {
     these.iter().any(|this| those.iter().any(|that| plain(this) == plain(that)))
 }
 
-/// A URL without what makes no difference to members.
+/// Strips whitespace and trailing slashes, which members ignore.
 fn plain(url: &str) -> &str {
     url.trim().trim_end_matches('/')
 }
@@ -85,7 +85,7 @@ pub fn are_same(these: &[String], those: &[String]) -> bool {
     sorted(these) == sorted(those)
 }
 
-/// Asks for a change until the members show it. `found` returns what they show then.
+/// Retries a change until the member list reflects it, which `found` detects.
 async fn insist<T>(
     what: &str,
     client: &Client,
@@ -116,7 +116,7 @@ async fn insist<T>(
     }
 }
 
-/// Whether another try may succeed.
+/// Whether a retry may succeed.
 pub fn may_pass(failure: &Failure) -> bool {
     failure.is_late || failure.code == Code::Unavailable || PASSING.contains(&&failure.text[..])
 }

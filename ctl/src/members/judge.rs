@@ -1,14 +1,15 @@
-//! Whether a member may be added or replaced now. All of it judges what was seen, and asks nobody.
+//! Preflight checks for adding or replacing a member. They are pure functions of the observed
+//! cluster state.
 //!
-//! Removing a dead voter never costs a majority, and a learner never does. What goes wrong at night
-//! is another thing: the member isn't dead, several are, or nobody can agree on anything. Each
-//! refusal says what to do instead.
+//! Removing a dead voter or a learner never loses quorum. The real risks in an incident are
+//! different: the member is not dead, several are down, or quorum is already lost. Each error names
+//! the remedy.
 
 use super::change::{are_same, overlap};
 use super::seat;
 use crate::status::{Cluster, Member, Role, Typed};
 
-/// What a cluster knows of a member, or is to know.
+/// A member's identity and configuration, current or desired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seat {
     pub id: u64,
@@ -17,10 +18,10 @@ pub struct Seat {
     pub is_learner: bool,
 }
 
-/// What is judged.
+/// The input of the checks.
 pub struct Judge<'a> {
     pub cluster: &'a Cluster,
-    /// For the commands that are advised.
+    /// Connection flags for suggested commands.
     pub typed: &'a Typed,
 }
 
@@ -29,13 +30,13 @@ impl Judge<'_> {
         self.cluster.members.iter().filter(|member| member.is_voter)
     }
 
-    /// Whether all that answer are rusds, which give a new voter its vote themselves.
+    /// Whether all reachable members are rusd, which promotes a pending voter automatically.
     pub fn is_all_rusd(&self) -> bool {
         let mut answering = self.cluster.members.iter().filter(|member| member.answers()).peekable();
         answering.peek().is_some() && answering.all(|member| member.program == Some("rusd"))
     }
 
-    /// Finds the member that a word means, and says why it can't be replaced.
+    /// Resolves `target` to a member that may be replaced, or explains why it may not.
     pub fn replaced(&self, word: &str, down: &[String]) -> Result<Seat, String> {
         self.can_decide()?;
         let members = &self.cluster.members;
@@ -73,7 +74,7 @@ impl Judge<'_> {
         Ok(seat(member))
     }
 
-    /// Returns the member if it was added already. The error says why it can't be added.
+    /// Returns the member if it has already been added. The error explains why it cannot be.
     pub fn added(&self, wanted: &Seat) -> Result<Option<Seat>, String> {
         self.can_decide()?;
         let is_it = |member: &&Member| {
@@ -96,8 +97,8 @@ impl Judge<'_> {
         Ok(None)
     }
 
-    /// Whether nobody has any of these URLs but the member that leaves. The cluster refuses such a
-    /// new member, too, but only after the old one is removed.
+    /// Checks that no member except `leaving` uses these URLs. The cluster checks this too, but
+    /// only after the old member has been removed.
     pub fn are_free(&self, peer_urls: &[String], leaving: Option<&Seat>) -> Result<(), String> {
         let leaving = leaving.map(|leaving| format!("{:x}", leaving.id));
         let mut staying = self.cluster.members.iter().filter(|member| leaving.as_ref() != Some(&member.id));
@@ -107,9 +108,9 @@ impl Judge<'_> {
         }
     }
 
-    /// The members that are connected with this one. Only their metrics tell, which a port for
-    /// clients doesn't have beside `--listen-client-http-urls`. If no member tells, somebody has to
-    /// know: `is_down`.
+    /// Returns the members connected to `former`. Only their metrics show this, and with
+    /// `--listen-client-http-urls` the client port serves none. If no member does, the operator
+    /// must confirm with `is_down`.
     pub fn connected_with(&self, former: &Seat, is_down: bool) -> Result<Vec<String>, String> {
         let answering: Vec<&Member> = self.cluster.members.iter().filter(|member| member.answers()).collect();
         if !is_down && answering.iter().all(|member| member.program.is_none()) {
@@ -123,7 +124,7 @@ impl Judge<'_> {
         Ok(answering.iter().filter(|member| member.connected.contains(&id)).map(|member| member.name.clone()).collect())
     }
 
-    /// Whether enough voters are up for a leader, should there be none.
+    /// Whether enough voters are reachable to elect a leader.
     pub fn may_elect(&self) -> bool {
         self.cluster.is_listed && self.voters().filter(|member| member.answers()).count() > self.voters().count() / 2
     }
@@ -147,7 +148,7 @@ impl Judge<'_> {
         ))
     }
 
-    /// One is replaced after the other. Who is down, too, may only have to be started.
+    /// Members are replaced one at a time. Others that are down may only need a restart.
     fn others_are_up(&self, dead: &Member, down: &[String]) -> Result<(), String> {
         let others = self.cluster.members.iter().filter(|member| member.role == Role::Down && member.id != dead.id);
         let others: Vec<&str> = others.map(|member| &member.name[..]).filter(|name| !down.iter().any(|known| known == name)).collect();
@@ -163,8 +164,8 @@ impl Judge<'_> {
         ))
     }
 
-    /// Whether a cluster with so many voters may get another member. Its members check the same,
-    /// but only after the dead one is removed.
+    /// Checks that a cluster with this many voters keeps quorum with one more. The members check
+    /// this too, but only after the dead one has been removed.
     fn takes_one_more(&self, voters: usize, name: &str) -> Result<(), String> {
         let up = self.voters().filter(|member| member.answers()).count();
         let needed = if voters == 1 { 1 } else { voters.div_ceil(2) + 1 };
@@ -176,7 +177,7 @@ impl Judge<'_> {
         Err(format!("{name} can't be added now: {up} voters are up, and {needed} are needed. Start or replace {down} first"))
     }
 
-    /// An etcd takes one learner at a time, and a new member begins as one there.
+    /// etcd allows one learner at a time, and a new member starts as one there.
     fn takes_learner(&self, leaving: Option<&Member>) -> Result<(), String> {
         let mut learners = self.cluster.members.iter().filter(|member| !member.is_voter);
         let other = learners.find(|member| leaving.is_none_or(|leaving| leaving.id != member.id));
@@ -209,7 +210,7 @@ mod tests {
         }
     }
 
-    /// So many members, of which those named `down` don't answer.
+    /// A cluster of `count` members, of which those in `down` are unreachable.
     fn cluster(count: usize, down: &[&str]) -> Cluster {
         let role = |name: &str| if down.contains(&name) { Role::Down } else { Role::Follower };
         let members: Vec<Member> = NAMES[..count].iter().map(|name| member(name, role(name))).collect();
@@ -270,7 +271,7 @@ mod tests {
         cluster.members[0].connected.push("c1".into());
         let former = seat(&cluster.members[2]);
         let connected = |cluster: &Cluster, is_down| Judge { cluster, typed: &Typed::default() }.connected_with(&former, is_down);
-        // Who is connected lives, whatever somebody thinks to know.
+        // A connected member is alive, even with `--is-down`.
         assert_eq!(connected(&cluster, true), Ok(vec!["a".to_owned()]));
         cluster.members[0].connected.clear();
         assert_eq!(connected(&cluster, false), Ok(Vec::new()));
@@ -279,7 +280,8 @@ mod tests {
         assert_eq!(connected(&cluster, true), Ok(Vec::new()));
     }
 
-    /// A learner leaves no vote behind, so its successor would be the fourth with two that are up.
+    /// Removing a learner frees no voter seat, so its successor would be the fourth voter with only
+    /// two up.
     #[test]
     fn nobody_is_removed_who_could_not_be_added_again() {
         let mut cluster = cluster(4, &["c", "d"]);

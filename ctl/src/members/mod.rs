@@ -1,14 +1,14 @@
-//! `rusd add` and `rusd replace`: one command in the place of removing, adding, looking and
-//! promoting. Both work on any etcd.
+//! Membership changes in one command: `rusd add` and `rusd replace` remove, add, wait and promote.
+//! Both also work on etcd.
 //!
 //! ```text
-//! status::Cluster -> judge: may it be done? -> change: remove, add -> wait: start, catch up, vote
+//! status::Cluster -> preflight: is it safe? -> change: remove, add -> wait: catch up, promote
 //! ```
 //!
-//! | cluster of | the new member is added as | and gets its vote |
+//! | cluster | the new member is added as | and is promoted |
 //! |---|---|---|
-//! | rusds | voter | by itself, once it has caught up |
-//! | etcds | learner, which costs no majority if it never starts | from `wait.rs` |
+//! | rusd | pending voter | automatically, once it has caught up |
+//! | etcd | learner, so quorum is safe if it never starts | by `wait.rs` |
 
 mod change;
 mod judge;
@@ -64,21 +64,21 @@ pub fn replace_flags() -> impl Iterator<Item = Listed> {
     listed(&REPLACE)
 }
 
-/// `rusd add`. `arguments` are the words after it.
+/// Runs `rusd add`. `arguments` are those after the command name.
 #[must_use]
 pub fn add(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&ADD, arguments, environment, |call| Box::pin(enlarge(call)))
 }
 
-/// `rusd replace`. `arguments` are the words after it.
+/// Runs `rusd replace`. `arguments` are those after the command name.
 #[must_use]
 pub fn replace(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&REPLACE, arguments, environment, |call| Box::pin(exchange(call)))
 }
 
-/// So long after its end others may still count a member as connected.
+/// How long peers may still count a stopped member as connected.
 const FAREWELL: Duration = Duration::from_secs(15);
-/// Pause between two looks at the cluster.
+/// Delay between two polls of the cluster.
 const PAUSE: Duration = Duration::from_secs(1);
 
 async fn enlarge(mut call: Call) -> Outcome {
@@ -114,7 +114,7 @@ async fn exchange(mut call: Call) -> Outcome {
     let wanted = Seat { peer_urls: given.unwrap_or_else(|| former.peer_urls.clone()), ..former.clone() };
     judge.are_free(&wanted.peer_urls, Some(&former)).or_else(|why| refuse(FAILED, why))?;
     change::remove(&desk.client, former.id).await?;
-    // From here on the cluster lacks a member, and whoever ends this must know how to add it.
+    // The cluster is now a member short, so print how to finish if this command is interrupted.
     let learner = if wanted.is_learner { " --learner" } else { "" };
     let again = desk.typed.rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(","))).command;
     tell(format_args!(
@@ -134,7 +134,7 @@ async fn exchange(mut call: Call) -> Outcome {
     desk.follow(&wanted, added.id, waits).await
 }
 
-/// The only word that there may be.
+/// Returns the single positional argument.
 fn only(words: &[Word], sentence: &str) -> Outcome<String> {
     match words {
         [word] if !word.is_empty() => Ok(text(word)),
@@ -143,11 +143,11 @@ fn only(words: &[Word], sentence: &str) -> Outcome<String> {
     }
 }
 
-/// What it takes to look at a cluster and to change it.
+/// The connections used to inspect and reconfigure a cluster.
 struct Desk {
     inspector: Inspector,
     client: Client,
-    /// The flags that lead there, for the commands that are advised.
+    /// Connection flags for suggested commands.
     typed: Typed,
 }
 
@@ -158,13 +158,12 @@ impl Desk {
         if settings.printer.format != Format::Simple {
             return settings.printer.format.unsupported();
         }
-        // A member that is down is among the endpoints, and nobody wants to read of it in each
-        // line.
+        // The dead member is probably among the endpoints; do not log every failed attempt.
         let client = client_of(&settings, &settings.endpoints, NOBODY).await?;
         Ok(Self { inspector: Inspector::new(settings, PATIENCE)?, client, typed })
     }
 
-    /// Looks at the cluster. If its leader has just died, the others need a moment.
+    /// Inspects the cluster, waiting for an election if the leader has just died.
     async fn inspect(&self) -> Outcome<Cluster> {
         let began = Instant::now();
         loop {
@@ -178,8 +177,7 @@ impl Desk {
         }
     }
 
-    /// Returns the member that may be replaced. Who has just been stopped may still seem to be
-    /// there.
+    /// Returns the member to replace, once its peers have also lost their connections to it.
     async fn dead(&self, word: &str, down: &[String], is_down: bool) -> Outcome<(Cluster, Seat)> {
         let began = Instant::now();
         loop {
@@ -208,7 +206,7 @@ impl Desk {
         change::add(&self.client, &wanted.peer_urls, wanted.is_learner || !gets_vote_by_itself, &before).await
     }
 
-    /// Says what was done, and what somebody has to do on the member's machine.
+    /// Prints what was done, and what the operator must do on the member's host.
     fn show(&self, wanted: &Seat, added: &Added, done: &str, is_all_rusd: bool) {
         let Seat { name, peer_urls, is_learner, .. } = wanted;
         let kind = match (is_learner, is_all_rusd) {
@@ -229,7 +227,7 @@ impl Desk {
         text.print();
     }
 
-    /// Stays until the member is what it should be, if that is wanted.
+    /// Waits until the member has caught up and has its role, unless `--wait=false`.
     async fn follow(&self, wanted: &Seat, id: u64, waits: bool) -> Outcome {
         let waiter = Waiter { inspector: &self.inspector, client: &self.client, name: &wanted.name, id, is_learner: wanted.is_learner };
         if waits {
@@ -243,7 +241,7 @@ impl Desk {
     }
 }
 
-/// A member as somebody knows it who has looked at the whole cluster.
+/// Extracts the identity and configuration from a member's status.
 fn seat(member: &Member) -> Seat {
     Seat {
         id: u64::from_str_radix(&member.id, 16).unwrap_or_default(),

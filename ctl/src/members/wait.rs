@@ -1,4 +1,4 @@
-//! Waits until a member that was added is what it should be, and says what it waits for.
+//! Waits for a new member to start and catch up, promotes it if necessary, and reports progress.
 
 use super::PAUSE;
 use crate::client::{Client, method, page};
@@ -12,25 +12,25 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// How long a member may take for an answer.
+/// Timeout of one request.
 const CALL: Duration = Duration::from_secs(3);
-/// What is waited for is told so often. With a pause between two looks that is within five seconds.
+/// How often progress is printed. With `POLL_INTERVAL` added, this stays below five seconds.
 const TELL: Duration = Duration::from_secs(3);
-/// What a cluster says to a promotion that comes too early, or twice.
+/// Errors for a promotion that is premature, or repeated.
 const NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
 const VOTES_ALREADY: &str = "etcdserver: can only promote a learner member";
 
-/// Who waits, and for whom.
+/// Waits for one member.
 pub struct Waiter<'a> {
     pub inspector: &'a Inspector,
     pub client: &'a Client,
     pub name: &'a str,
     pub id: u64,
-    /// Whether it is to stay a learner.
+    /// Whether it should remain a learner.
     pub is_learner: bool,
 }
 
-/// What a rusd tells of consensus on its page of variables.
+/// The Raft status in `/debug/vars`.
 #[derive(Debug, Default, Deserialize)]
 struct Vars {
     #[serde(rename = "raft.status", default)]
@@ -41,10 +41,10 @@ struct Vars {
 struct Raft {
     #[serde(default)]
     commit: u64,
-    /// How much of the log each member has. Only a leader knows.
+    /// Each member's match index. Only the leader has it.
     #[serde(default)]
     progress: HashMap<String, Progress>,
-    /// Who votes. An etcd doesn't tell.
+    /// The effective voters. etcd does not report them.
     voters: Option<Vec<String>>,
 }
 
@@ -55,7 +55,7 @@ struct Progress {
 }
 
 impl Waiter<'_> {
-    /// Waits for as long as it takes.
+    /// Waits without a timeout.
     pub async fn wait(&self) -> Outcome {
         let (mut waits_for, mut next, mut goal) = ("the cluster to say how far it is".to_owned(), Instant::now() + PAUSE, None);
         loop {
@@ -82,14 +82,14 @@ impl Waiter<'_> {
         Ok(())
     }
 
-    /// Whether the cluster calls it a learner.
+    /// Whether the member list shows it as a learner.
     pub async fn is_learner_now(&self) -> bool {
         let listed = self.members().await.unwrap_or_default();
         listed.iter().any(|member| member.id == self.id && member.is_learner)
     }
 
-    /// Returns what is still missing; `None` if nothing is. `goal` is the log as it was when the
-    /// member first answered.
+    /// Returns what is still pending, or `None` when done. `target_index` is the commit index at
+    /// the time the member first responded.
     async fn inspect(&self, goal: &mut Option<u64>) -> Outcome<Option<String>> {
         let members = match self.members().await {
             Ok(members) => members,
@@ -132,17 +132,17 @@ impl Waiter<'_> {
         Ok(answer.members)
     }
 
-    /// The last entry that the other members know to be committed. `None` if none of them says.
+    /// The highest commit index among the other members; `None` if none reports one.
     async fn committed(&self, members: &[Member]) -> Option<u64> {
         let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
         let looks = members.iter().filter(|member| member.id != self.id).map(|member| self.inspector.inspect(&member.client_ur_ls));
-        // Members may be known by other names where they run.
+        // Advertised URLs may not be reachable from here.
         let (listed, others) = futures::join!(futures::future::join_all(looks), self.inspector.inspect_others(&urls));
         let seen = listed.iter().flatten().chain(&others).filter(|seen| seen.id() != Some(self.id));
         seen.filter_map(|seen| seen.status.as_ref().ok()).map(|status| status.raft_index).max()
     }
 
-    /// Gives it its vote, if it is ready.
+    /// Promotes the member if it is ready.
     async fn promote(&self) -> Outcome<Option<String>> {
         let request = MemberPromoteRequest { id: self.id };
         let asked = self.client.call::<_, MemberPromoteResponse>(method::MEMBER_PROMOTE, request, Some(Instant::now() + CALL)).await;
@@ -150,20 +150,20 @@ impl Waiter<'_> {
             Ok(_) => Ok(None),
             Err(failure) if failure.is(VOTES_ALREADY) => Ok(None),
             Err(failure) if failure.is(NOT_READY) => Ok(Some("it has started, and must catch up before it gets its vote".into())),
-            // The call may have been made all the same, or be refused for a moment.
+            // The request may have been applied anyway, or the rejection may be temporary.
             Err(failure) if super::change::may_pass(&failure) => Ok(Some(format!("it isn't given its vote yet: {failure}"))),
             Err(failure) => refuse(FAILED, format!("{} isn't given its vote: {failure}", self.name)),
         }
     }
 
-    /// How many entries of the log it lacks, if a leader says so.
+    /// Its replication lag in entries, if a leader reports it.
     fn lacking(&self, raft: &Raft) -> Option<u64> {
         let matched = raft.progress.get(&format!("{:x}", self.id)).map(|progress| progress.matched).filter(|matched| *matched > 0)?;
         Some(raft.commit.saturating_sub(matched))
     }
 
-    /// What each endpoint says of consensus, and the member at these URLs. Those that say nothing
-    /// are left out.
+    /// Fetches the Raft status from every endpoint and from `urls`, skipping those that do not
+    /// respond.
     async fn vars(&self, urls: &[String]) -> Vec<Raft> {
         let asks = self.inspector.endpoints().iter().chain(urls).map(|endpoint| async move {
             let (_, mut stream) = self.inspector.dial(endpoint).await.ok()?;
@@ -174,8 +174,8 @@ impl Waiter<'_> {
     }
 }
 
-/// Whether a member votes that is listed as a voter. A rusd lists a new one before its vote counts,
-/// so there it takes somebody who tells. An etcd tells only the list, as early builds of rusd do.
+/// Whether a member listed as a voter really votes. rusd lists a pending voter before its vote
+/// counts, so some member must confirm it. etcd and early builds of rusd have only the list.
 fn votes(id: u64, is_rusd: bool, vars: &[Raft]) -> bool {
     let id = format!("{id:x}");
     let told: Vec<&Vec<String>> = vars.iter().filter_map(|raft| raft.voters.as_ref()).collect();

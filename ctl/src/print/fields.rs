@@ -1,16 +1,16 @@
-//! The format `fields`: a name and a value on each line.
+//! The `fields` output format: one `"Name" : value` pair per line.
 
 use super::Text;
 use crate::go::quote;
 use crate::pb::{KeyValue, ResponseHeader};
 use std::fmt::Display;
 
-/// The id of a lease in hexadecimal digits. Ids are signed, and Go shows the sign.
+/// Formats a lease ID in hex. IDs are signed, and Go prints the sign.
 pub fn lease(id: i64) -> String {
     if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
 
-/// Lines that are being written.
+/// Builds `fields` output.
 pub struct Fields {
     pub text: Text,
     hex: bool,
@@ -29,7 +29,7 @@ impl Fields {
         self.field(name, quote(value.as_ref()));
     }
 
-    /// The id of a cluster or a member.
+    /// A cluster or member ID.
     pub fn id(&mut self, name: &str, id: u64) {
         if self.hex { self.field(name, format!("{id:x}")) } else { self.field(name, id) }
     }
@@ -38,7 +38,7 @@ impl Fields {
         if self.hex { self.field(name, lease(id)) } else { self.field(name, id) }
     }
 
-    /// Answers that have nothing to do with keys have no revision.
+    /// Omits the revision if it is unset, as in responses that do not concern keys.
     pub fn header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);

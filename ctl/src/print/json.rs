@@ -1,5 +1,5 @@
-//! JSON as Go writes it, byte for byte: `<`, `>`, `&` and two line separators are escaped,
-//! ids are numbers.
+//! JSON output, byte-identical to Go's `encoding/json`: `<`, `>`, `&`, U+2028 and U+2029 are
+//! escaped, and IDs are numbers.
 
 use crate::pb::{Member, ResponseHeader, ResponseOp, response_op::Response};
 use base64::Engine;
@@ -8,7 +8,7 @@ use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
 use serde_json::ser::Formatter;
 use std::io;
 
-/// Whether a field holds nothing, so that it is left out.
+/// Go's `omitempty`.
 pub fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -23,7 +23,7 @@ pub fn each_base64<S: Serializer>(all: &[Vec<u8>], serializer: S) -> Result<S::O
     list.end()
 }
 
-/// The answer to one operation of a txn stands under its kind.
+/// The response to a txn operation is nested under its oneof name.
 impl Serialize for ResponseOp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         struct Kind<'a>(&'a Option<Response>);
@@ -46,7 +46,7 @@ impl Serialize for ResponseOp {
     }
 }
 
-/// An answer about members with ids in hexadecimal digits.
+/// A membership response with IDs in hex.
 #[derive(serde::Serialize)]
 pub struct HexMembers {
     header: Option<HexHeader>,
@@ -98,7 +98,7 @@ impl HexMembers {
     }
 }
 
-/// Returns a value as Go's JSON.
+/// Serializes a value as Go would.
 pub fn text(value: &impl Serialize) -> Vec<u8> {
     let mut text = Vec::new();
     let mut serializer = serde_json::Serializer::with_formatter(&mut text, AsGo);

@@ -1,4 +1,5 @@
-//! Answers about keys and values. Those of a txn hold the others, so they share this code.
+//! Prints KV and watch responses. A txn response nests the other KV responses, so they share this
+//! code.
 
 use super::{Fields, Format, Printer, Text};
 use crate::exit::Outcome;
@@ -8,7 +9,7 @@ use crate::pb::{DeleteRangeResponse, Event, KeyValue, PutResponse, RangeResponse
 use prost::Message;
 use std::fmt::Write as _;
 
-/// An answer about keys.
+/// A printable KV response.
 pub trait Keys: Message + serde::Serialize + Sized {
     fn simple(&self, printer: Printer, text: &mut Text);
     fn fields(&self, fields: &mut Fields);
@@ -99,18 +100,18 @@ impl Keys for TxnResponse {
     }
 }
 
-/// What a watch says, as etcdctl's client hands it on.
+/// A watch response in the shape that etcd's Go client gives it.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Watched {
     pub header: ResponseHeader,
-    /// `None` is an answer without events; in JSON it is `null`.
+    /// `None` if there are no events, which is `null` in JSON.
     pub events: Option<Vec<Event>>,
     pub compact_revision: i64,
     pub canceled: bool,
     pub created: bool,
     pub cancel_reason: String,
-    /// Why the watch has ended, if the server hasn't said so in an answer.
+    /// Why the watch ended, if the server gave no reason in a response.
     #[serde(skip)]
     pub error: Option<String>,
 }

@@ -1,11 +1,11 @@
-//! Answers, in the format that `--write-out` asks for.
+//! Prints responses in the format selected by `--write-out`.
 //!
-//! | format | what |
+//! | format | output |
 //! |---|---|
-//! | `simple` | lines for people |
-//! | `fields` | `"Name" : value`, one a line |
-//! | `json` | what Go makes of the message, see `json.rs` |
-//! | `protobuf` | the message as it came |
+//! | `simple` | human-readable lines |
+//! | `fields` | `"Name" : value`, one per line |
+//! | `json` | the message as Go serializes it, see `json.rs` |
+//! | `protobuf` | the binary message |
 //! | `table` | members and endpoints only |
 
 mod fields;
@@ -41,14 +41,14 @@ impl Format {
         Self::NAMES.iter().find(|(known, _)| *known == name).map(|(_, format)| *format)
     }
 
-    /// Ends a command whose answer doesn't exist in this format.
+    /// Fails a command that does not support this format.
     pub fn unsupported<T>(self) -> Outcome<T> {
         let (name, _) = Self::NAMES.iter().find(|(_, format)| *format == self).expect("all are there");
         refuse(BAD_VALUE, format!("{name} not supported as output format"))
     }
 }
 
-/// Bytes to be printed. Keys and values needn't be text.
+/// Buffered output. Keys and values need not be UTF-8.
 #[derive(Debug, Default)]
 pub struct Text(Vec<u8>);
 
@@ -76,29 +76,29 @@ impl Text {
     }
 }
 
-/// How answers are printed.
+/// Output options.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     pub format: Format,
-    /// Whether ids, and in the simple format keys and values, are written in hexadecimal digits.
+    /// Whether IDs, and in the simple format keys and values, are printed in hex.
     pub hex: bool,
-    /// Whether the simple format leaves keys out.
+    /// Whether the simple format omits keys.
     pub value_only: bool,
 }
 
 impl Printer {
-    /// Prints an answer that the server has sent.
+    /// Prints a response.
     pub fn show<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut Text), fields: impl FnOnce(&mut Fields)) -> Outcome {
         self.print(answer, || Ok(answer.encode_to_vec()), simple, Some(fields))
     }
 
-    /// Prints an answer for which etcdctl has no fields.
+    /// Prints a response that has no `fields` format in etcdctl.
     pub fn show_without_fields<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut Text)) -> Outcome {
         self.print(answer, || Ok(answer.encode_to_vec()), simple, None::<fn(&mut Fields)>)
     }
 
-    /// Prints an answer that etcdctl's client turns into a type of its own, so that its JSON is
-    /// flat, and only its header exists in binary.
+    /// Prints a response that the Go client converts to its own type: its JSON is flat, and its
+    /// protobuf form is only the header.
     pub fn show_flat(
         self,
         header: Option<&ResponseHeader>,
@@ -109,7 +109,7 @@ impl Printer {
         self.print(json, || Ok(header.map(Message::encode_to_vec).unwrap_or_default()), simple, Some(fields))
     }
 
-    /// Prints something in the format that was asked for.
+    /// Prints a value in the selected format.
     pub fn print(
         self,
         json: &impl Serialize,
@@ -134,19 +134,17 @@ impl Printer {
     }
 }
 
-/// Writes a line to stderr. `eprintln!` panics if its reader has gone, and then the process would
-/// end with another code.
+/// Writes a line to stderr. `eprintln!` panics on a closed pipe, which would change the exit code.
 pub fn tell(line: impl Display) {
     tell_part(format_args!("{line}\n"));
 }
 
-/// Writes part of a line to stderr.
+/// Writes to stderr without a newline.
 pub fn tell_part(text: impl Display) {
     let _ = std::io::stderr().write_all(text.to_string().as_bytes());
 }
 
-/// Writes to stdout at once. If its reader has gone, as `head` does, the program ends as one that
-/// the signal for that ends.
+/// Writes to stdout and flushes. On a closed pipe, as with `head`, exits as if killed by SIGPIPE.
 pub fn stdout(text: &[u8]) {
     let mut stdout = std::io::stdout().lock();
     if let Err(error) = stdout.write_all(text).and_then(|()| stdout.flush()) {
