@@ -129,7 +129,7 @@ fn perform(call: Call, run: impl FnOnce(Call) -> LocalBoxFuture<'static, Outcome
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {
-            tell(format_args!("Error: the program can't start: {error}"));
+            tell(format_args!("Error: cannot start the async runtime: {error}"));
             return ExitCode::from(exit::FAILED);
         }
     };

@@ -77,6 +77,6 @@ pub fn start(
 
 /// Appends a syntax hint to Go's error for an invalid duration.
 pub fn with_spelling(sentence: &str) -> String {
-    let spelling = if sentence.contains(" flag: time: ") { ". Write it as 90s, 5m or 24h; there is no larger unit" } else { "" };
+    let spelling = if sentence.contains(" flag: time: ") { ". Use a duration such as 90s, 5m or 24h; hours are the largest unit" } else { "" };
     format!("{sentence}{spelling}")
 }

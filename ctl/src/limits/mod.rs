@@ -16,15 +16,15 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use tonic::Code;
 
-const CLIENT: Flag = Flag::new("client", FlagKind::Text, "", "The limit is for clients at this IP address");
-const LOGIN: Flag = Flag::new("login", FlagKind::Text, "", "username[:password] to log in with, where --user names whose limit it is");
+const CLIENT: Flag = Flag::new("client", FlagKind::Text, "", "IP address of the client that the limit applies to");
+const LOGIN: Flag = Flag::new("login", FlagKind::Text, "", "username[:password] for authentication, when --user names the limited user");
 
 static SET: Command = Command {
     usage: "set [PREFIX]",
     flags: &[
-        Flag::new("size", FlagKind::Text, "", "How much the keys and their values may hold, such as 1GiB"),
-        Flag::new("writes", FlagKind::Text, "", "How often the keys may be written, such as 200/s, at each member"),
-        Flag::new("in-flight", FlagKind::Uint, "0", "How many calls a member works on at once"),
+        Flag::new("size", FlagKind::Text, "", "Maximum total size of the keys and values, such as 1GiB"),
+        Flag::new("writes", FlagKind::Text, "", "Maximum write rate per member, such as 200/s"),
+        Flag::new("in-flight", FlagKind::Uint, "0", "Maximum number of concurrent requests per member"),
         CLIENT,
         LOGIN,
     ],
@@ -34,8 +34,8 @@ static SET: Command = Command {
 static REMOVE: Command = Command {
     usage: "remove [PREFIX]",
     flags: &[
-        Flag::bool("size", "Only the limit for the size of the keys"),
-        Flag::bool("writes", "Only the limit for their writes"),
+        Flag::bool("size", "Remove only the size limit"),
+        Flag::bool("writes", "Remove only the write rate limit"),
         CLIENT,
         LOGIN,
     ],
@@ -43,7 +43,7 @@ static REMOVE: Command = Command {
 };
 
 static LIST: Command =
-    Command { usage: "list", flags: &[Flag::bool("cluster", "Ask all members, and not only the endpoints"), LOGIN], ..BLANK };
+    Command { usage: "list", flags: &[Flag::bool("cluster", "Query all members, not only the endpoints"), LOGIN], ..BLANK };
 
 /// The flags of `rusd limit set`.
 pub fn set_flags() -> impl Iterator<Item = Listed> {
@@ -93,15 +93,15 @@ impl Subject {
     fn of(call: &mut Call) -> Outcome<Self> {
         let (client, user) = (call.flags.text("client"), call.flags.text("user"));
         let subject = match &call.words[..] {
-            [_, second, ..] => return refuse(MISUSED, format!("{} is one word too many: keys begin in one way", quote(second))),
-            [_] if !client.is_empty() => return refuse(MISUSED, "a limit is for keys or for a client, and not for both"),
+            [_, second, ..] => return refuse(MISUSED, format!("unexpected argument {}: a limit takes one prefix", quote(second))),
+            [_] if !client.is_empty() => return refuse(MISUSED, "PREFIX and --client are mutually exclusive"),
             [prefix] => Self::Keys(prefix.clone()),
             [] if !client.is_empty() => Self::Calls(Kind::Client, client),
             [] if user.is_empty() => {
-                return refuse(MISUSED, "say whose limit it is: that of keys (PREFIX), of a user (--user) or of a client (--client)");
+                return refuse(MISUSED, "missing subject of the limit: give a PREFIX, --user or --client");
             }
             [] if user.contains(':') => {
-                return refuse(MISUSED, "--user names whose limit it is here; log in with --login=username:password");
+                return refuse(MISUSED, "--user names the limited user here; authenticate with --login=username:password");
             }
             [] => {
                 call.flags.forget("user");
@@ -118,7 +118,7 @@ fn log_in(call: &mut Call) -> Outcome {
     let login = call.flags.bytes("login");
     match () {
         () if login.is_empty() => Ok(()),
-        () if call.flags.is_set("user") => refuse(MISUSED, "--login and --user both say who logs in"),
+        () if call.flags.is_set("user") => refuse(MISUSED, "conflicting credentials: both --login and --user are set"),
         () => {
             call.flags.take("user", &login);
             Ok(())
@@ -141,7 +141,7 @@ async fn run_set(mut call: Call) -> Outcome {
             size.into_iter().chain(writes).collect()
         }
         (Subject::Calls(..), _) if size.is_some() || writes.is_some() => {
-            return refuse(MISUSED, "--size and --writes are for keys: name a PREFIX");
+            return refuse(MISUSED, "--size and --writes require a PREFIX");
         }
         (Subject::Calls(..), None) => return refuse(MISUSED, "--in-flight is missing"),
         (Subject::Calls(kind, name), Some(most)) => vec![Limit { kind: kind as i32, prefix: Word::new(), name, most }],
@@ -183,7 +183,7 @@ fn refused<T>(failure: Failure) -> Outcome<T> {
 
 fn why(failure: Failure) -> String {
     let is_unknown = failure.code == Code::Unimplemented || failure.text.contains("unknown service");
-    if is_unknown { "only members of rusd have limits, and not those of its first releases".into() } else { failure.text }
+    if is_unknown { "limits are not supported by etcd members or by the first releases of rusd".into() } else { failure.text }
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ struct Row {
 
 pub async fn list(mut call: Call) -> Outcome {
     if let Some(word) = call.words.first() {
-        return refuse(MISUSED, format!("{} is one word too many: all limits are listed", quote(word)));
+        return refuse(MISUSED, format!("unexpected argument {}: list takes none", quote(word)));
     }
     log_in(&mut call)?;
     let settings = call.settings().await?;
@@ -56,7 +56,7 @@ pub async fn list(mut call: Call) -> Outcome {
     if answers.is_empty() {
         return refuse(FAILED, failures.join("; "));
     }
-    failures.iter().for_each(|failure| tell(format_args!("Without {failure}")));
+    failures.iter().for_each(|failure| tell(format_args!("Skipped {failure}")));
     show(rows(answers), format);
     Ok(())
 }
@@ -64,7 +64,7 @@ pub async fn list(mut call: Call) -> Outcome {
 async fn ask(settings: &Settings, endpoint: &str) -> Result<ListResponse, String> {
     let client = client_of(settings, &[endpoint.to_owned()], log::NOBODY).await.map_err(|exit| match exit {
         Exit::Because(_, why) | Exit::Misused(why) => why,
-        Exit::Told(_) => "it can't be reached".into(),
+        Exit::Told(_) => "unreachable".into(),
     })?;
     client.call(method::LIMITS_LIST, ListRequest {}, settings.until()).await.map_err(why)
 }

@@ -30,7 +30,7 @@ pub fn size(text: &str) -> Outcome<u64> {
     });
     match bytes {
         Some(bytes) => Ok(bytes),
-        None => refuse(MISUSED, format!("--size takes a size such as 1GiB or 500MB, and not {}", quote(text.as_bytes()))),
+        None => refuse(MISUSED, format!("--size takes a size such as 1GiB or 500MB, not {}", quote(text.as_bytes()))),
     }
 }
 
@@ -38,7 +38,7 @@ pub fn size(text: &str) -> Outcome<u64> {
 pub fn rate(text: &str) -> Outcome<u64> {
     match text.trim().trim_end_matches("/s").parse() {
         Ok(rate) => Ok(rate),
-        Err(_) => refuse(MISUSED, format!("--writes takes a rate such as 200/s, and not {}", quote(text.as_bytes()))),
+        Err(_) => refuse(MISUSED, format!("--writes takes a rate such as 200/s, not {}", quote(text.as_bytes()))),
     }
 }
 

@@ -60,7 +60,7 @@ pub struct Path(pub Vec<&'static Command>);
 
 impl Path {
     pub fn command(&self) -> &'static Command {
-        self.0.last().expect("the program itself is a command")
+        self.0.last().expect("a path includes the root command")
     }
 
     /// The full command name, such as `etcdctl member add`.

@@ -52,8 +52,8 @@ pub fn script(shell: &str, program: &str) -> Option<String> {
 }
 
 /// Returns the completions of the last argument, one per line.
-pub fn complete(program: &'static Command, words: &[Word]) -> String {
-    let Some((current, before)) = words.split_last() else { return String::new() };
+pub fn complete(program: &'static Command, args: &[Word]) -> String {
+    let Some((current, before)) = args.split_last() else { return String::new() };
     let Ok((path, _)) = find(program, before) else { return String::new() };
     // Some shells pass `=` as a separate argument.
     let flag = before.iter().rev().find(|word| *word != b"=").filter(|word| path.flags().takes_next(word));

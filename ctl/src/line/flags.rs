@@ -87,7 +87,7 @@ impl Flags {
                     FlagKind::List => Value::List(Vec::new()),
                 };
                 let mut row = Row { flag, value, is_set: false, is_inherited };
-                row.read(flag.default.as_bytes()).expect("defaults are right");
+                row.read(flag.default.as_bytes()).expect("defaults are valid");
                 row.is_set = false;
                 flags.0.push(row);
             }
@@ -188,7 +188,7 @@ impl Flags {
     /// Resets a flag to its default and marks it unset.
     pub fn forget(&mut self, name: &str) {
         if let Some(row) = self.0.iter_mut().find(|row| row.flag.name == name) {
-            row.read(row.flag.default.as_bytes()).expect("defaults are right");
+            row.read(row.flag.default.as_bytes()).expect("defaults are valid");
             row.is_set = false;
         }
     }

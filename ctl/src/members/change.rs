@@ -43,7 +43,7 @@ pub async fn remove(client: &Client, id: u64) -> Outcome {
         let request = MemberRemoveRequest { id };
         client.call::<_, MemberRemoveResponse>(method::MEMBER_REMOVE, request, Some(Instant::now() + CALL)).await.map(drop)
     };
-    insist("remove it", client, ask, |members| members.iter().all(|member| member.id != id).then_some(())).await
+    insist("remove the member", client, ask, |members| members.iter().all(|member| member.id != id).then_some(())).await
 }
 
 /// Adds a member with these peer URLs. `before` holds the IDs of the existing members.
@@ -52,7 +52,7 @@ pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before
         let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
         client.call::<_, MemberAddResponse>(method::MEMBER_ADD, request, Some(Instant::now() + CALL)).await.map(drop)
     };
-    insist("add it", client, ask, |members| {
+    insist("add the member", client, ask, |members| {
         let added = newcomer(members, peer_urls, before)?;
         Some(Added { id: added.id, members: members.to_vec() })
     })
@@ -102,11 +102,11 @@ async fn insist<T>(
         let failure = match (asked, listed) {
             (Err(failure), _) | (Ok(()), Err(failure)) => failure,
             (Ok(()), Ok(_)) => {
-                return refuse(FAILED, format!("the cluster says that it has done it, but its members don't show it: {what}"));
+                return refuse(FAILED, format!("the request to {what} succeeded, but the member list does not show the change"));
             }
         };
         if !may_pass(&failure) || began.elapsed() > INSISTING {
-            return refuse(FAILED, format!("the cluster refuses to {what}: {failure}"));
+            return refuse(FAILED, format!("failed to {what}: {failure}"));
         }
         if told.is_none_or(|told| told.elapsed() > TELL) {
             tell(format_args!("waiting until the cluster is ready to {what}: {failure}"));

@@ -49,20 +49,20 @@ impl Judge<'_> {
                 let names: Vec<&str> = members.iter().map(|member| &member.name[..]).collect();
                 let add = self.typed.rusd("add NAME --peer-urls=URL").command;
                 return Err(format!(
-                    "there is no member {word:?}; the members are {}. If it was removed already, add it again: `{add}`",
+                    "member {word:?} not found; the members are {}. If it was already removed, add it again: `{add}`",
                     names.join(", ")
                 ));
             }
             [..] => {
-                return Err(format!("several members are called {word:?}; say which one by its id, as `rusd ctl member list` shows it"));
+                return Err(format!("ambiguous member name {word:?}; use the ID from `rusd ctl member list`"));
             }
         };
         if member.role == Role::Unstarted {
-            return Err(format!("{} was added and has never run, so it only has to be started, with an empty data dir", member.name));
+            return Err(format!("{} was added but never started; just start it with an empty data dir", member.name));
         }
         if member.answers() {
             return Err(format!(
-                "{} answers{}, so it isn't dead. Stop it first, if it is to be replaced",
+                "{} is still running{}. Stop it before replacing it",
                 member.name,
                 member.endpoint.as_ref().map(|endpoint| format!(" at {endpoint}")).unwrap_or_default()
             ));
@@ -86,7 +86,7 @@ impl Judge<'_> {
         if let Some(there) = self.cluster.members.iter().find(|member| member.name == wanted.name) {
             let replace = self.typed.rusd(&format!("replace {}", wanted.name)).command;
             return Err(format!(
-                "there is a member {} already, at {}. Give the new one another name; if the old one is dead: `{replace}`",
+                "member {} already exists at {}. Choose another name, or if that member is dead: `{replace}`",
                 there.name,
                 there.peer_urls.join(",")
             ));
@@ -104,7 +104,7 @@ impl Judge<'_> {
         let mut staying = self.cluster.members.iter().filter(|member| leaving.as_ref() != Some(&member.id));
         match staying.find(|member| overlap(&member.peer_urls, peer_urls)) {
             None => Ok(()),
-            Some(there) => Err(format!("{} is at {} already; give the new member URLs of its own", there.name, there.peer_urls.join(","))),
+            Some(there) => Err(format!("peer URL conflict: {} already uses {}; give the new member different URLs", there.name, there.peer_urls.join(","))),
         }
     }
 
@@ -115,8 +115,7 @@ impl Judge<'_> {
         let answering: Vec<&Member> = self.cluster.members.iter().filter(|member| member.answers()).collect();
         if !is_down && answering.iter().all(|member| member.program.is_none()) {
             return Err(format!(
-                "{0} doesn't answer here, but may live: no other member shows /metrics at its URL for clients, which would tell whether \
-                 {0} is connected. If you know that it is down, type the same again with --is-down",
+                "cannot verify that {0} is down: it is unreachable from here, but no other member serves /metrics at its client URL to show whether {0} is connected. If you know that it is down, repeat the command with --is-down",
                 former.name
             ));
         }
@@ -132,18 +131,17 @@ impl Judge<'_> {
     fn can_decide(&self) -> Result<(), String> {
         let status = self.typed.rusd("status").command;
         if !self.cluster.is_listed {
-            return Err(format!("no endpoint says who the members are; `{status}` tells why"));
+            return Err(format!("no endpoint returned the member list; run `{status}` for details"));
         }
         if self.cluster.has_majority {
             return Ok(());
         }
         if self.may_elect() {
-            return Err(format!("the members answer, but agree on nothing, so they can't be changed; `{status}` says more"));
+            return Err(format!("members are reachable but cannot reach consensus, so membership cannot change; run `{status}` for details"));
         }
         let (up, all) = (self.voters().filter(|member| member.answers()).count(), self.voters().count());
         Err(format!(
-            "there is no majority, so nobody can change the members: {up} of {all} voters answer, {} are needed. Start those that are down; \
-             `{status}` tells which. Only if they are lost for ever, start one that is left with --force-new-cluster, once",
+            "quorum lost: {up} of {all} voters reachable, {} needed, so membership cannot change. Start the members that are down; `{status}` lists them. Only if they are permanently lost, start one survivor with --force-new-cluster, once",
             all / 2 + 1
         ))
     }
@@ -159,8 +157,7 @@ impl Judge<'_> {
         let are = if others.len() == 1 { "is" } else { "are" };
         let replace = self.typed.rusd(&format!("replace {dead} --also-down={}", others.join(","))).command;
         Err(format!(
-            "{names} {are} down, too, so it may be the network or the power rather than {dead}. Start {names} first; if that can't be: \
-             `{replace}`"
+            "{names} {are} also down, so the cause may be the network or power rather than {dead}. Start {names} first; if that is impossible: `{replace}`"
         ))
     }
 
@@ -174,7 +171,7 @@ impl Judge<'_> {
         }
         let down: Vec<&str> = self.voters().filter(|member| !member.answers()).map(|member| &member.name[..]).collect();
         let down = down.join(" and ");
-        Err(format!("{name} can't be added now: {up} voters are up, and {needed} are needed. Start or replace {down} first"))
+        Err(format!("not enough voters to add {name}: {up} reachable, {needed} needed. Start or replace {down} first"))
     }
 
     /// etcd allows one learner at a time, and a new member starts as one there.
@@ -185,7 +182,7 @@ impl Judge<'_> {
             None => Ok(()),
             Some(learner) => {
                 let promote = self.typed.ctl(&format!("member promote {}", learner.id)).command;
-                Err(format!("{} is a learner, and there may be only one at a time. Give it its vote first: `{promote}`", learner.name))
+                Err(format!("too many learners: {} is one, and only one is allowed. Promote it first: `{promote}`", learner.name))
             }
         }
     }
@@ -239,11 +236,11 @@ mod tests {
     fn each_refusal_says_what_to_do() {
         let refused = |cluster: &Cluster, word: &str| replaced(cluster, word, &[]).expect_err("it is refused");
         for (cluster, word, part) in [
-            (cluster(3, &[]), "c", "c answers at http://c:2379, so it isn't dead. Stop it first"),
-            (cluster(3, &["b", "c"]), "c", "1 of 3 voters answer, 2 are needed"),
-            (cluster(3, &["c"]), "x", "the members are a, b, c. If it was removed already, add it again: `rusd add NAME"),
+            (cluster(3, &[]), "c", "c is still running at http://c:2379. Stop it before"),
+            (cluster(3, &["b", "c"]), "c", "1 of 3 voters reachable, 2 needed"),
+            (cluster(3, &["c"]), "x", "the members are a, b, c. If it was already removed, add it again: `rusd add NAME"),
             (cluster(5, &["c", "d"]), "c", "`rusd replace c --also-down=d --endpoints=http://a:2379`"),
-            (Cluster { is_listed: false, ..cluster(3, &["c"]) }, "c", "no endpoint says who the members are"),
+            (Cluster { is_listed: false, ..cluster(3, &["c"]) }, "c", "no endpoint returned the member list"),
         ] {
             let said = refused(&cluster, word);
             assert!(said.contains(part), "{said}");
@@ -259,10 +256,10 @@ mod tests {
         let urls = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         for taken in ["http://b:2380", "http://new:2380,http://b:2380/"] {
             let said = judge.are_free(&urls(taken), Some(&former)).expect_err("b has it");
-            assert!(said.contains("b is at http://b:2380 already"), "{said}");
+            assert!(said.contains("b already uses http://b:2380"), "{said}");
         }
         assert_eq!(judge.are_free(&urls("http://c:2380,http://new:2380"), Some(&former)), Ok(()));
-        assert!(added(&cluster, "d", "http://c:2380/").is_err_and(|said| said.contains("c is at http://c:2380 already")));
+        assert!(added(&cluster, "d", "http://c:2380/").is_err_and(|said| said.contains("c already uses http://c:2380")));
     }
 
     #[test]
@@ -288,7 +285,7 @@ mod tests {
         cluster.members[3].is_voter = false;
         cluster.has_majority = true;
         let said = replaced(&cluster, "d", &["c"]).expect_err("it is refused");
-        assert!(said.contains("2 voters are up, and 3 are needed. Start or replace c first"), "{said}");
+        assert!(said.contains("2 reachable, 3 needed. Start or replace c first"), "{said}");
         assert_eq!(replaced(&cluster, "c", &["d"]), Ok("c".into()));
     }
 
@@ -305,7 +302,7 @@ mod tests {
     fn who_was_added_already_is_gone_on_with() {
         let mut cluster = cluster(3, &[]);
         assert_eq!(added(&cluster, "d", "http://d:2380"), Ok(None));
-        assert!(added(&cluster, "d", "http://c:2380").is_err_and(|said| said.contains("c is at http://c:2380 already")));
+        assert!(added(&cluster, "d", "http://c:2380").is_err_and(|said| said.contains("c already uses http://c:2380")));
         assert!(added(&cluster, "c", "http://d:2380").is_err_and(|said| said.contains("`rusd replace c`")));
         cluster.members.push(member("d", Role::Unstarted));
         assert_eq!(added(&cluster, "new", "http://d:2380"), Ok(Some(0xd1)));

@@ -22,7 +22,7 @@ use crate::line::{BLANK, Command, Flag, FlagKind, Word, text};
 use crate::log::NOBODY;
 use crate::own::{Environment, Listed, MISUSED, listed, start};
 use crate::print::{Format, Text, tell};
-use crate::status::{Cluster, Inspector, Member, PATIENCE, Typed, typed};
+use crate::status::{Cluster, Inspector, Member, PATIENCE, Typed, connection_args};
 use change::Added;
 use judge::{Judge, Seat};
 use std::ffi::OsString;
@@ -31,13 +31,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wait::Waiter;
 
-const WAIT: Flag = Flag::new("wait", FlagKind::Bool, "true", "Stay until the member has caught up and votes. Ctrl-C ends only the waiting");
+const WAIT: Flag = Flag::new("wait", FlagKind::Bool, "true", "Wait until the member has caught up and is a voter. Ctrl-C stops only the wait");
 
 static ADD: Command = Command {
     usage: "add NAME",
     flags: &[
-        Flag::new("peer-urls", FlagKind::Text, "", "Where other members will reach it"),
-        Flag::bool("learner", "Leave it a learner, which has all data and no vote"),
+        Flag::new("peer-urls", FlagKind::Text, "", "Peer URLs of the new member"),
+        Flag::bool("learner", "Keep it a non-voting learner"),
         WAIT,
     ],
     ..BLANK
@@ -46,9 +46,9 @@ static ADD: Command = Command {
 static REPLACE: Command = Command {
     usage: "replace MEMBER",
     flags: &[
-        Flag::new("peer-urls", FlagKind::Text, "", "Where other members will reach it, if not where they did"),
-        Flag::new("also-down", FlagKind::Text, "", "Other members, by name, of which you know that they are down"),
-        Flag::bool("is-down", "You know that the member is down. Needed only if no other member can tell"),
+        Flag::new("peer-urls", FlagKind::Text, "", "Peer URLs of the replacement (default: unchanged)"),
+        Flag::new("also-down", FlagKind::Text, "", "Names of other members that are known to be down"),
+        Flag::bool("is-down", "Confirm that the member is down. Needed only if no other member can verify it"),
         WAIT,
     ],
     ..BLANK
@@ -82,10 +82,10 @@ const FAREWELL: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(1);
 
 async fn enlarge(mut call: Call) -> Outcome {
-    let name = only(&call.words, "say which name the new member has: rusd add NAME --peer-urls=URL")?;
+    let name = only(&call.words, "expected the new member's name: rusd add NAME --peer-urls=URL")?;
     let urls = call.flags.text("peer-urls");
     if urls.is_empty() {
-        return refuse(MISUSED, format!("say where other members reach {name}: --peer-urls=http://HOST:2380"));
+        return refuse(MISUSED, format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"));
     }
     let (urls, is_learner) = (peer_urls(&urls)?, call.flags.bool("learner"));
     let desk = Desk::open(&mut call).await?;
@@ -94,7 +94,7 @@ async fn enlarge(mut call: Call) -> Outcome {
     let wanted = Seat { id: 0, name, peer_urls: urls, is_learner };
     let waits = call.flags.bool("wait");
     if let Some(there) = judge.added(&wanted).or_else(|why| refuse(FAILED, why))? {
-        tell(format_args!("{} was added already, as member {:x}.", wanted.name, there.id));
+        tell(format_args!("{} has already been added as member {:x}.", wanted.name, there.id));
         return desk.follow(&wanted, there.id, waits).await;
     }
     let added = desk.add(&cluster, &wanted).await?;
@@ -103,7 +103,7 @@ async fn enlarge(mut call: Call) -> Outcome {
 }
 
 async fn exchange(mut call: Call) -> Outcome {
-    let word = only(&call.words, "say which member is to be replaced, by its name or id: rusd replace NAME")?;
+    let word = only(&call.words, "expected the name or ID of the member to replace: rusd replace NAME")?;
     let flags = &call.flags;
     let given = Some(flags.text("peer-urls")).filter(|urls| !urls.is_empty()).map(|urls| peer_urls(&urls)).transpose()?;
     let down: Vec<String> = flags.text("also-down").split(',').map(|name| name.trim().to_owned()).collect();
@@ -118,7 +118,7 @@ async fn exchange(mut call: Call) -> Outcome {
     let learner = if wanted.is_learner { " --learner" } else { "" };
     let again = desk.typed.rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(","))).command;
     tell(format_args!(
-        "{} is removed; it was member {:x} at {}. It is added again now. If this ends before: `{again}`",
+        "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: `{again}`",
         former.name,
         former.id,
         former.peer_urls.join(",")
@@ -126,11 +126,11 @@ async fn exchange(mut call: Call) -> Outcome {
     let added = match desk.add(&cluster, &wanted).await {
         Ok(added) => added,
         Err(exit) => {
-            tell(format_args!("{} was removed, and isn't added again yet. When what follows is mended: `{again}`", wanted.name));
+            tell(format_args!("{} was removed but not added again. Fix the error below, then run: `{again}`", wanted.name));
             return Err(exit);
         }
     };
-    desk.show(&wanted, &added, &format!("Removed {:x}, and added", former.id), judge.is_all_rusd());
+    desk.show(&wanted, &added, &format!("Removed {:x} and added", former.id), judge.is_all_rusd());
     desk.follow(&wanted, added.id, waits).await
 }
 
@@ -138,7 +138,7 @@ async fn exchange(mut call: Call) -> Outcome {
 fn only(words: &[Word], sentence: &str) -> Outcome<String> {
     match words {
         [word] if !word.is_empty() => Ok(text(word)),
-        [_, second, ..] => refuse(MISUSED, format!("{:?} is one word too many; {sentence}", text(second))),
+        [_, second, ..] => refuse(MISUSED, format!("unexpected argument {:?}; {sentence}", text(second))),
         _ => refuse(MISUSED, sentence),
     }
 }
@@ -153,7 +153,7 @@ struct Desk {
 
 impl Desk {
     async fn open(call: &mut Call) -> Outcome<Self> {
-        let typed = typed(call);
+        let typed = connection_args(call);
         let settings = call.settings().await?;
         if settings.printer.format != Format::Simple {
             return settings.printer.format.unsupported();
@@ -172,7 +172,7 @@ impl Desk {
             if cluster.has_majority || !may_elect || began.elapsed() > FAREWELL {
                 return Ok(cluster);
             }
-            tell("waiting until the members have a leader");
+            tell("waiting for a leader");
             sleep(PAUSE).await;
         }
     }
@@ -188,13 +188,13 @@ impl Desk {
                 friends if friends.is_empty() => return Ok((cluster, former)),
                 friends if began.elapsed() > FAREWELL => {
                     let sentence = format!(
-                        "{} doesn't answer here, but is connected with {}, so it lives. Stop it first, if it is to be replaced",
+                        "{} is still running: unreachable from here, but connected to {}. Stop it before replacing it",
                         former.name,
                         friends.join(" and ")
                     );
                     return refuse(FAILED, sentence);
                 }
-                friends => tell(format_args!("{} doesn't answer; waiting until {} notice it, too", former.name, friends.join(" and "))),
+                friends => tell(format_args!("{} is unreachable; waiting for {} to detect it too", former.name, friends.join(" and "))),
             }
             sleep(PAUSE).await;
         }
@@ -211,14 +211,14 @@ impl Desk {
         let Seat { name, peer_urls, is_learner, .. } = wanted;
         let kind = match (is_learner, is_all_rusd) {
             (true, _) => "as a learner",
-            (false, true) => "as a voter, whose vote counts once it has caught up",
-            (false, false) => "as a learner, until it has caught up",
+            (false, true) => "as a voter once it has caught up",
+            (false, false) => "as a learner until it has caught up",
         };
         let mut text = Text::default();
         text.line(format!("{done} {name} as member {:x}, {kind}.\n", added.id));
-        text.line(format!("On the machine of {name}, move its old data dir away if there is one, and start it"));
+        text.line(format!("On the host of {name}, move any old data dir aside and start it"));
         if is_all_rusd {
-            text.line("with the flags that it always had. One that is new needs these:\n");
+            text.line("with its usual flags. A new member needs these:\n");
         } else {
             text.line("with these settings:\n");
         }
@@ -235,7 +235,7 @@ impl Desk {
         }
         if !wanted.is_learner && waiter.is_learner_now().await {
             let promote = self.typed.ctl(&format!("member promote {id:x}")).command;
-            tell(format_args!("When {} has caught up, give it its vote: `{promote}`", wanted.name));
+            tell(format_args!("When {} has caught up, promote it: `{promote}`", wanted.name));
         }
         Ok(())
     }

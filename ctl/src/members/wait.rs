@@ -57,7 +57,7 @@ struct Progress {
 impl Waiter<'_> {
     /// Waits without a timeout.
     pub async fn wait(&self) -> Outcome {
-        let (mut waits_for, mut next, mut goal) = ("the cluster to say how far it is".to_owned(), Instant::now() + PAUSE, None);
+        let (mut waits_for, mut next, mut goal) = ("no progress reported yet".to_owned(), Instant::now() + PAUSE, None);
         loop {
             let looked = {
                 let mut look = pin!(self.inspect(&mut goal));
@@ -77,7 +77,7 @@ impl Waiter<'_> {
             }
             sleep(PAUSE).await;
         }
-        let end = if self.is_learner { "is a learner that has caught up" } else { "has caught up, and votes" };
+        let end = if self.is_learner { "has caught up and is a learner" } else { "has caught up and is a voter" };
         stdout(format!("{} {end}.\n", self.name).as_bytes());
         Ok(())
     }
@@ -93,38 +93,38 @@ impl Waiter<'_> {
     async fn inspect(&self, goal: &mut Option<u64>) -> Outcome<Option<String>> {
         let members = match self.members().await {
             Ok(members) => members,
-            Err(why) => return Ok(Some(format!("the cluster doesn't answer: {why}"))),
+            Err(why) => return Ok(Some(format!("cluster unavailable: {why}"))),
         };
         let Some(member) = members.iter().find(|member| member.id == self.id) else {
-            return refuse(FAILED, format!("somebody has removed {} ({:x}) meanwhile", self.name, self.id));
+            return refuse(FAILED, format!("{} ({:x}) was removed in the meantime", self.name, self.id));
         };
         let vars = self.vars(&member.client_ur_ls).await;
         if member.client_ur_ls.is_empty() {
             return Ok(Some(match vars.iter().find_map(|raft| self.lacking(raft)) {
-                Some(lacking) => format!("it takes in the data, and lacks {lacking} entries"),
-                None => "it hasn't started yet. If it was started, its log says what keeps it".into(),
+                Some(lacking) => format!("receiving data, {lacking} entries behind"),
+                None => "not started yet. If it was started, check its log".into(),
             }));
         }
         let seen = match self.inspector.inspect(&member.client_ur_ls).await {
             Ok(seen) => seen,
-            Err(silent) => return Ok(Some(format!("it has started, but doesn't answer at {}: {}", silent.endpoint, silent.why))),
+            Err(silent) => return Ok(Some(format!("started, but unreachable at {}: {}", silent.endpoint, silent.why))),
         };
         if goal.is_none() {
             *goal = self.committed(&members).await;
         }
         let Some(goal) = *goal else {
-            return Ok(Some("it has started, but no other member says how much there is to catch up".into()));
+            return Ok(Some("started, but no other member reports its commit index".into()));
         };
         let is_rusd = seen.page.text.lines().any(|line| line.starts_with("rusd_"));
         let applied = seen.status.map_or(goal, |status| status.raft_applied_index);
         if applied < goal {
-            return Ok(Some(format!("it catches up, and lacks {} entries", goal - applied)));
+            return Ok(Some(format!("catching up, {} entries behind", goal - applied)));
         }
         if member.is_learner && !self.is_learner {
             return self.promote().await;
         }
         let is_done = self.is_learner || votes(self.id, is_rusd, &vars);
-        Ok((!is_done).then(|| "it has caught up, and gets its vote now".into()))
+        Ok((!is_done).then(|| "caught up, promotion pending".into()))
     }
 
     async fn members(&self) -> Result<Vec<Member>, String> {
@@ -149,10 +149,10 @@ impl Waiter<'_> {
         match asked {
             Ok(_) => Ok(None),
             Err(failure) if failure.is(VOTES_ALREADY) => Ok(None),
-            Err(failure) if failure.is(NOT_READY) => Ok(Some("it has started, and must catch up before it gets its vote".into())),
+            Err(failure) if failure.is(NOT_READY) => Ok(Some("started, but must catch up before promotion".into())),
             // The request may have been applied anyway, or the rejection may be temporary.
-            Err(failure) if super::change::may_pass(&failure) => Ok(Some(format!("it isn't given its vote yet: {failure}"))),
-            Err(failure) => refuse(FAILED, format!("{} isn't given its vote: {failure}", self.name)),
+            Err(failure) if super::change::may_pass(&failure) => Ok(Some(format!("not promoted yet: {failure}"))),
+            Err(failure) => refuse(FAILED, format!("failed to promote {}: {failure}", self.name)),
         }
     }
 
@@ -188,7 +188,7 @@ fn votes(id: u64, is_rusd: bool, vars: &[Raft]) -> bool {
 #[test]
 fn a_vote_of_a_rusd_counts_once_somebody_says_so() {
     let told = |voters: &[&str]| Raft { voters: Some(voters.iter().map(ToString::to_string).collect()), ..Raft::default() };
-    assert!(!votes(0xc, true, &[]), "nobody has answered");
+    assert!(!votes(0xc, true, &[]), "no member has responded");
     assert!(!votes(0xc, true, &[told(&["a", "b"])]));
     assert!(votes(0xc, true, &[told(&["a", "b"]), told(&["a", "b", "c"])]));
     assert!(votes(0xc, false, &[]) && votes(0xc, false, &[Raft::default()]));

@@ -102,7 +102,7 @@ impl HexMembers {
 pub fn text(value: &impl Serialize) -> Vec<u8> {
     let mut text = Vec::new();
     let mut serializer = serde_json::Serializer::with_formatter(&mut text, AsGo);
-    value.serialize(&mut serializer).expect("names are texts, and memory takes it");
+    value.serialize(&mut serializer).expect("map keys are strings, and writing to a Vec cannot fail");
     text
 }
 

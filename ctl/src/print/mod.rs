@@ -43,7 +43,7 @@ impl Format {
 
     /// Fails a command that does not support this format.
     pub fn unsupported<T>(self) -> Outcome<T> {
-        let (name, _) = Self::NAMES.iter().find(|(_, format)| *format == self).expect("all are there");
+        let (name, _) = Self::NAMES.iter().find(|(_, format)| *format == self).expect("every format has a name");
         refuse(BAD_VALUE, format!("{name} not supported as output format"))
     }
 }

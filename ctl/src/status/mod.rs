@@ -111,7 +111,7 @@ async fn status(mut call: Call) -> Outcome {
     if let Some(word) = call.words.first() {
         return refuse(MISUSED, format!("status takes no arguments; to choose an endpoint, use --endpoints={}", text(word)));
     }
-    let typed = typed(&call);
+    let connection = connection_args(&call);
     let settings = call.settings().await?;
     let format = settings.printer.format;
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
@@ -120,7 +120,7 @@ async fn status(mut call: Call) -> Outcome {
     let patience = if call.flags.is_set("command-timeout") { settings.command_timeout } else { PATIENCE };
     let cluster = Cluster::inspect(&Inspector::new(settings, patience)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
-    let findings = Scene { cluster: &cluster, typed: &typed, now_secs }.findings();
+    let findings = Scene { cluster: &cluster, typed: &connection, now_secs }.findings();
     if format == Format::Json {
         let answer = Answer {
             is_well: findings.is_empty(),
@@ -138,7 +138,7 @@ async fn status(mut call: Call) -> Outcome {
 
 /// Captures the connection flags, so that suggested commands reach the same cluster. Environment
 /// variables carry over by themselves.
-pub(crate) fn typed(call: &Call) -> Typed {
+pub(crate) fn connection_args(call: &Call) -> Typed {
     let flags = &call.flags;
     let endpoints = flags.list("endpoints").join(",");
     let value = |name: &str| match name {
