@@ -1,5 +1,5 @@
-//! The keys of a backup. Who reads the file hands them over one by one, and they are printed as
-//! `etcdctl get` prints those of a cluster, without ever having all of them in memory.
+//! Streams the keys of a backup in the output formats of `etcdctl get`, without holding them all in
+//! memory.
 
 use crate::exit::{FAILED, Outcome, refuse};
 use crate::line::Flags;
@@ -10,10 +10,10 @@ use prost::Message;
 use std::error::Error;
 use std::path::PathBuf;
 
-/// How many bytes are printed at once.
+/// Output is flushed once this many bytes are buffered.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A key as a backup has it.
+/// A key-value pair in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Kept {
@@ -32,34 +32,34 @@ impl From<Kept> for KeyValue {
     }
 }
 
-/// The keys of a backup, in their order.
+/// The keys of a backup, in key order.
 pub type BackupKeys = Box<dyn Iterator<Item = Result<Kept, Box<dyn Error + Send + Sync>>>>;
 
-/// What is wanted of a backup.
+/// A range to read from a backup.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Where it is.
+    /// Path of the backup.
     pub path: PathBuf,
     /// The first key.
     pub key: Vec<u8>,
-    /// As in a request to etcd: empty for one key, a zero byte for all that follow.
+    /// As in a `RangeRequest`: empty for a single key, a zero byte for all keys from `key` on.
     pub range_end: Vec<u8>,
-    /// 0 for the newest.
+    /// 0 for the latest.
     pub revision: i64,
 }
 
-/// Keys that were found in a backup.
+/// The result of a `BackupQuery`.
 pub struct Backup {
-    /// The revision to which they belong.
+    /// The revision that was read.
     pub revision: i64,
-    /// The keys in the order of their names, each once.
+    /// The keys in order, without duplicates.
     pub keys: BackupKeys,
 }
 
-/// Reads a backup.
+/// Opens a backup and runs a query on it.
 pub type Open = fn(&Wanted) -> Result<Backup, Box<dyn Error + Send + Sync>>;
 
-/// Prints the keys of a backup in the format that the flags ask for.
+/// Prints the keys of a backup in the format selected by the flags.
 pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
     let printer = Printer { value_only: flags.bool("print-value-only"), ..printer };
     if printer.value_only && (printer.format != Format::Simple || flags.bool("keys-only")) {
@@ -82,7 +82,7 @@ pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
     out.end(more)
 }
 
-/// An answer that is printed while it grows.
+/// Prints a range response incrementally.
 struct Out {
     printer: Printer,
     text: Text,
@@ -100,7 +100,7 @@ impl Out {
                 out.text.add(json::text(&header));
             }
             Format::Fields => out.fields.header(Some(&header)),
-            // Messages that follow each other are one message.
+            // Concatenated protobuf messages decode as one merged message.
             Format::Protobuf => out.message(RangeResponse { header: Some(header), ..RangeResponse::default() }),
             Format::Simple | Format::Table => {}
         }
@@ -129,7 +129,7 @@ impl Out {
         }
     }
 
-    /// Only one of the two is in use.
+    /// Only one of the two buffers is in use.
     fn flush(&mut self) {
         std::mem::take(&mut self.text).print();
         std::mem::take(&mut self.fields.text).print();

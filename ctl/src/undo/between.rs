@@ -1,5 +1,5 @@
-//! `rusd diff`: what differs between two revisions. What has happened in between shows only in the
-//! number of a key's versions; `rusd history` tells it.
+//! `rusd diff`: compares a key range at two revisions. Intermediate writes appear only as a count;
+//! `rusd history` lists them.
 
 use super::cluster::{Cluster, Pages};
 use super::difference::{Detail, is_text};
@@ -17,13 +17,13 @@ use crate::pb::KeyValue;
 use crate::print::{Format, Text, json};
 use serde::Serialize;
 
-/// What one of the two revisions has.
+/// A key at one of the two revisions.
 #[derive(Serialize)]
 struct SideJson<'a> {
     mod_revision: i64,
     create_revision: i64,
     version: i64,
-    /// Left out with the value.
+    /// Omitted with `--keys-only`.
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,7 +52,7 @@ struct Count {
     deleted: u64,
 }
 
-/// Shows which keys differ, in the order of their names.
+/// Prints the keys that differ, in key order.
 pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
     let detail = Detail::read(flags)?;
     let Some(from) = target::find("from", flags, cluster, keys, Permission::OnlyShow).await? else {
@@ -108,7 +108,7 @@ impl Teller<'_> {
         text.print();
     }
 
-    /// Reads the values of some pairs, and shows them.
+    /// Fetches the values of a batch of pairs and prints them.
     async fn tell(&mut self, batch: &mut Batch) -> Outcome {
         let mut pairs = batch.take();
         if !self.keys_only {
@@ -188,7 +188,7 @@ impl Teller<'_> {
     }
 }
 
-/// Writes how large values are, and which aren't text.
+/// Formats the value sizes, marking binary values.
 fn sizes(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     let size = |kv: &KeyValue| {
         let kind = if is_text(&kv.value) { "" } else { " (not text)" };

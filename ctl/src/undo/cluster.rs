@@ -1,5 +1,4 @@
-//! Reads at fixed revisions, so that what somebody writes meanwhile changes nothing of what is
-//! read.
+//! Paginated MVCC reads at fixed revisions, so that concurrent writes do not affect the result.
 
 use super::words::Keys;
 use crate::client::{COMPACTED, Client, Failure, TOO_MANY_OPS, Watcher, method};
@@ -17,20 +16,20 @@ use std::collections::{HashMap, VecDeque};
 use tokio::time::timeout;
 use tonic::Code;
 
-/// How many keys are asked for at once, without their values.
+/// Keys per page of a keys-only range request.
 const PAGE: i64 = 1000;
-/// What etcd allows in a transaction, unless it is started with another `--max-txn-ops`.
+/// etcd's default for `--max-txn-ops`.
 pub const OPS_MAX: usize = 128;
-/// Leases are asked for one by one, and remembered up to so many.
+/// Capacity of the lease cache. Each lookup costs an RPC.
 const LEASES_MAX: usize = 100_000;
 
 /// A running cluster.
 pub struct Cluster {
     pub client: Client,
     pub settings: Settings,
-    /// Becomes smaller when the cluster says so.
+    /// Lowered when the server rejects a transaction for too many operations.
     pub ops_max: Cell<usize>,
-    /// Whether leases live.
+    /// Cache of whether each lease is alive.
     leases: RefCell<HashMap<i64, bool>>,
 }
 
@@ -39,13 +38,12 @@ impl Cluster {
         Self { client, settings: settings.clone(), ops_max: Cell::new(OPS_MAX), leases: RefCell::default() }
     }
 
-    /// The newest revision. Only keys are asked for that the user wants to see anyway.
+    /// Returns the current revision. Reads only within `keys`, so it needs no further permission.
     pub async fn newest(&self, keys: &Keys) -> Outcome<i64> {
         let request = RangeRequest { limit: 1, ..self.question(keys.key.clone(), keys, 0) };
         match self.client.range(request, self.settings.until()).await {
             Ok(answer) => Ok(answer.header.map_or(0, |header| header.revision)),
-            // This is the first call of all, so the reason is more likely a wrong endpoint than a
-            // slow one.
+            // This is the first RPC, so a wrong endpoint is more likely than a slow one.
             Err(failure) if failure.is_late => {
                 let (endpoints, waited) = (self.client.endpoints.join(", "), duration(self.settings.command_timeout));
                 refuse(FAILED, format!("no answer from {endpoints} in {waited}: {}", failure.text))
@@ -58,7 +56,7 @@ impl Cluster {
         RangeRequest { key, range_end: keys.end.clone(), revision, limit: PAGE, keys_only: true, ..RangeRequest::default() }
     }
 
-    /// Reads single keys as they were at a revision, or as they are now (0).
+    /// Reads individual keys at a revision; 0 is the current one.
     pub async fn read(&self, keys: &[&[u8]], revision: i64) -> Result<Vec<Option<KeyValue>>, Failure> {
         let mut found = Vec::with_capacity(keys.len());
         while found.len() < keys.len() {
@@ -77,7 +75,7 @@ impl Cluster {
         Ok(found)
     }
 
-    /// Whether a lease lives.
+    /// Whether a lease is alive.
     pub async fn lives(&self, id: i64) -> Result<bool, Failure> {
         let known = self.leases.borrow().get(&id).copied();
         if let Some(lives) = known {
@@ -89,7 +87,7 @@ impl Cluster {
         let lives = match answer {
             Ok(answer) => answer.ttl >= 0,
             Err(failure) if failure.is(crate::client::LEASE_NOT_FOUND) => false,
-            // Only of a lease that lives it is asked whether this user may see its keys.
+            // Permissions on a lease's keys are checked only if the lease exists.
             Err(failure) if failure.is(crate::client::PERMISSION_DENIED) => true,
             Err(failure) => return Err(failure),
         };
@@ -101,13 +99,13 @@ impl Cluster {
         Ok(lives)
     }
 
-    /// Forgets which leases live, because one of them has ended.
+    /// Clears the lease cache, after a lease turned out to have expired.
     pub fn forget_leases(&self) {
         self.leases.borrow_mut().clear();
     }
 
-    /// The oldest revision that wasn't compacted, given one that was. No call tells it, but a watch
-    /// that begins too early ends with it.
+    /// Returns the compaction revision, given a revision below it. No RPC reports it, but a watch
+    /// that starts too early is cancelled with it.
     pub async fn oldest(&self, keys: &Keys, compacted: i64) -> Option<i64> {
         let request = WatchCreateRequest {
             key: keys.key.clone(),
@@ -120,7 +118,7 @@ impl Cluster {
         Some(said.compact_revision).filter(|revision| *revision > 0)
     }
 
-    /// Ends a command that wanted a revision which isn't there any more, and says what is left.
+    /// Fails a command that needs a compacted revision, naming the oldest available one.
     pub async fn refuse_compacted<T>(&self, keys: &Keys, revision: i64) -> Outcome<T> {
         let oldest = match self.oldest(keys, revision).await {
             Some(oldest) => format!("the oldest that is still there is {oldest}"),
@@ -147,13 +145,13 @@ fn answers(answer: TxnResponse, asked: usize) -> Result<impl Iterator<Item = Opt
     }))
 }
 
-/// The keys of a range at one revision, in their order and without values. Memory holds a page of
-/// them.
+/// Iterates over a range at one revision, in key order and without values, one page in memory at a
+/// time.
 pub struct Pages<'a> {
     cluster: &'a Cluster,
     keys: &'a Keys,
     revision: i64,
-    /// Where the next page begins; `None` after the last.
+    /// Start key of the next page; `None` after the last.
     next: Option<Word>,
     page: VecDeque<KeyValue>,
 }
@@ -163,7 +161,7 @@ impl<'a> Pages<'a> {
         Self { cluster, keys, revision, next: Some(keys.key.clone()), page: VecDeque::new() }
     }
 
-    /// Looks at the next key without taking it.
+    /// Returns the next key without consuming it.
     pub async fn peek(&mut self) -> Outcome<Option<&KeyValue>> {
         while self.page.is_empty()
             && let Some(key) = self.next.take()

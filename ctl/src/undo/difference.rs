@@ -1,5 +1,5 @@
-//! How two values differ, in lines that a terminal can show. Whatever could control it is escaped,
-//! and what isn't text is shown in hexadecimal digits.
+//! Line diff of two values (longest common subsequence), safe to print on a terminal: control
+//! characters are escaped, and binary values are shown as a hex dump.
 
 use crate::exit::{Outcome, refuse};
 use crate::go::escaped;
@@ -8,21 +8,21 @@ use crate::own::MISUSED;
 use std::fmt::Write as _;
 use std::ops::Range;
 
-/// How many bytes that aren't text stand in a line.
+/// Bytes per line of a hex dump.
 const ROW: usize = 16;
-/// Lines are compared each with each while this takes so many steps. Else all count as replaced.
+/// Maximum size of the LCS table. Beyond it, all lines count as replaced.
 const STEPS_MAX: usize = 1 << 20;
-/// Of a longer line only the changed part is shown, with so many bytes on each side of it.
+/// Longer lines show only the changed part, with `CONTEXT_BYTES` on each side.
 const WIDTH: usize = 160;
 const SIDE: usize = 40;
-/// No more is shown of a changed part.
+/// Maximum length of such an excerpt.
 const PART_MAX: usize = 1000;
 
-/// How much is shown of values.
+/// Controls how much of a diff is shown.
 #[derive(Clone, Copy, Debug)]
 pub struct Detail {
     lines_max: usize,
-    /// Whether texts are shown as bytes, too.
+    /// Whether text is also shown as a hex dump.
     hex: bool,
 }
 
@@ -35,8 +35,8 @@ impl Detail {
         }
     }
 
-    /// Returns the lines that only one of two values has: those of the old one behind a minus,
-    /// those of the new one behind a plus. A value that isn't there is empty.
+    /// Returns the removed lines, prefixed with `-`, and the added ones, prefixed with `+`. An
+    /// absent value counts as empty.
     pub fn difference(self, was: &[u8], is: &[u8]) -> Vec<String> {
         let are_texts = !self.hex && is_text(was) && is_text(is);
         let pieces = if are_texts { lines } else { rows };
@@ -66,7 +66,7 @@ impl Detail {
     }
 }
 
-/// Whether people can read a value. Some control characters may be in it.
+/// Whether a value is UTF-8 without NUL bytes. It may contain other control characters.
 pub fn is_text(value: &[u8]) -> bool {
     !value.contains(&0) && std::str::from_utf8(value).is_ok()
 }
@@ -79,7 +79,7 @@ fn rows(value: &[u8]) -> Vec<&[u8]> {
     value.chunks(ROW).collect()
 }
 
-/// Returns the places where two lists differ, in both of them.
+/// Returns the differing ranges of the two lists, as pairs.
 fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
     let before = old.iter().zip(new).take_while(|(old, new)| old == new).count();
     let (old, new) = (&old[before..], &new[before..]);
@@ -92,7 +92,7 @@ fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
     if (old.len() + 1).saturating_mul(width) > STEPS_MAX {
         return vec![(before..before + old.len(), before..before + new.len())];
     }
-    // The most lines that the rests of both lists have in common, from each pair of places on.
+    // LCS length of the two suffixes, for each pair of start indexes.
     let mut common = vec![0u32; (old.len() + 1) * width];
     for (i, line) in old.iter().enumerate().rev() {
         for (j, other) in new.iter().enumerate().rev() {
@@ -123,7 +123,7 @@ fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
     }
 }
 
-/// A line, or of a long one what distinguishes it from the line in whose place it is.
+/// Formats a line; a long one is cut down to where it differs from its counterpart.
 fn part(line: &[u8], other: Option<&[u8]>) -> String {
     let line = std::str::from_utf8(line).expect("a line of a text is a text");
     let (mut start, mut end) = (0, line.len());
@@ -141,7 +141,7 @@ fn part(line: &[u8], other: Option<&[u8]>) -> String {
     format!("{before}{}{after}", escaped(&line[start..end]))
 }
 
-/// Bytes with their place in the value, and the letters among them.
+/// Formats a hex dump line: offset, bytes, ASCII.
 fn row(bytes: &[u8], place: usize) -> String {
     let mut digits = String::new();
     for byte in bytes {
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!((shown.len(), &shown[19][..], &shown[20][..]), (21, "+ 19", "... and 10 more lines; --lines=0 shows all"));
     }
 
-    /// JSON often stands in one line.
+    /// JSON is often a single line.
     #[test]
     fn of_a_long_line_the_changed_part_is_shown() {
         let long = |number: u32| format!("{}\"replicas\":{number},{}", "ü".repeat(500), "b".repeat(500));
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(shown.len(), 2);
         assert!(shown[0].starts_with("- ...ü") && shown[0].contains("\"replicas\":2,bb") && shown[0].ends_with("b..."), "{shown:?}");
         assert!(shown[0].len() < 120 && shown[1].contains("\"replicas\":3,bb"), "{shown:?}");
-        // One of them is the beginning of the other.
+        // One is a prefix of the other.
         let shown = DETAIL.difference("a".repeat(200).as_bytes(), "a".repeat(201).as_bytes());
         assert_eq!(shown, [format!("- ...{}", "a".repeat(40)), format!("+ ...{}", "a".repeat(41))]);
     }

@@ -1,6 +1,5 @@
-//! What has happened to keys since a revision: a watch that begins in the past tells it. It also
-//! tells whether a transaction was made whose answer got lost, though somebody has deleted its keys
-//! again.
+//! Replays key history with a watch that starts at a past revision. This also reveals whether a
+//! transaction with a lost response was applied, even if its keys were deleted again.
 
 use super::cluster::Cluster;
 use crate::client::{Failure, Watcher};
@@ -8,29 +7,29 @@ use crate::pb::{Event, RangeRequest, WatchCreateRequest};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// After such a silence the server is asked how far it is.
+/// Idle time after which a progress notification is requested.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A server that neither tells events for so long, nor that it has told all, isn't waited for.
-/// `--command-timeout` makes it longer.
+/// Gives up after this long without an event or confirmation of the end. `--command-timeout` can
+/// extend it.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Before 3.5.8 an etcd may say that it has told all just before it does. So it is asked again
-/// after a pause, in which it would have told the rest.
+/// Before 3.5.8, etcd may send a progress notification ahead of pending events. So a second one is
+/// requested after a delay in which those would have arrived.
 const ASSURANCES: u32 = 2;
 
-/// How reading has ended.
+/// How a replay ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum End {
-    /// With the newest revision.
+    /// It reached the newest revision.
     Told,
-    /// What was before this revision was compacted. It may have been told before that.
+    /// History before this revision is compacted. Some of it may have been delivered already.
     Compacted(i64),
-    /// The server has said nothing more. Old ones don't say that there is nothing.
+    /// The server went quiet. Old servers do not confirm that there are no events.
     Silent,
-    /// The server has ended it, and says why.
+    /// The server cancelled the watch, with this reason.
     Refused(String),
 }
 
-/// Hands over all events that a watch tells up to the revision `newest`.
+/// Passes all events of a watch up to revision `newest` to `on_event`.
 pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, mut see: impl FnMut(&Event)) -> End {
     if request.start_revision > newest {
         return End::Told;
@@ -66,8 +65,8 @@ pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, m
     End::Silent
 }
 
-/// Hands over all changes after a revision up to now, of the keys and of those between them.
-/// Returns whether these were all; if not, history was compacted, or can't be read.
+/// Replays all changes after `revision` in the range that spans `keys`. Returns whether the history
+/// was complete; if not, it is compacted or unreadable.
 pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, see: impl FnMut(&Event)) -> Result<bool, Failure> {
     let (Some(first), Some(last)) = (keys.iter().min(), keys.iter().max()) else { return Ok(true) };
     let question = RangeRequest { key: first.to_vec(), limit: 1, keys_only: true, ..RangeRequest::default() };
@@ -78,7 +77,7 @@ pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, see: impl F
     }
     let request = WatchCreateRequest {
         key: first.to_vec(),
-        // Who may read a single key may not ask for a range.
+        // A user with permission for a single key may not request a range.
         range_end: if first == last { Vec::new() } else { [*last, &[0]].concat() },
         start_revision: revision + 1,
         ..WatchCreateRequest::default()

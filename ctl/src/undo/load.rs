@@ -1,13 +1,13 @@
-//! How much goes into one transaction.
+//! Splits changes into transactions that fit the server's operation and request size limits.
 
 use crate::pb::Event;
 
-/// Members take requests of 1.5 MiB, unless they are started with another `--max-request-bytes`.
+/// Safely below the default `--max-request-bytes` of 1.5 MiB.
 const REQUEST_BYTES: usize = 1 << 20;
-/// About what a change takes beside its value and its key, which stands in it twice.
+/// Approximate overhead of a change beyond its value and its key, which appears twice.
 const FRAME_BYTES: usize = 64;
 
-/// How full a transaction is.
+/// The size of the transaction being built.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
     ops: usize,
@@ -15,7 +15,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Adds a change. Returns whether it begins a transaction of its own.
+    /// Adds a change. Returns whether it starts a new transaction.
     pub fn begins_anew(&mut self, change: &Event, ops_max: usize) -> bool {
         let bytes = change.kv.as_ref().map_or(0, |kv| 2 * kv.key.len() + kv.value.len()) + FRAME_BYTES;
         let is_full = self.ops == 0 || self.ops >= ops_max || self.bytes + bytes > REQUEST_BYTES;
@@ -35,6 +35,6 @@ fn transactions_are_full_at_so_many_changes_or_bytes() {
         sizes.iter().filter(|size| load.begins_anew(&change(size), 128)).count()
     };
     assert_eq!((count(&[]), count(&[1]), count(&[1; 128]), count(&[1; 129])), (0, 1, 1, 2));
-    // One that is too large for all others still goes alone.
+    // An oversized change gets a transaction of its own.
     assert_eq!((count(&[600 << 10, 600 << 10]), count(&[1, 2 << 20, 1])), (2, 3));
 }

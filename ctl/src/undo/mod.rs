@@ -1,26 +1,26 @@
-//! What keys were. It is shown (`rusd history`, `rusd diff`), and brought back: from what the
-//! cluster itself remembers (`rusd undo`), or from a backup (`rusd snapshot get --put`). All of
-//! this works on any etcd.
+//! Key history and point-in-time recovery of keys. `rusd history` and `rusd diff` show the history;
+//! `rusd undo` restores keys from MVCC history, and `rusd snapshot get --put` from a backup. All of
+//! them also work on etcd.
 //!
 //! ```text
-//! what keys were: a revision of the cluster, or a backup -+-> plan: what differs -> show -> write
-//! what keys are:  one revision of the cluster ------------'
+//! old state:     a past revision, or a backup -+-> plan: diff -> show -> write
+//! current state: one revision of the cluster --'
 //! ```
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `words.rs` | the commands with their flags, and which keys their words mean |
-//! | `target.rs` | the revision that is meant, by its number or by the time |
-//! | `recent.rs` | the last deletions, for who doesn't know the revision |
+//! | `cli.rs` | the commands, their flags, and key range arguments |
+//! | `target.rs` | resolves the target revision, by number or by time |
+//! | `recent.rs` | lists recent deletions, if no revision is given |
 //! | `cluster.rs` | reads at fixed revisions |
-//! | `past.rs`, `between.rs` | `rusd history` and `rusd diff` |
-//! | `difference.rs` | how two values differ |
-//! | `pairs.rs` | two lists of keys, walked side by side |
-//! | `plan.rs`, `spool.rs` | what differs, kept outside of memory until it is written |
-//! | `show.rs` | what people and scripts are told before and after |
-//! | `write.rs` | transactions that leave alone what somebody has changed meanwhile |
-//! | `history.rs` | what has happened since, also to a transaction whose answer got lost |
-//! | `backup.rs` | the keys of a backup, printed as `etcdctl get` does |
+//! | `key_history.rs`, `diff.rs` | `rusd history` and `rusd diff` |
+//! | `value_diff.rs` | line diff of two values |
+//! | `pairs.rs` | merge join of two sorted key lists |
+//! | `plan.rs`, `spool.rs` | the changes to make, spooled to disk until they are written |
+//! | `show.rs` | output of the plan and the result |
+//! | `write.rs` | compare-and-swap transactions that skip concurrently modified keys |
+//! | `replay.rs` | history replay, also to resolve a transaction with a lost response |
+//! | `backup.rs` | prints the keys of a backup as `etcdctl get` does |
 
 mod backup;
 mod between;
@@ -55,26 +55,26 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use words::Keys;
 
-/// `rusd undo`. `arguments` are the words after it.
+/// Runs `rusd undo`. `arguments` are those after the command name.
 #[must_use]
 pub fn undo(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&words::UNDO, arguments, environment, |call| Box::pin(take_back(call)))
 }
 
-/// `rusd history`. `arguments` are the words after it.
+/// Runs `rusd history`. `arguments` are those after the command name.
 #[must_use]
 pub fn history(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&words::HISTORY, arguments, environment, |call| Box::pin(look_back(call)))
 }
 
-/// `rusd diff`. `arguments` are the words after it.
+/// Runs `rusd diff`. `arguments` are those after the command name.
 #[must_use]
 pub fn diff(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&words::DIFF, arguments, environment, |call| Box::pin(compare(call)))
 }
 
-/// `rusd snapshot get`. `arguments` are the words after it; `open` reads backups, of which this
-/// crate knows nothing.
+/// Runs `rusd snapshot get`. `arguments` are those after the command name. `open` reads the backup,
+/// whose format this crate does not know.
 #[must_use]
 pub fn snapshot_get(arguments: Vec<OsString>, environment: Environment, open: Open) -> ExitCode {
     start(&words::GET, arguments, environment, move |call| Box::pin(get(call, open)))
@@ -138,8 +138,8 @@ async fn connect(settings: &Settings) -> Outcome<Cluster> {
     }
 }
 
-/// Shows a plan, and does it if that is allowed. `source` is where it is known what keys were;
-/// `again` says what to do if this breaks off.
+/// Prints a plan, and applies it once confirmed. `source` names where the old state comes from;
+/// `resume_hint` is printed if writing fails partway.
 async fn carry_out(cluster: &Cluster, keys: &Keys, plan: Plan, source: &str, again: &str) -> Outcome {
     let format = cluster.settings.printer.format;
     show::plan(&plan, keys, source, format);

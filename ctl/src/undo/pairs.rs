@@ -1,6 +1,5 @@
-//! Two lists of keys in the same order, walked side by side: each key with what it was and what it
-//! is. Lists come without values, which are read for some keys at once, and only for those that
-//! differ.
+//! Merge join of two sorted key lists, yielding each key's old and current state. The lists have no
+//! values; those are fetched in batches, and only for keys that differ.
 
 use super::backup::BackupKeys;
 use super::cluster::{Cluster, Pages};
@@ -13,14 +12,14 @@ use crate::pb::KeyValue;
 use std::cmp::Ordering;
 use std::iter::Peekable;
 
-/// How many values are read at once: at first, and at most.
+/// Initial and maximum number of values fetched per batch.
 const BATCH: (usize, usize) = (16, 128);
-/// Batches shrink above the second size, and grow below the first.
+/// Batches grow while below the first size, and shrink above the second.
 const BATCH_BYTES: (usize, usize) = (1 << 20, 4 << 20);
 
-/// What keys were.
+/// The source of the old state.
 pub enum Stock<'a> {
-    /// They come from the cluster, without values.
+    /// A past revision of the cluster, without values.
     Revision(Pages<'a>),
     Backup(Peekable<BackupKeys>),
 }
@@ -29,7 +28,7 @@ impl Stock<'_> {
     async fn peek(&mut self) -> Outcome<Option<&[u8]>> {
         match self {
             Self::Revision(pages) => Ok(pages.peek().await?.map(|kv| &kv.key[..])),
-            // An error is told when it is taken.
+            // An error is reported by `take`.
             Self::Backup(kept) => Ok(kept.peek().map(|kept| kept.as_ref().map_or(&b""[..], |kept| &kept.key[..]))),
         }
     }
@@ -42,10 +41,10 @@ impl Stock<'_> {
     }
 }
 
-/// What a key was, and what it is. One of them is there.
+/// A key's old and current state. At least one is present.
 pub type Pair = (Option<KeyValue>, Option<KeyValue>);
 
-/// The walk.
+/// The merge join.
 pub struct Pairs<'a> {
     pub were: Stock<'a>,
     pub are: Pages<'a>,
@@ -65,16 +64,16 @@ impl Pairs<'_> {
     }
 }
 
-/// Whether a key has the same last change twice. That means something only within one cluster:
-/// another one may have counted up to the same number.
+/// Whether both sides have the same mod revision. This is meaningful only within one cluster:
+/// another may have reached the same number independently.
 pub fn is_same((was, is): &Pair) -> bool {
     matches!((was, is), (Some(was), Some(is)) if was.mod_revision == is.mod_revision)
 }
 
-/// Pairs whose values are read together.
+/// Pairs whose values are fetched together.
 pub struct Batch {
     pairs: Vec<Pair>,
-    /// Bytes of the values that are there already.
+    /// Bytes of the values that are already loaded.
     held: usize,
     size: usize,
 }
@@ -96,7 +95,7 @@ impl Batch {
         std::mem::take(&mut self.pairs)
     }
 
-    /// Chooses the size of the next batch by the values of the last one.
+    /// Sizes the next batch from the value sizes of the last one.
     pub fn learn(&mut self, pairs: &[Pair]) {
         let bytes: usize = pairs.iter().flat_map(|(was, is)| was.iter().chain(is)).map(|kv| kv.value.len()).sum();
         match bytes {
@@ -107,7 +106,7 @@ impl Batch {
     }
 }
 
-/// Puts whole records in the place of those without values.
+/// Replaces keys-only records with complete ones.
 pub async fn fill(cluster: &Cluster, keys: &Keys, bare: Vec<&mut KeyValue>, revision: i64) -> Outcome {
     let names: Vec<Word> = bare.iter().map(|kv| kv.key.clone()).collect();
     let found = match cluster.read(&names.iter().map(Vec::as_slice).collect::<Vec<_>>(), revision).await {

@@ -1,6 +1,6 @@
-//! `rusd history`: what has become of a key, from the oldest revision that the cluster remembers to
-//! the newest. A watch tells the changes; what the key was at the last compaction is read, so that
-//! each change can be compared with the one before it.
+//! `rusd history`: lists a key's changes from the oldest retained revision to the newest. A watch
+//! replays the changes; the key's state at the last compaction is read separately, so that each
+//! change can be diffed against its predecessor.
 
 use super::cluster::Cluster;
 use super::difference::{Detail, is_text};
@@ -20,10 +20,10 @@ use serde::Serialize;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// When a revision was made, as far as a member of rusd remembers it.
+/// The approximate time of a revision, if a rusd member recorded it.
 #[derive(Clone, Debug, Serialize)]
 pub struct When {
-    /// By the clock of this machine.
+    /// By the local clock.
     time: String,
     seconds_ago: u64,
 }
@@ -35,7 +35,7 @@ impl When {
         Some(Self { time: time.to_rfc3339_opts(SecondsFormat::Secs, true), seconds_ago: age.as_secs() })
     }
 
-    /// Returns the same in words, to follow the number of a revision.
+    /// Formats the time as a suffix for a revision number.
     pub fn words(when: Option<&Self>) -> String {
         when.map(|when| format!(", about {} ago ({})", duration(Duration::from_secs(when.seconds_ago)), when.time)).unwrap_or_default()
     }
@@ -47,14 +47,14 @@ struct KeyJson<'a> {
     key: &'a [u8],
 }
 
-/// A change as scripts get it.
+/// A change in `-w json`.
 #[derive(Serialize)]
 struct ChangeJson<'a> {
     revision: i64,
     #[serde(flatten)]
     when: Option<When>,
     change: &'static str,
-    /// Whether changes before it were compacted.
+    /// Whether earlier changes were compacted.
     #[serde(skip_serializing_if = "json::is_zero")]
     is_first_known: bool,
     #[serde(flatten)]
@@ -80,7 +80,7 @@ struct EndJson {
     compacted_before: i64,
 }
 
-/// Shows the history of one key.
+/// Prints the history of one key.
 pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
     let Ok(limit) = usize::try_from(flags.int("limit")) else {
         return refuse(MISUSED, "--limit takes how many of the newest changes are shown, or 0 for all");
@@ -108,16 +108,16 @@ pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
             End::Silent => return refuse(FAILED, "the server doesn't say whether there is more; a longer --command-timeout waits for it"),
             End::Refused(reason) => return refuse(FAILED, reason),
         }
-        // The watch goes on after it with what has changed since.
+        // Read the key at the compaction revision; the watch resumes after it.
         let then = match cluster.read(&[&keys.key], oldest).await {
-            // Somebody has compacted again, and the watch will say where.
+            // Compacted again in the meantime; the watch will report the new revision.
             Err(failure) if failure.is(COMPACTED) => {
                 from = oldest;
                 continue;
             }
             then => then?.pop().flatten(),
         };
-        // A compaction keeps a deletion that was made at its own revision.
+        // A compaction keeps a deletion made at the compaction revision itself.
         from = if then.is_some() || teller.last == oldest { oldest + 1 } else { oldest };
         teller.compacted(oldest, then);
     }
@@ -125,15 +125,15 @@ pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
     Ok(())
 }
 
-/// Turns changes into words, each compared with the one before it.
+/// Formats changes, each diffed against the previous one.
 struct Teller {
     detail: Detail,
     times: Vec<Times>,
-    /// What the key was before; `None` if there was none, or nobody knows.
+    /// The key's previous state; `None` if absent or unknown.
     was: Option<KeyValue>,
-    /// The last revision that was told.
+    /// The last revision printed.
     last: i64,
-    /// Whether there were changes between that and the next one which nobody knows any more.
+    /// Whether changes between that revision and the next may have been compacted.
     is_gap: bool,
     out: Out,
 }
@@ -144,7 +144,7 @@ impl Teller {
         self.change((event.r#type() == EventType::Put).then_some(kv), kv.mod_revision);
     }
 
-    /// Goes on from what the key was at the oldest revision that isn't compacted.
+    /// Resumes from the key's state at the oldest retained revision.
     fn compacted(&mut self, oldest: i64, then: Option<KeyValue>) {
         let revision = then.as_ref().map_or(oldest, |then| then.mod_revision);
         if then.is_some() && revision == self.last {
@@ -184,7 +184,7 @@ impl Teller {
     }
 }
 
-/// What a change has made of a key, in words.
+/// Describes a change.
 fn described(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     let Some(is) = is else { return "deleted".into() };
     let same = if was.is_some_and(|was| was.value == is.value) { ", the same value" } else { "" };
@@ -193,8 +193,8 @@ fn described(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     format!("version {}, {}{kind}{same}{lease}", is.version, bytes(is.value.len() as u64))
 }
 
-/// Changes on their way to the reader, one after the other. With a limit the last ones wait until
-/// the end, for nobody knows before which they are.
+/// Streams changes to stdout. With a limit, the most recent ones are buffered until the end of the
+/// history.
 struct Out {
     format: Format,
     /// 0 for none.
@@ -214,7 +214,7 @@ impl Out {
         }
     }
 
-    /// Notes that aren't changes are shown at once.
+    /// Notices that are not changes are printed immediately.
     fn add(&mut self, shown: Vec<u8>, is_change: bool) {
         if !is_change || self.limit == 0 {
             return self.print(shown, is_change);

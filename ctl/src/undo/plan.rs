@@ -1,5 +1,5 @@
-//! Finds out what differs: two lists of keys in the same order are compared, and only of those that
-//! differ the values are read.
+//! Computes a restore plan: merge-joins the old and current key lists, and fetches values only for
+//! keys that differ.
 
 use super::backup::BackupKeys;
 use super::cluster::{Cluster, Pages};
@@ -14,14 +14,14 @@ use crate::own::MISUSED;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue};
 
-/// How many keys are shown.
+/// Maximum number of keys listed in the plan's output.
 const FIRST: usize = 20;
 
-/// What the flags say of how far this may go.
+/// The flags that control a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct Order {
     pub delete_new: bool,
-    /// Whether keys come back without their lease if that is over.
+    /// Whether keys whose lease has expired are restored, without a lease.
     pub with_expired: bool,
     pub permission: Permission,
 }
@@ -51,14 +51,14 @@ impl Order {
     }
 }
 
-/// Where it is known what keys were.
+/// Where the old state comes from.
 pub enum Source {
-    /// The cluster itself remembers.
+    /// The cluster's MVCC history.
     Revision(i64),
     Backup(BackupKeys),
 }
 
-/// What has happened to a key since.
+/// What has happened to a key since the old state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     Deleted,
@@ -66,11 +66,11 @@ pub enum Since {
     Created,
 }
 
-/// Keys to which the same has happened.
+/// Totals for one kind of change.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize)]
 pub struct Tally {
     pub keys: u64,
-    /// How many bytes keys and values had, as they were.
+    /// Size of the old keys and values.
     pub bytes: u64,
 }
 
@@ -82,28 +82,29 @@ impl Tally {
     }
 }
 
-/// What differs, and what will be done about it.
+/// The differences, and the changes that will undo them.
 pub struct Plan {
     pub order: Order,
-    /// The revision with which was compared.
+    /// The current revision that the plan was computed against.
     pub now: i64,
     pub deleted: Tally,
     pub changed: Tally,
     pub created: u64,
-    /// Keys that come back with their lease, without it, and not at all because it is over.
+    /// Keys restored with their lease, restored without their expired lease, and skipped because it
+    /// expired.
     pub leased: u64,
     pub expired: u64,
     pub skipped: u64,
-    /// Keys that stay as they are because they hang on a lease that they didn't have then.
+    /// Keys left unchanged because they are attached to a lease that they did not have then.
     pub held: u64,
     pub transactions: u64,
-    /// The first keys with their sizes; those that stay as they are come last.
+    /// The first keys with their sizes; those left unchanged come last.
     pub first: Vec<(Since, Word, u64)>,
     pub changes: Spool,
 }
 
 impl Plan {
-    /// Compares. Nothing is changed by it.
+    /// Computes the plan. Writes nothing.
     pub async fn make(cluster: &Cluster, keys: &Keys, source: Source, order: Order) -> Outcome<Self> {
         let now = cluster.newest(keys).await?;
         let (were, revision) = match source {
@@ -152,14 +153,14 @@ impl Plan {
     }
 }
 
-/// A plan that grows.
+/// Builds a plan.
 struct Planner<'a> {
     cluster: &'a Cluster,
     keys: &'a Keys,
-    /// Where it is read what keys were, unless a backup says it.
+    /// The revision of the old state; `None` for a backup.
     revision: Option<i64>,
     plan: Plan,
-    /// The first keys that stay as they are.
+    /// The first keys that are left unchanged.
     stay: Vec<(Since, Word, u64)>,
     batch: Batch,
     load: Load,
@@ -173,13 +174,13 @@ impl Planner<'_> {
         if self.batch.add(pair) { self.settle().await } else { Ok(()) }
     }
 
-    /// Reads the values of all pairs, and decides on each.
+    /// Fetches the values of the batch and plans each pair.
     async fn settle(&mut self) -> Outcome {
         let mut pairs = self.batch.take();
         if let Some(revision) = self.revision {
             fill(self.cluster, self.keys, pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(), revision).await?;
         }
-        // A list of names lacks leases, and a key is only deleted if it hangs on none.
+        // Keys-only results lack the lease, and only keys without a lease are deleted.
         let deletes = self.plan.order.delete_new;
         let both = pairs.iter_mut().filter(|(was, _)| deletes || was.is_some()).filter_map(|(_, is)| is.as_mut()).collect();
         fill(self.cluster, self.keys, both, self.plan.now).await?;
@@ -196,8 +197,8 @@ impl Planner<'_> {
 
     async fn bring_back(&mut self, was: KeyValue, is: Option<KeyValue>) -> Outcome {
         let holder = is.as_ref().map_or(0, |is| is.lease);
-        // Keys end with their lease, so this one lives, and somebody counts on it: a
-        // new leader, say.
+        // Keys are deleted with their lease, so this lease is alive and a client relies on it, such
+        // as a newly elected leader.
         if holder != 0 && holder != was.lease {
             self.plan.held += 1;
             return Ok(());
@@ -207,8 +208,7 @@ impl Planner<'_> {
         if is.as_ref().is_some_and(|is| is.value == was.value && is.lease == lease) {
             return Ok(());
         }
-        // Without its lease it would stay for ever, and nobody leads or locks any
-        // more who did then.
+        // Without its lease the key would never expire, although its lock holder or leader is gone.
         if was.lease != lease && !self.plan.order.with_expired {
             self.plan.skipped += 1;
             return Ok(());

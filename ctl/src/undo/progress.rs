@@ -1,14 +1,14 @@
-//! What people are told while it takes long.
+//! Progress output for long-running comparisons and restores.
 
 use crate::go::quote;
 use crate::print::{Format, stdout};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What takes long says so often how far it is.
+/// How often progress is printed.
 const TELL: Duration = Duration::from_secs(2);
 
-/// Tells from time to time how far something is.
+/// Periodically prints a count of processed keys.
 pub struct Progress {
     verb: &'static str,
     count: u64,
@@ -29,7 +29,7 @@ impl Progress {
     }
 }
 
-/// Tells of a key that isn't what it was, and why.
+/// Reports a key that was not restored, and why.
 pub fn left_alone(key: &[u8], why: &str, format: Format) {
     if format != Format::Json {
         stdout(format!("left alone: {} {why}\n", quote(key)).as_bytes());

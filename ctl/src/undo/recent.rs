@@ -1,4 +1,4 @@
-//! The last deletions in a range, for somebody who knows what is gone but not since when.
+//! Lists recent deletions in a range, to help an operator choose the revision to restore.
 
 use super::cluster::Cluster;
 use super::history::{self, End};
@@ -17,14 +17,14 @@ use std::collections::VecDeque;
 /// How many revisions are listed.
 const LISTED: usize = 10;
 
-/// What one revision has deleted.
+/// The keys deleted by one revision.
 struct Deletion {
     revision: i64,
     count: u64,
     first: Word,
 }
 
-/// Lists them, and ends with an error, because nothing was brought back.
+/// Prints the list, then fails, because nothing was restored.
 pub async fn show(cluster: &Cluster, keys: &Keys) -> Outcome {
     let (deletions, oldest) = find(cluster, keys).await?;
     let mut text = Text::default();
@@ -47,7 +47,7 @@ pub async fn show(cluster: &Cluster, keys: &Keys) -> Outcome {
     Err(Exit::Because(MISUSED, "choose one of these revisions, or a time with --before=5m".into()))
 }
 
-/// Returns the last deletions, the newest at the end, and the oldest revision that isn't compacted.
+/// Returns the most recent deletions, newest last, and the oldest retained revision.
 async fn find(cluster: &Cluster, keys: &Keys) -> Outcome<(VecDeque<Deletion>, i64)> {
     let newest = cluster.newest(keys).await?;
     let (mut deletions, mut oldest) = (VecDeque::new(), 1);
@@ -61,7 +61,7 @@ async fn find(cluster: &Cluster, keys: &Keys) -> Outcome<(VecDeque<Deletion>, i6
         };
         match history::read(cluster, request, newest, |event| add(&mut deletions, event)).await {
             End::Told | End::Silent => return Ok((deletions, oldest)),
-            // What was told before is told again, as far as it is still there.
+            // The next watch delivers the retained events again.
             End::Compacted(revision) if revision > oldest => {
                 deletions.clear();
                 oldest = revision;

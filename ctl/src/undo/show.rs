@@ -1,4 +1,4 @@
-//! What people and scripts are told: what differs, whether it should be done, and what was done.
+//! Output of a restore, as text or JSON: the plan, the confirmation prompt, and the result.
 
 use super::plan::{Plan, Since, Tally};
 use super::words::Keys;
@@ -10,7 +10,7 @@ use crate::print::{Format, Text, json, stdout};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
-/// How much is read of an answer.
+/// Maximum length of the reply to the prompt.
 const ANSWER_BYTES: u64 = 100;
 
 #[derive(Serialize)]
@@ -50,7 +50,7 @@ fn word(since: Since) -> &'static str {
     }
 }
 
-/// Shows what differs, and what would be done about it.
+/// Prints the plan.
 pub fn plan(plan: &Plan, keys: &Keys, source: &str, format: Format) {
     let mut text = Text::default();
     if format == Format::Json {
@@ -101,7 +101,7 @@ fn lines(plan: &Plan, keys: &Keys, source: &str, text: &mut Text) {
     notes(plan, text);
 }
 
-/// What somebody should know before saying yes.
+/// Prints the caveats that matter before confirming.
 fn notes(plan: &Plan, text: &mut Text) {
     if plan.skipped > 0 {
         text.line(format!(
@@ -133,7 +133,7 @@ fn notes(plan: &Plan, text: &mut Text) {
     }
 }
 
-/// Asks whether it should be done.
+/// Prompts for confirmation.
 pub fn ask() -> Outcome {
     crate::print::tell_part("Do it? (yes/no) ");
     let _ = std::io::stderr().flush();
@@ -157,7 +157,7 @@ struct DoneJson {
     left_keys: Vec<Word>,
 }
 
-/// Tells what was done.
+/// Prints the result.
 pub fn done(done: Done, format: Format) {
     let Done { written, left, left_keys } = done;
     if format == Format::Json {

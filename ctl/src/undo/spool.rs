@@ -1,6 +1,6 @@
-//! Changes that wait to be written. A plan may hold a million keys with their values, and a
-//! compaction may take them from the cluster while somebody still thinks about it. So they lie
-//! here: in memory while they are few, else in a file without a name that only this process reads.
+//! Spool for planned changes. A plan may hold a million keys with their values, and a compaction
+//! may remove them from the cluster while the operator is still deciding. So they are buffered
+//! here: in memory at first, then in an anonymous temporary file.
 
 use crate::exit::{FAILED, Outcome, refuse};
 use crate::pb::Event;
@@ -8,11 +8,11 @@ use prost::Message;
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use tempfile::{SpooledTempFile, spooled_tempfile};
 
-/// How many bytes of changes stay in memory. What is more goes into a file.
+/// Changes beyond this size spill to a file.
 const MEMORY_BYTES: usize = 16 << 20;
 
-/// Changes, each as the event that it will cause. Its `mod_revision` is that of the key now, which
-/// is 0 if there is none.
+/// Changes, each stored as the event it will cause. `mod_revision` is the key's current one, or 0
+/// if it does not exist.
 pub struct Spool {
     file: BufWriter<SpooledTempFile>,
     pub count: u64,
@@ -25,13 +25,13 @@ impl Spool {
 
     pub fn add(&mut self, change: &Event) -> Outcome {
         let bytes = change.encode_to_vec();
-        // No request of a client is that large.
+        // No client request is that large.
         let length = u32::try_from(bytes.len()).map_err(io::Error::other);
         self.count += 1;
         length.and_then(|length| self.file.write_all(&length.to_le_bytes())).and_then(|()| self.file.write_all(&bytes)).or_else(failed)
     }
 
-    /// Ends writing, and reads from the beginning.
+    /// Finishes writing and rewinds for reading.
     pub fn read(self) -> Outcome<Changes> {
         let mut file = self.file.into_inner().map_err(io::IntoInnerError::into_error).or_else(failed)?;
         file.seek(SeekFrom::Start(0)).or_else(failed)?;
@@ -47,7 +47,7 @@ fn failed<T>(error: io::Error) -> Outcome<T> {
     )
 }
 
-/// Gives the changes back in the order in which they were written.
+/// Yields the changes in the order in which they were added.
 pub struct Changes {
     file: BufReader<SpooledTempFile>,
     left: u64,
@@ -77,7 +77,7 @@ fn what_is_spooled_comes_back_in_order() {
         ..Event::default()
     };
     let mut spool = Spool::new();
-    // The last ones don't fit into memory any more.
+    // The last ones spill to the file.
     (0..8).for_each(|number| spool.add(&change(number)).expect("it is written"));
     let mut changes = spool.read().expect("it can be read");
     (0..8).for_each(|number| assert!(changes.next().expect("it can be read") == Some(change(number)), "{number}"));

@@ -1,5 +1,5 @@
-//! Which revision is meant: etcd stores no times, but rusd's members remember for a while which
-//! revision they had when.
+//! Resolves the target revision from a number or a time. etcd stores no timestamps, but rusd
+//! members sample their revision and keep the samples for a while.
 
 use super::cluster::Cluster;
 use super::plan::Permission;
@@ -15,43 +15,43 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The page on which a member tells it.
+/// The HTTP path at which a member serves its samples.
 const PAGE: &str = "/rusd/revisions";
-/// No such page is longer.
+/// Upper bound on that response.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
-/// A note may be so much older than asked for, or a tenth: members take one every 5 seconds while
-/// something is written, and forget most of the old ones.
+/// A sample may be older than requested by this much, or by 10%: members take one every 5 seconds
+/// while there are writes, and thin out old ones.
 const OLDER_MAX: Duration = Duration::from_secs(10);
 
-/// What a member remembers.
+/// One member's samples.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 pub struct Times {
-    /// Since how many seconds it does.
+    /// How long it has been sampling.
     known_seconds: f64,
-    /// So many seconds ago this revision was the newest one. The oldest come first.
+    /// Pairs of an age in seconds and the revision current at that time, oldest first.
     revisions: Vec<(f64, i64)>,
 }
 
 impl Times {
-    /// The last revision that is known from so long ago or before, and its age.
+    /// The newest sampled revision that is at least `ago` old, and its age.
     fn before(&self, ago: Duration) -> Option<(i64, Duration)> {
         let (seconds, revision) = self.revisions.iter().rfind(|(seconds, _)| *seconds >= ago.as_secs_f64())?;
         Some((*revision, Duration::try_from_secs_f64(*seconds).ok()?))
     }
 
-    /// How long ago a revision was made, at least; `None` if it was before all that is known.
+    /// A lower bound on a revision's age; `None` if it predates all samples.
     pub fn of(&self, revision: i64) -> Option<Duration> {
         let place = self.revisions.iter().position(|(_, known)| *known >= revision).filter(|place| *place > 0)?;
         Duration::try_from_secs_f64(self.revisions[place].0).ok()
     }
 }
 
-/// How long ago a revision was made, by the endpoint that knows it best.
+/// A revision's age, from the endpoint with the tightest bound.
 pub fn age(times: &[Times], revision: i64) -> Option<Duration> {
     times.iter().filter_map(|times| times.of(revision)).max().map(|age| Duration::from_secs(age.as_secs()))
 }
 
-/// Reads `--before`, and the flag that takes a revision. Without any the user doesn't know yet.
+/// Resolves `--before`, or the revision flag named `flag`. `None` if neither is set.
 pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &Keys, permission: Permission) -> Outcome<Option<i64>> {
     match (flags.is_set(flag), flags.is_set("before")) {
         (true, true) => refuse(MISUSED, format!("--{flag} and --before contradict each other: choose one")),
@@ -80,7 +80,7 @@ async fn at(ago: Duration, cluster: &Cluster, keys: &Keys, permission: Permissio
         crate::print::tell(format_args!("{noted} ago the newest revision was {revision}."));
         return Ok(revision);
     }
-    // Either nothing was written in between, or nobody has noted it.
+    // Either nothing was written in between, or it was not sampled.
     let sentence = format!("the last revision that is known from {asked} ago or before is {revision}, and that was {noted} ago");
     if permission == Permission::Given {
         return refuse(FAILED, format!("{sentence}. If you want to go back so far, say --to-revision={revision} instead of --before"));
@@ -89,12 +89,12 @@ async fn at(ago: Duration, cluster: &Cluster, keys: &Keys, permission: Permissio
     Ok(revision)
 }
 
-/// Whether somebody who wanted to go back so far may not want to go back to a note of this age.
+/// Whether a sample of this age is so much older than `ago` that the operator may not want it.
 fn is_too_old(age: Duration, ago: Duration) -> bool {
     age.saturating_sub(ago) > OLDER_MAX.max(ago / 10)
 }
 
-/// What each endpoint remembers, as far as it does.
+/// Fetches the samples of every endpoint that has them.
 pub async fn times(cluster: &Cluster) -> Vec<Times> {
     let ask = |endpoint| async move { timeout(cluster.settings.command_timeout, page(cluster, endpoint)).await.ok()?.ok()? };
     futures::future::join_all(cluster.client.endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten().collect()
@@ -102,7 +102,7 @@ pub async fn times(cluster: &Cluster) -> Vec<Times> {
 
 async fn page(cluster: &Cluster, endpoint: &str) -> io::Result<Option<Times>> {
     let mut stream = cluster.client.dial_http_at(endpoint).await?;
-    // In this old version of HTTP an answer ends with the connection, and comes in one piece.
+    // An HTTP/1.0 response is not chunked and ends with the connection.
     stream.write_all(format!("GET {PAGE} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
     let mut answer = Vec::new();
     stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await?;

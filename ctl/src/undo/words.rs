@@ -1,4 +1,5 @@
-//! The commands with their flags, and which keys their words mean.
+//! Command definitions of `undo`, `history`, `diff` and `snapshot get`, and parsing of their key
+//! ranges.
 
 use crate::client::prefix_end;
 use crate::exit::{Outcome, refuse};
@@ -6,14 +7,14 @@ use crate::go::quote;
 use crate::line::{BLANK, Command, Flag, FlagKind, Flags, Word, text};
 use crate::own::{Listed, MISUSED, listed};
 
-/// The end of a range that goes on to the last key.
+/// The `range_end` that extends to the last key.
 const TO_THE_END: &[u8] = b"\0";
 
 const PREFIX: Flag = Flag::new("prefix", FlagKind::Text, "", "All keys that begin so. With nothing behind the equals sign, all keys");
 const FROM_KEY: Flag = Flag::new("from-key", FlagKind::Text, "", "This key and all after it");
 const DELETE_NEW: Flag = Flag::bool("delete-new", "Delete the keys that didn't exist then. Otherwise they stay");
 const WITH_EXPIRED: Flag = Flag::bool("with-expired", "Also bring back keys whose lease is over, without one, so that they stay");
-/// Scripts may still say what has become the default.
+/// The default; still accepted for existing scripts.
 const SKIP_EXPIRED: Flag = Flag::bool("skip-expired", "Leave out keys whose lease is over, as without this flag");
 const YES: Flag = Flag::bool("yes", "Do it without asking").short('y');
 const DRY_RUN: Flag = Flag::bool("dry-run", "Only show what would be done");
@@ -94,19 +95,19 @@ pub fn diff_flags() -> impl Iterator<Item = Listed> {
     listed(&DIFF)
 }
 
-/// Which keys are meant.
+/// The selected key range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
-    /// The first one.
+    /// Inclusive start.
     pub key: Word,
-    /// The first one behind them; empty for a single key.
+    /// Exclusive end; empty for a single key.
     pub end: Word,
-    /// The keys described in words.
+    /// Description for messages.
     pub described: String,
 }
 
 impl Keys {
-    /// A single key, which is the only word.
+    /// Parses the only argument as a single key.
     pub fn one(words: &[Word]) -> Outcome<Self> {
         match words {
             [] => refuse(MISUSED, "say which key"),
@@ -116,7 +117,7 @@ impl Keys {
         }
     }
 
-    /// Keys that begin with the only word, or as `--prefix` says.
+    /// Parses a prefix from the only argument, or from `--prefix`.
     pub fn alike(flags: &Flags, words: &[Word]) -> Outcome<Self> {
         match (flags.is_set("prefix"), words) {
             (true, []) => Ok(Self::prefixed(&flags.bytes("prefix"))),
@@ -135,7 +136,7 @@ impl Keys {
         }
     }
 
-    /// Reads what stands on the command line beside flags for other things.
+    /// Parses a key range from the arguments, `--prefix` or `--from-key`.
     pub fn read(flags: &Flags, words: &[Word]) -> Outcome<Self> {
         let (prefix, first) = (flags.bytes("prefix"), flags.bytes("from-key"));
         let keys = |key: &[u8], end: &[u8], described: String| Ok(Self { key: key.to_vec(), end: end.to_vec(), described });

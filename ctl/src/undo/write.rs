@@ -1,7 +1,7 @@
-//! Writes a plan. Each transaction compares all its keys with what they were when the plan was
-//! made, so that nobody's later change is overwritten, and so that a transaction whose fate is
-//! unknown does no harm when it is made again. A key that didn't exist looks the same once it has
-//! come back and was deleted again, so in that case history is asked, too.
+//! Applies a plan with compare-and-swap transactions. Each compares its keys' mod revisions with
+//! those in the plan, so no later change is overwritten and retrying an indeterminate transaction
+//! is safe. One ABA case remains: a key that was restored and deleted again looks as absent as
+//! before, so history is checked too.
 
 use super::cluster::Cluster;
 use super::history;
@@ -21,23 +21,23 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-/// How long a cluster may be without an answer before this gives up. Elections take less.
+/// Gives up after this long without a successful request. Elections take less.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(250);
-/// How many keys that were left alone are remembered for scripts.
+/// Maximum number of skipped keys listed in JSON output.
 const LEFT_MAX: usize = 1000;
 
-/// What was done.
+/// The result of applying a plan.
 #[derive(Debug, Default)]
 pub struct Done {
     pub written: u64,
     pub left: u64,
-    /// The first keys that were left alone.
+    /// The first keys that were skipped.
     pub left_keys: Vec<Word>,
 }
 
-/// Writes all changes. Whatever ends this before, it can be begun anew: what was written doesn't
-/// differ any more.
+/// Writes all changes. After any interruption the restore can be rerun: keys already written no
+/// longer differ.
 pub async fn all(cluster: &Cluster, plan: Plan, format: Format, again: &str) -> Outcome<Done> {
     let Plan { changes, order, now: planned, .. } = plan;
     let total = changes.count;
@@ -64,26 +64,26 @@ pub async fn all(cluster: &Cluster, plan: Plan, format: Format, again: &str) -> 
 }
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-/// A server that says so has done nothing.
+/// A request rejected with this error was not applied.
 const BUSY: &str = "etcdserver: too many requests";
 
 struct Writer<'a> {
     cluster: &'a Cluster,
-    /// The revision with which the plan has compared.
+    /// The revision that the plan was computed against.
     planned: i64,
     with_expired: bool,
     done: Done,
-    /// When a server has last done what it was asked for.
+    /// When a request last succeeded.
     heard: Instant,
     format: Format,
 }
 
 impl Writer<'_> {
-    /// Writes changes that fit into one transaction, or into several if the cluster allows less
-    /// than others.
+    /// Writes one transaction's changes, splitting them if the cluster's limits are lower than the
+    /// defaults.
     async fn write(&mut self, group: Vec<Event>) -> Result<(), Failure> {
         self.heard = Instant::now();
-        // Whether a transaction may have been made, or may still be, though no answer said so.
+        // Whether a transaction without a response may have been applied, or may still be.
         let mut is_doubtful = false;
         let mut groups = vec![group];
         while let Some(mut group) = groups.pop() {
@@ -105,7 +105,8 @@ impl Writer<'_> {
                     groups.extend([rest, group]);
                     continue;
                 }
-                // It was in the cluster once, but its members may take less than they did then.
+                // The cluster once held this value, but its request size limit may have been
+                // lowered since.
                 Some(failure) if is_too_much(&failure) => {
                     group.iter().for_each(|change| self.leave_alone(change, "is larger than the members take now (--max-request-bytes)"));
                     continue;
@@ -122,7 +123,7 @@ impl Writer<'_> {
                 }
                 None => {}
             }
-            // Somebody has changed a key, or nobody knows whether the transaction was made.
+            // A key was modified concurrently, or the transaction's outcome is unknown.
             self.look_again(&mut group).await?;
             if is_doubtful {
                 self.look_back(&mut group).await?;
@@ -134,7 +135,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Takes out what is written already, and what somebody has changed.
+    /// Removes the changes that are already applied, and those whose key was modified concurrently.
     async fn look_again(&mut self, group: &mut Vec<Event>) -> Result<(), Failure> {
         let found = loop {
             let keys: Vec<&[u8]> = group.iter().map(|change| &kv(change).key[..]).collect();
@@ -164,14 +165,14 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Takes out keys that have come back, and were deleted again: they are as absent as before.
-    /// All others can't be written twice, because their revision would be another one.
+    /// Removes keys that were restored and then deleted again, which look as absent as before. No
+    /// other key can be written twice, since its mod revision would differ.
     async fn look_back(&mut self, group: &mut Vec<Event>) -> Result<(), Failure> {
         let (absent, others): (Vec<_>, Vec<_>) = std::mem::take(group).into_iter().partition(|change| kv(change).mod_revision == 0);
         *group = others;
         let wanted: BTreeMap<&[u8], &[u8]> = absent.iter().map(kv).map(|kv| (&kv.key[..], &kv.value[..])).collect();
         let keys: Vec<&[u8]> = wanted.keys().copied().collect();
-        // The keys that were changed, and whether one of the changes was the wanted one.
+        // The keys that changed, and whether one of the changes was the planned one.
         let mut changed: HashMap<Word, bool> = HashMap::new();
         let is_all = loop {
             let see = |event: &Event| {
@@ -209,8 +210,7 @@ impl Writer<'_> {
         left_alone(key, why, self.format);
     }
 
-    /// A lease has ended since the plan was made. Its keys are treated as those of leases that had
-    /// ended before.
+    /// Handles a lease that expired after planning, like one that had expired before.
     async fn without_ended_leases(&mut self, group: &mut Vec<Event>) -> Result<(), Failure> {
         self.cluster.forget_leases();
         for mut change in std::mem::take(group) {
@@ -232,18 +232,18 @@ fn kv(change: &Event) -> &KeyValue {
     change.kv.as_ref().expect("each change has a key")
 }
 
-/// Whether a transaction may go through in smaller ones.
+/// Whether smaller transactions may succeed.
 fn is_too_much(failure: &Failure) -> bool {
     failure.is(TOO_MANY_OPS) || failure.is(TOO_LARGE) || failure.text.contains("message larger than max")
 }
 
-/// Whether the same may go well a moment later: after an election, or on another member.
+/// Whether a retry may succeed: after an election, or on another member.
 fn may_pass(failure: &Failure) -> bool {
     let is_busy = failure.is(BUSY) || failure.is(LATE);
     failure.is_late || is_busy || matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
 
-/// All of a group, or nothing.
+/// Builds the transaction that applies a group atomically.
 fn request(group: &[Event]) -> TxnRequest {
     let compare = |change: &Event| Compare {
         result: CompareResult::Equal.into(),
