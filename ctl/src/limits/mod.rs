@@ -199,7 +199,7 @@ mod tests {
         let mut call = Call { path, flags, words, typed: Vec::new(), environment: Vec::new() };
         match Subject::of(&mut call) {
             Ok(subject) => Ok((subject, call.flags.text("user"))),
-            Err(Exit::Because(MISUSED, why)) => Err(why),
+            Err(Exit::Because(MISUSED, message)) => Err(message),
             Err(other) => panic!("{other:?}"),
         }
     }

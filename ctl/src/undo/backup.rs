@@ -63,7 +63,7 @@ pub type Open = fn(&Wanted) -> Result<Backup, Box<dyn Error + Send + Sync>>;
 pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
     let printer = Printer { value_only: flags.bool("print-value-only"), ..printer };
     if printer.value_only && (printer.format != Format::Simple || flags.bool("keys-only")) {
-        return refuse(MISUSED, "--print-value-only is for the format \"simple\", and not for --keys-only");
+        return refuse(MISUSED, "--print-value-only requires the \"simple\" format and conflicts with --keys-only");
     }
     if printer.format == Format::Table {
         return printer.format.unsupported();

@@ -56,15 +56,15 @@ struct Count {
 pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
     let detail = Detail::read(flags)?;
     let Some(from) = target::find("from", flags, cluster, keys, Permission::OnlyShow).await? else {
-        return refuse(MISUSED, "say with which revision to compare: --from=N, or --before=5m");
+        return refuse(MISUSED, "missing revision to compare with: use --from=N, or --before=5m");
     };
     let newest = cluster.newest(keys).await?;
     let to = if flags.is_set("to") { flags.int("to") } else { newest };
     if from.max(to) > newest {
-        return refuse(FAILED, format!("there is no revision {} yet; the newest is {newest}", from.max(to)));
+        return refuse(FAILED, format!("revision {} is in the future; the current revision is {newest}", from.max(to)));
     }
     if to < from {
-        return refuse(MISUSED, format!("revision {to} was before revision {from}: the older one belongs to --from"));
+        return refuse(MISUSED, format!("--to={to} is older than --from={from}; swap them"));
     }
     let times = times(cluster).await;
     let mut teller = Teller { cluster, keys, revisions: (from, to), detail, keys_only: flags.bool("keys-only"), count: Count::default() };
@@ -150,12 +150,12 @@ impl Teller<'_> {
         parts.extend(is.as_ref().map(|is| format!("revision {}", is.mod_revision)));
         if let (Some(was), Some(is)) = (was, is) {
             parts.push(match is.version - was.version {
-                _ if is.create_revision != was.create_revision => "deleted and created anew".into(),
+                _ if is.create_revision != was.create_revision => "deleted and recreated".into(),
                 1 => "written once".into(),
                 times => format!("written {times} times"),
             });
             if !self.keys_only && was.value == is.value {
-                parts.push("the same value".into());
+                parts.push("value unchanged".into());
             }
         }
         text.line(parts.join(", "));
@@ -180,7 +180,7 @@ impl Teller<'_> {
             text.add("],");
             text.line(&json::text(&self.count)[1..]);
         } else if created + changed + deleted == 0 {
-            text.line("Nothing differs.");
+            text.line("No differences.");
         } else {
             text.line(format!("{created} created, {changed} changed, {deleted} deleted."));
         }
@@ -191,7 +191,7 @@ impl Teller<'_> {
 /// Formats the value sizes, marking binary values.
 fn sizes(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     let size = |kv: &KeyValue| {
-        let kind = if is_text(&kv.value) { "" } else { " (not text)" };
+        let kind = if is_text(&kv.value) { "" } else { " (binary)" };
         format!("{}{kind}", bytes(kv.value.len() as u64))
     };
     match (was, is) {

@@ -46,7 +46,7 @@ impl Cluster {
             // This is the first RPC, so a wrong endpoint is more likely than a slow one.
             Err(failure) if failure.is_late => {
                 let (endpoints, waited) = (self.client.endpoints.join(", "), duration(self.settings.command_timeout));
-                refuse(FAILED, format!("no answer from {endpoints} in {waited}: {}", failure.text))
+                refuse(FAILED, format!("no response from {endpoints} within {waited}: {}", failure.text))
             }
             Err(failure) => Err(failure.into()),
         }
@@ -121,14 +121,13 @@ impl Cluster {
     /// Fails a command that needs a compacted revision, naming the oldest available one.
     pub async fn refuse_compacted<T>(&self, keys: &Keys, revision: i64) -> Outcome<T> {
         let oldest = match self.oldest(keys, revision).await {
-            Some(oldest) => format!("the oldest that is still there is {oldest}"),
-            None => "later ones may still be there".into(),
+            Some(oldest) => format!("the oldest available revision is {oldest}"),
+            None => "later revisions may still be available".into(),
         };
         refuse(
             FAILED,
             format!(
-                "revision {revision} was compacted: {oldest}. What is older is only in backups; \
-                 `rusd snapshot get BACKUP --prefix=... --put` brings keys back from one"
+                "revision {revision} was compacted: {oldest}. Older data exists only in backups; restore keys from one with `rusd snapshot get BACKUP --prefix=... --put`"
             ),
         )
     }
@@ -136,7 +135,7 @@ impl Cluster {
 
 fn answers(answer: TxnResponse, asked: usize) -> Result<impl Iterator<Item = Option<KeyValue>>, Failure> {
     if answer.responses.len() != asked {
-        let text = format!("the server gave {} answers to {asked} questions", answer.responses.len());
+        let text = format!("the server returned {} responses to {asked} requests", answer.responses.len());
         return Err(Failure { code: Code::Internal, text, is_late: false });
     }
     Ok(answer.responses.into_iter().map(|answer| match answer.response {

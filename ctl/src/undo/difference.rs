@@ -31,7 +31,7 @@ impl Detail {
         match usize::try_from(flags.int("lines")) {
             Ok(0) => Ok(Self { lines_max: usize::MAX, hex: flags.bool("hex") }),
             Ok(lines_max) => Ok(Self { lines_max, hex: flags.bool("hex") }),
-            Err(_) => refuse(MISUSED, "--lines takes how many lines of a difference are shown, or 0 for all"),
+            Err(_) => refuse(MISUSED, "--lines must be the number of lines to show per diff, or 0 for all"),
         }
     }
 
@@ -125,7 +125,7 @@ fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
 
 /// Formats a line; a long one is cut down to where it differs from its counterpart.
 fn part(line: &[u8], other: Option<&[u8]>) -> String {
-    let line = std::str::from_utf8(line).expect("a line of a text is a text");
+    let line = std::str::from_utf8(line).expect("a line of UTF-8 is UTF-8");
     let (mut start, mut end) = (0, line.len());
     if line.len() > WIDTH
         && let Some(other) = other

@@ -39,7 +39,7 @@ pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, m
     while heard.elapsed() < SILENCE_MAX.max(cluster.settings.command_timeout) {
         let said = match timeout(PAUSE, watching.next()).await {
             Ok(Some(said)) => said,
-            Ok(None) => return End::Refused("the watch on the cluster's history has ended".into()),
+            Ok(None) => return End::Refused("the history watch was closed".into()),
             Err(_) => {
                 watcher.progress().await;
                 continue;

@@ -101,7 +101,7 @@ async fn take_back(mut call: Call) -> Outcome {
         return recent::show(&cluster, &keys).await;
     };
     let plan = Plan::make(&cluster, &keys, Source::Revision(target), order).await?;
-    let again = format!("`rusd undo` goes on with the others, with --to-revision={target}");
+    let again = format!("Run `rusd undo` with --to-revision={target} to resume");
     carry_out(&cluster, &keys, plan, &format!("revision {target}"), &again).await
 }
 
@@ -111,7 +111,7 @@ async fn get(mut call: Call, open: Open) -> Outcome {
     if call.flags.bool("put")
         && let Some(flag) = ["limit", "keys-only", "print-value-only"].into_iter().find(|flag| call.flags.is_set(flag))
     {
-        return refuse(MISUSED, format!("--{flag} is for printing, and has no meaning with --put"));
+        return refuse(MISUSED, format!("--{flag} only affects printing and conflicts with --put"));
     }
     let wanted = Wanted {
         path: OsString::from_vec(file.clone()).into(),
@@ -128,7 +128,7 @@ async fn get(mut call: Call, open: Open) -> Outcome {
     let cluster = connect(&settings).await?;
     let source = format!("revision {} of the backup", found.revision);
     let plan = Plan::make(&cluster, &keys, Source::Backup(found.keys), order).await?;
-    carry_out(&cluster, &keys, plan, &source, "The same command goes on with the others").await
+    carry_out(&cluster, &keys, plan, &source, "Run the same command again to resume").await
 }
 
 async fn connect(settings: &Settings) -> Outcome<Cluster> {

@@ -118,7 +118,7 @@ pub async fn fill(cluster: &Cluster, keys: &Keys, bare: Vec<&mut KeyValue>, revi
             Some(found) => *bare = found,
             None => {
                 let key = quote(&bare.key);
-                return refuse(FAILED, format!("the cluster lists {key} at revision {revision}, and has no value for it"));
+                return refuse(FAILED, format!("the cluster lists {key} at revision {revision} but returned no value for it"));
             }
         }
     }

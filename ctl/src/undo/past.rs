@@ -83,7 +83,7 @@ struct EndJson {
 /// Prints the history of one key.
 pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
     let Ok(limit) = usize::try_from(flags.int("limit")) else {
-        return refuse(MISUSED, "--limit takes how many of the newest changes are shown, or 0 for all");
+        return refuse(MISUSED, "--limit must be the number of most recent changes to show, or 0 for all");
     };
     let detail = Detail::read(flags)?;
     let newest = cluster.newest(keys).await?;
@@ -105,7 +105,7 @@ pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
             End::Told => break,
             End::Compacted(revision) if revision > oldest => oldest = revision,
             End::Compacted(_) => return refuse(FAILED, COMPACTED),
-            End::Silent => return refuse(FAILED, "the server doesn't say whether there is more; a longer --command-timeout waits for it"),
+            End::Silent => return refuse(FAILED, "timed out waiting for the end of the history; raise --command-timeout"),
             End::Refused(reason) => return refuse(FAILED, reason),
         }
         // Read the key at the compaction revision; the watch resumes after it.
@@ -152,7 +152,7 @@ impl Teller {
         }
         (self.was, self.is_gap) = (None, true);
         if self.out.format != Format::Json {
-            self.out.add(format!("What was before revision {oldest} is compacted, and only in backups.\n").into_bytes(), false);
+            self.out.add(format!("History before revision {oldest} is compacted; only backups have it.\n").into_bytes(), false);
         }
         if let Some(then) = then {
             self.change(Some(&then), revision);
@@ -187,8 +187,8 @@ impl Teller {
 /// Describes a change.
 fn described(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     let Some(is) = is else { return "deleted".into() };
-    let same = if was.is_some_and(|was| was.value == is.value) { ", the same value" } else { "" };
-    let kind = if is_text(&is.value) { "" } else { ", not text" };
+    let same = if was.is_some_and(|was| was.value == is.value) { ", value unchanged" } else { "" };
+    let kind = if is_text(&is.value) { "" } else { ", binary" };
     let lease = if is.lease == 0 { String::new() } else { format!(", with lease {}", lease(is.lease)) };
     format!("version {}, {}{kind}{same}{lease}", is.version, bytes(is.value.len() as u64))
 }
@@ -239,7 +239,7 @@ impl Out {
     fn end(mut self, newest: i64, oldest: i64, keys: &Keys) {
         let mut text = Text::default();
         if self.left_out > 0 && self.format != Format::Json {
-            text.line(format!("{} older changes are left out.", self.left_out));
+            text.line(format!("{} older changes omitted.", self.left_out));
             text.print();
         }
         for shown in std::mem::take(&mut self.kept) {
@@ -252,7 +252,7 @@ impl Out {
             text.line(&end[1..]);
         } else if self.count == 0 {
             let since = if oldest > 1 { format!(" since revision {oldest}") } else { String::new() };
-            text.line(format!("Nothing has happened to {}{since}.", keys.described));
+            text.line(format!("No changes to {}{since}.", keys.described));
         }
         text.print();
     }

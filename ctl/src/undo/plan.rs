@@ -38,14 +38,14 @@ pub enum Permission {
 impl Order {
     pub fn read(flags: &Flags) -> Outcome<Self> {
         let permission = match (flags.bool("dry-run"), flags.bool("yes")) {
-            (true, true) => return refuse(MISUSED, "--dry-run and --yes contradict each other: choose one"),
+            (true, true) => return refuse(MISUSED, "--dry-run and --yes are mutually exclusive"),
             (true, _) => Permission::OnlyShow,
             (_, true) => Permission::Given,
             _ => Permission::Asked,
         };
         let with_expired = flags.bool("with-expired");
         if with_expired && flags.bool("skip-expired") {
-            return refuse(MISUSED, "--with-expired and --skip-expired contradict each other: choose one");
+            return refuse(MISUSED, "--with-expired and --skip-expired are mutually exclusive");
         }
         Ok(Self { delete_new: flags.bool("delete-new"), with_expired, permission })
     }
@@ -109,7 +109,7 @@ impl Plan {
         let now = cluster.newest(keys).await?;
         let (were, revision) = match source {
             Source::Revision(revision) if revision > now => {
-                return refuse(FAILED, format!("there is no revision {revision} yet; the newest is {now}"));
+                return refuse(FAILED, format!("revision {revision} is in the future; the current revision is {now}"));
             }
             Source::Revision(revision) => (Stock::Revision(Pages::new(cluster, keys, revision)), Some(revision)),
             Source::Backup(kept) => (Stock::Backup(kept.peekable()), None),

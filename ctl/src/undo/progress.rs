@@ -32,6 +32,6 @@ impl Progress {
 /// Reports a key that was not restored, and why.
 pub fn left_alone(key: &[u8], why: &str, format: Format) {
     if format != Format::Json {
-        stdout(format!("left alone: {} {why}\n", quote(key)).as_bytes());
+        stdout(format!("skipped: {} {why}\n", quote(key)).as_bytes());
     }
 }

@@ -29,19 +29,19 @@ pub async fn show(cluster: &Cluster, keys: &Keys) -> Outcome {
     let (deletions, oldest) = find(cluster, keys).await?;
     let mut text = Text::default();
     if oldest > 1 {
-        text.line(format!("What was before revision {oldest} is compacted, and only in backups."));
+        text.line(format!("History before revision {oldest} is compacted; only backups have it."));
     }
     if deletions.is_empty() {
-        text.line(format!("Nothing was deleted since: {}.", keys.described));
+        text.line(format!("No deletions in the retained history of {}.", keys.described));
         text.print();
-        return refuse(MISUSED, "say which revision you want back: --to-revision=N, or --before=5m");
+        return refuse(MISUSED, "missing revision to restore: use --to-revision=N, or --before=5m");
     }
     let times = times(cluster).await;
-    text.line(format!("The last deletions of {}:", keys.described));
+    text.line(format!("Recent deletions of {}:", keys.described));
     for Deletion { revision, count, first } in deletions.iter().rev() {
         let ago = age(&times, *revision).map(|ago| format!(", about {} ago", duration(ago))).unwrap_or_default();
         let others = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };
-        text.line(format!("  --to-revision={} brings back {}{others}{ago}", revision - 1, quote(first)));
+        text.line(format!("  --to-revision={} restores {}{others}{ago}", revision - 1, quote(first)));
     }
     text.print();
     Err(Exit::Because(MISUSED, "choose one of these revisions, or a time with --before=5m".into()))

@@ -77,12 +77,12 @@ fn lines(plan: &Plan, keys: &Keys, source: &str, text: &mut Text) {
     text.line(format!("From {source}, compared with the cluster at revision {}: {}", plan.now, keys.described));
     if plan.differing() == 0 {
         let is_same = plan.skipped + plan.held == 0;
-        text.line(if is_same { "Nothing to do: they are what they were." } else { "Nothing to do." });
+        text.line(if is_same { "Nothing to do: the keys are unchanged." } else { "Nothing to do." });
     } else {
-        let gone = if plan.order.delete_new { "is deleted" } else { "stays; --delete-new deletes it" };
+        let gone = if plan.order.delete_new { "will be deleted" } else { "will be kept (use --delete-new to delete)" };
         let rows = [
-            (plan.deleted.keys, "deleted since", "comes back", Some(plan.deleted.bytes)),
-            (plan.changed.keys, "changed since", "is set back", Some(plan.changed.bytes)),
+            (plan.deleted.keys, "deleted since", "will be restored", Some(plan.deleted.bytes)),
+            (plan.changed.keys, "changed since", "will be reverted", Some(plan.changed.bytes)),
             (plan.created, "created since", gone, None),
         ];
         for (count, since, done, size) in rows.into_iter().filter(|(count, ..)| *count > 0) {
@@ -105,29 +105,29 @@ fn lines(plan: &Plan, keys: &Keys, source: &str, text: &mut Text) {
 fn notes(plan: &Plan, text: &mut Text) {
     if plan.skipped > 0 {
         text.line(format!(
-            "Left out, because their leases are over: {}. --with-expired brings them back without one,\nso that they stay until somebody deletes them.",
+            "Skipped because their leases have expired: {}. --with-expired restores them without a lease,\nso they never expire.",
             plan.skipped
         ));
     }
     if plan.held > 0 {
-        text.line(format!("Left alone, because they hang on leases now that they didn't have then: {}.", plan.held));
+        text.line(format!("Skipped because they are attached to leases that they did not have then: {}.", plan.held));
     }
     if plan.is_empty() {
         return;
     }
     if plan.expired > 0 {
         text.line(format!(
-            "{} of them had leases that are over. They come back without one, so they stay until\nsomebody deletes them.",
+            "{} of them had leases that have expired. They are restored without a lease, so they\nnever expire.",
             plan.expired
         ));
     }
     if plan.leased > 0 {
-        text.line(format!("{} of them hang on their leases again, and end with them.", plan.leased));
+        text.line(format!("{} of them are reattached to their leases and expire with them.", plan.leased));
     }
-    text.line("All get new revisions, and versions of deleted keys count from 1 again.");
+    text.line("All get new revisions, and the versions of deleted keys restart at 1.");
     if plan.transactions > 1 {
         text.line(format!(
-            "This takes {} transactions, so others see some keys of then beside some of now for a\nmoment. If it breaks off, it can be repeated.",
+            "This takes {} transactions, so it is not atomic: clients may briefly see a mix of old and\ncurrent keys. If it is interrupted, run it again.",
             plan.transactions
         ));
     }
@@ -135,7 +135,7 @@ fn notes(plan: &Plan, text: &mut Text) {
 
 /// Prompts for confirmation.
 pub fn ask() -> Outcome {
-    crate::print::tell_part("Do it? (yes/no) ");
+    crate::print::tell_part("Proceed? (yes/no) ");
     let _ = std::io::stderr().flush();
     let mut answer = String::new();
     let read = std::io::BufRead::read_line(&mut std::io::Read::take(std::io::stdin().lock(), ANSWER_BYTES), &mut answer);
@@ -144,7 +144,7 @@ pub fn ask() -> Outcome {
     }
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" if read.is_ok() => Ok(()),
-        "" => refuse(FAILED, "nothing was changed, for nobody said yes; --yes does it without asking, --dry-run only shows it"),
+        "" => refuse(FAILED, "not confirmed, so nothing was changed; use --yes to skip the prompt, or --dry-run to preview"),
         _ => refuse(FAILED, "nothing was changed"),
     }
 }
@@ -165,6 +165,6 @@ pub fn done(done: Done, format: Format) {
         text.push(b'\n');
         return stdout(&text);
     }
-    let alone = if left == 0 { String::new() } else { format!(", {left} left alone") };
+    let alone = if left == 0 { String::new() } else { format!(", {left} skipped") };
     stdout(format!("{written} {} done{alone}.\n", if written == 1 { "key" } else { "keys" }).as_bytes());
 }

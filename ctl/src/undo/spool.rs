@@ -43,7 +43,7 @@ fn failed<T>(error: io::Error) -> Outcome<T> {
     let directory = std::env::temp_dir();
     refuse(
         FAILED,
-        format!("what is to be written waits in a file in {}, and that fails: {error}. TMPDIR chooses another disk", directory.display()),
+        format!("cannot spool changes to a temporary file in {}: {error}. Set TMPDIR to use another disk", directory.display()),
     )
 }
 
@@ -81,5 +81,5 @@ fn what_is_spooled_comes_back_in_order() {
     (0..8).for_each(|number| spool.add(&change(number)).expect("it is written"));
     let mut changes = spool.read().expect("it can be read");
     (0..8).for_each(|number| assert!(changes.next().expect("it can be read") == Some(change(number)), "{number}"));
-    assert!(changes.next().expect("it has ended").is_none());
+    assert!(changes.next().expect("end of the spool").is_none());
 }

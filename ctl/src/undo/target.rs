@@ -54,10 +54,10 @@ pub fn age(times: &[Times], revision: i64) -> Option<Duration> {
 /// Resolves `--before`, or the revision flag named `flag`. `None` if neither is set.
 pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &Keys, permission: Permission) -> Outcome<Option<i64>> {
     match (flags.is_set(flag), flags.is_set("before")) {
-        (true, true) => refuse(MISUSED, format!("--{flag} and --before contradict each other: choose one")),
+        (true, true) => refuse(MISUSED, format!("--{flag} and --before are mutually exclusive")),
         (true, _) if flags.int(flag) < 1 => refuse(MISUSED, "revisions begin at 1"),
         (true, _) => Ok(Some(flags.int(flag))),
-        (_, true) if flags.duration("before").is_zero() => refuse(MISUSED, "--before takes a time that is over, such as 5m"),
+        (_, true) if flags.duration("before").is_zero() => refuse(MISUSED, "--before must be a positive duration, such as 5m"),
         (_, true) => at(flags.duration("before"), cluster, keys, permission).await.map(Some),
         _ => Ok(None),
     }
@@ -66,26 +66,26 @@ pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &Keys, per
 async fn at(ago: Duration, cluster: &Cluster, keys: &Keys, permission: Permission) -> Outcome<i64> {
     let times = times(cluster).await;
     let advice =
-        format!("Without --before and --to-revision `rusd undo` lists the last deletions of {} with their revisions", keys.described);
+        format!("Run `rusd undo` without --before and --to-revision to list recent deletions of {} with their revisions", keys.described);
     let Some(longest) = times.iter().map(|times| times.known_seconds).reduce(f64::max) else {
-        return refuse(FAILED, format!("no endpoint knows which revision it had when: etcd doesn't note it. {advice}"));
+        return refuse(FAILED, format!("no endpoint has revision timestamps: etcd does not record them. {advice}"));
     };
     let nearest = times.iter().filter_map(|times| times.before(ago)).max_by_key(|(revision, age)| (*revision, Reverse(*age)));
     let Some((revision, age)) = nearest else {
         let known = duration(Duration::from_secs(longest as u64));
-        return refuse(FAILED, format!("members know times only since they were started, and the first of them {known} ago. {advice}"));
+        return refuse(FAILED, format!("members have revision timestamps only since they started, at most {known} ago. {advice}"));
     };
     let (asked, noted) = (duration(ago), duration(Duration::from_secs(age.as_secs())));
     if !is_too_old(age, ago) {
-        crate::print::tell(format_args!("{noted} ago the newest revision was {revision}."));
+        crate::print::tell(format_args!("{noted} ago the current revision was {revision}."));
         return Ok(revision);
     }
     // Either nothing was written in between, or it was not sampled.
-    let sentence = format!("the last revision that is known from {asked} ago or before is {revision}, and that was {noted} ago");
+    let sentence = format!("the latest known revision from at least {asked} ago is {revision}, sampled {noted} ago");
     if permission == Permission::Given {
-        return refuse(FAILED, format!("{sentence}. If you want to go back so far, say --to-revision={revision} instead of --before"));
+        return refuse(FAILED, format!("{sentence}. To go back that far, use --to-revision={revision} instead of --before"));
     }
-    crate::print::tell(format_args!("Attention: {sentence}."));
+    crate::print::tell(format_args!("Warning: {sentence}."));
     Ok(revision)
 }
 
@@ -118,7 +118,7 @@ fn read(answer: &[u8]) -> Option<Times> {
 #[test]
 fn a_time_leads_to_the_revision_before_it_and_back() {
     let answer = b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{\"known_seconds\":90.5,\"revisions\":[[90.5,7],[60,9],[5,20]]}";
-    let times = read(answer).expect("it is a page");
+    let times = read(answer).expect("a valid response");
     let before = |seconds| times.before(Duration::from_secs(seconds)).map(|(revision, _)| revision);
     assert_eq!(
         (before(91), before(90), before(60), before(30), before(5), before(1)),

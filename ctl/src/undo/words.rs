@@ -10,22 +10,22 @@ use crate::own::{Listed, MISUSED, listed};
 /// The `range_end` that extends to the last key.
 const TO_THE_END: &[u8] = b"\0";
 
-const PREFIX: Flag = Flag::new("prefix", FlagKind::Text, "", "All keys that begin so. With nothing behind the equals sign, all keys");
-const FROM_KEY: Flag = Flag::new("from-key", FlagKind::Text, "", "This key and all after it");
-const DELETE_NEW: Flag = Flag::bool("delete-new", "Delete the keys that didn't exist then. Otherwise they stay");
-const WITH_EXPIRED: Flag = Flag::bool("with-expired", "Also bring back keys whose lease is over, without one, so that they stay");
+const PREFIX: Flag = Flag::new("prefix", FlagKind::Text, "", "Select keys with this prefix; an empty --prefix= selects all keys");
+const FROM_KEY: Flag = Flag::new("from-key", FlagKind::Text, "", "Select keys greater than or equal to this key");
+const DELETE_NEW: Flag = Flag::bool("delete-new", "Also delete keys created since (by default they are kept)");
+const WITH_EXPIRED: Flag = Flag::bool("with-expired", "Also restore keys whose lease has expired, without a lease");
 /// The default; still accepted for existing scripts.
-const SKIP_EXPIRED: Flag = Flag::bool("skip-expired", "Leave out keys whose lease is over, as without this flag");
-const YES: Flag = Flag::bool("yes", "Do it without asking").short('y');
-const DRY_RUN: Flag = Flag::bool("dry-run", "Only show what would be done");
+const SKIP_EXPIRED: Flag = Flag::bool("skip-expired", "Skip keys whose lease has expired (the default)");
+const YES: Flag = Flag::bool("yes", "Do not prompt for confirmation").short('y');
+const DRY_RUN: Flag = Flag::bool("dry-run", "Only print what would be changed");
 
 pub static UNDO: Command = Command {
     usage: "undo [KEY] [RANGE_END]",
     flags: &[
         PREFIX,
         FROM_KEY,
-        Flag::new("to-revision", FlagKind::Int, "0", "Make the keys what they were at this revision"),
-        Flag::new("before", FlagKind::Duration, "0s", "Make them what they were so long ago, as 5m. Only rusd's members know"),
+        Flag::new("to-revision", FlagKind::Int, "0", "Restore the keys to this revision"),
+        Flag::new("before", FlagKind::Duration, "0s", "Restore the keys to this long ago, such as 5m (rusd members only)"),
         DELETE_NEW,
         WITH_EXPIRED,
         SKIP_EXPIRED,
@@ -40,11 +40,11 @@ pub static GET: Command = Command {
     flags: &[
         PREFIX,
         FROM_KEY,
-        Flag::new("rev", FlagKind::Int, "0", "What they were at this revision, if the backup still has it (default: the newest)"),
-        Flag::new("limit", FlagKind::Int, "0", "Print only so many"),
-        Flag::bool("keys-only", "Print no values"),
-        Flag::bool("print-value-only", "Print no keys in the format \"simple\""),
-        Flag::bool("put", "Write them to a running cluster, after showing what that changes"),
+        Flag::new("rev", FlagKind::Int, "0", "Revision to read, if the backup retains it (default: the latest)"),
+        Flag::new("limit", FlagKind::Int, "0", "Maximum number of results"),
+        Flag::bool("keys-only", "Print only the keys"),
+        Flag::bool("print-value-only", "Print only the values in the \"simple\" format"),
+        Flag::bool("put", "Write the keys to a running cluster, after showing the changes"),
         DELETE_NEW,
         WITH_EXPIRED,
         SKIP_EXPIRED,
@@ -54,11 +54,11 @@ pub static GET: Command = Command {
     ..BLANK
 };
 
-const LINES: Flag = Flag::new("lines", FlagKind::Int, "20", "Show so many lines of each difference; 0 for all");
+const LINES: Flag = Flag::new("lines", FlagKind::Int, "20", "Maximum number of lines per diff; 0 for all");
 
 pub static HISTORY: Command = Command {
     usage: "history KEY",
-    flags: &[Flag::new("limit", FlagKind::Int, "0", "Show only so many of the newest changes"), LINES],
+    flags: &[Flag::new("limit", FlagKind::Int, "0", "Maximum number of most recent changes to show"), LINES],
     ..BLANK
 };
 
@@ -66,10 +66,10 @@ pub static DIFF: Command = Command {
     usage: "diff PREFIX",
     flags: &[
         PREFIX,
-        Flag::new("from", FlagKind::Int, "0", "The older revision"),
-        Flag::new("before", FlagKind::Duration, "0s", "In place of --from: the revision of so long ago, as 5m. Only rusd's members know"),
-        Flag::new("to", FlagKind::Int, "0", "The newer revision (default: the newest)"),
-        Flag::bool("keys-only", "Read and show no values"),
+        Flag::new("from", FlagKind::Int, "0", "Old revision"),
+        Flag::new("before", FlagKind::Duration, "0s", "Compare with this long ago, such as 5m, instead of --from (rusd members only)"),
+        Flag::new("to", FlagKind::Int, "0", "New revision (default: the latest)"),
+        Flag::bool("keys-only", "Do not fetch or show values"),
         LINES,
     ],
     ..BLANK
@@ -110,10 +110,10 @@ impl Keys {
     /// Parses the only argument as a single key.
     pub fn one(words: &[Word]) -> Outcome<Self> {
         match words {
-            [] => refuse(MISUSED, "say which key"),
-            [key] if key.is_empty() => refuse(MISUSED, "no key has an empty name"),
+            [] => refuse(MISUSED, "missing key"),
+            [key] if key.is_empty() => refuse(MISUSED, "the key must not be empty"),
             [key] => Ok(Self { key: key.clone(), end: Word::new(), described: format!("the key {}", quote(key)) }),
-            [_, second, ..] => refuse(MISUSED, format!("{} is one word too many: `rusd diff` tells of many keys", quote(second))),
+            [_, second, ..] => refuse(MISUSED, format!("unexpected argument {}: history takes one key; use `rusd diff` for many", quote(second))),
         }
     }
 
@@ -122,9 +122,9 @@ impl Keys {
         match (flags.is_set("prefix"), words) {
             (true, []) => Ok(Self::prefixed(&flags.bytes("prefix"))),
             (false, [prefix]) => Ok(Self::prefixed(prefix)),
-            (false, []) => refuse(MISUSED, "say which keys: those that begin with a word, or all with --prefix="),
+            (false, []) => refuse(MISUSED, "missing prefix: give one, or --prefix= for all keys"),
             (true, [word, ..]) | (false, [_, word, ..]) => {
-                refuse(MISUSED, format!("{} is one word too many: keys begin in one way", quote(word)))
+                refuse(MISUSED, format!("unexpected argument {}: diff takes one prefix", quote(word)))
             }
         }
     }
@@ -141,26 +141,26 @@ impl Keys {
         let (prefix, first) = (flags.bytes("prefix"), flags.bytes("from-key"));
         let keys = |key: &[u8], end: &[u8], described: String| Ok(Self { key: key.to_vec(), end: end.to_vec(), described });
         match (flags.is_set("prefix"), flags.is_set("from-key"), words) {
-            (true, true, _) => refuse(MISUSED, "--prefix and --from-key contradict each other: choose one"),
+            (true, true, _) => refuse(MISUSED, "--prefix and --from-key are mutually exclusive"),
             (true, _, [word, ..]) => refuse(
                 MISUSED,
-                format!("--prefix has the keys behind it, as in --prefix={}, so {} has no meaning", text(word), quote(word)),
+                format!("--prefix takes a value here, as in --prefix={}; unexpected argument {}", text(word), quote(word)),
             ),
             (_, true, [word, ..]) => refuse(
                 MISUSED,
-                format!("--from-key has the first key behind it, as in --from-key={}, so {} has no meaning", text(word), quote(word)),
+                format!("--from-key takes a value here, as in --from-key={}; unexpected argument {}", text(word), quote(word)),
             ),
             (true, ..) => Ok(Self::prefixed(&prefix)),
             (_, true, _) if first.is_empty() => keys(TO_THE_END, TO_THE_END, "all keys".into()),
             (_, true, _) => keys(&first, TO_THE_END, format!("keys from {} on", quote(&first))),
-            (.., []) => refuse(MISUSED, "say which keys: one by its name, those with --prefix=/config/, or all with --prefix="),
-            (.., [key, ..]) if key.is_empty() => refuse(MISUSED, "no key has an empty name; --prefix= means all keys"),
+            (.., []) => refuse(MISUSED, "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for all keys"),
+            (.., [key, ..]) if key.is_empty() => refuse(MISUSED, "the key must not be empty; --prefix= means all keys"),
             (.., [key]) => keys(key, b"", format!("the key {}", quote(key))),
             (.., [key, end]) if end <= key => {
-                refuse(MISUSED, format!("there is no key from {} up to {}: the end comes first", quote(key), quote(end)))
+                refuse(MISUSED, format!("empty range from {} to {}: the end must be greater than the key", quote(key), quote(end)))
             }
             (.., [key, end]) => keys(key, end, format!("keys from {} up to {}", quote(key), quote(end))),
-            (.., [_, _, third, ..]) => refuse(MISUSED, format!("{} is one word too many: a key and an end are enough", quote(third))),
+            (.., [_, _, third, ..]) => refuse(MISUSED, format!("unexpected argument {}: expected a key and a range end", quote(third))),
         }
     }
 }
@@ -200,18 +200,18 @@ mod tests {
     fn one_word_is_a_key_or_a_prefix() {
         let flags = |typed: &[&str]| {
             let mut flags = Path(vec![&PROGRAM, &DIFF]).flags();
-            let words = flags.parse(&typed.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>()).expect("it is right");
+            let words = flags.parse(&typed.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>()).expect("valid arguments");
             (flags, words)
         };
         for typed in [&["/a/"][..], &["--prefix=/a/", "--from=3"]] {
             let (flags, words) = flags(typed);
-            assert_eq!(Keys::alike(&flags, &words).expect("it is right").end, b"/a0");
+            assert_eq!(Keys::alike(&flags, &words).expect("valid arguments").end, b"/a0");
         }
         for typed in [&[][..], &["/a/", "--prefix=/a/"], &["a", "b"]] {
             let (flags, words) = flags(typed);
             assert!(matches!(Keys::alike(&flags, &words), Err(Exit::Because(MISUSED, _))), "{typed:?}");
         }
-        assert_eq!(Keys::one(&[b"a".to_vec()]).expect("it is right").end, b"");
+        assert_eq!(Keys::one(&[b"a".to_vec()]).expect("valid arguments").end, b"");
         for words in [&[][..], &[Word::new()], &[b"a".to_vec(), b"b".to_vec()]] {
             assert!(matches!(Keys::one(words), Err(Exit::Because(MISUSED, _))), "{words:?}");
         }
@@ -220,11 +220,11 @@ mod tests {
     #[test]
     fn what_is_meant_is_said_to_who_writes_as_for_etcdctl() {
         for (words, part) in [
-            (&[][..], "say which keys"),
+            (&[][..], "missing keys"),
             (&["/a/", "--prefix", "--to-revision=5"], "as in --prefix=/a/"),
-            (&["--prefix=a", "--from-key=b"], "choose one"),
-            (&["b", "a"], "the end comes first"),
-            (&["a", "b", "c"], "one word too many"),
+            (&["--prefix=a", "--from-key=b"], "mutually exclusive"),
+            (&["b", "a"], "the end must be greater"),
+            (&["a", "b", "c"], "unexpected argument"),
             (&[""], "--prefix= means all keys"),
         ] {
             let sentence = read(words).expect_err("it is refused");

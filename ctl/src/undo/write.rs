@@ -50,9 +50,9 @@ pub async fn all(cluster: &Cluster, plan: Plan, format: Format, again: &str) -> 
         if is_full && !group.is_empty() {
             let count = group.len() as u64;
             if let Err(failure) = writer.write(std::mem::take(&mut group)).await {
-                let advice = if failure.is(NO_SPACE) { " Make space first: `etcdctl alarm list` names the members without." } else { "" };
+                let advice = if failure.is(NO_SPACE) { " Free space first: `etcdctl alarm list` names the affected members." } else { "" };
                 let written = writer.done.written;
-                return refuse(FAILED, format!("{failure}\n{written} of {total} keys are written for sure.{advice} {again}"));
+                return refuse(FAILED, format!("{failure}\nAt least {written} of {total} keys were written.{advice} {again}"));
             }
             progress.step(count);
         }
@@ -108,7 +108,7 @@ impl Writer<'_> {
                 // The cluster once held this value, but its request size limit may have been
                 // lowered since.
                 Some(failure) if is_too_much(&failure) => {
-                    group.iter().for_each(|change| self.leave_alone(change, "is larger than the members take now (--max-request-bytes)"));
+                    group.iter().for_each(|change| self.leave_alone(change, "exceeds the members' --max-request-bytes"));
                     continue;
                 }
                 Some(failure) if self.heard.elapsed() > PATIENCE => return Err(failure),
@@ -158,8 +158,8 @@ impl Writer<'_> {
             };
             match (is_done, is) {
                 (true, _) => self.done.written += 1,
-                (_, Some(_)) => self.leave_alone(&change, &format!("was changed meanwhile, at revision {now}")),
-                (_, None) => self.leave_alone(&change, "was deleted meanwhile"),
+                (_, Some(_)) => self.leave_alone(&change, &format!("was modified concurrently, at revision {now}")),
+                (_, None) => self.leave_alone(&change, "was deleted concurrently"),
             }
         }
         Ok(())
@@ -191,10 +191,10 @@ impl Writer<'_> {
             match changed.get(&kv(&change).key) {
                 Some(true) => self.done.written += 1,
                 _ if !is_all => {
-                    let why = "may have come back, and been deleted again: the answer got lost, and the history since can't be read";
+                    let why = "may have been restored and deleted again: the response was lost, and the history is unavailable";
                     self.leave_alone(&change, why);
                 }
-                Some(false) => self.leave_alone(&change, "was changed and deleted meanwhile"),
+                Some(false) => self.leave_alone(&change, "was modified and deleted concurrently"),
                 None => group.push(change),
             }
         }
@@ -217,7 +217,7 @@ impl Writer<'_> {
             let lease = kv(&change).lease;
             if lease != 0 && !self.cluster.lives(lease).await? {
                 if !self.with_expired {
-                    self.leave_alone(&change, "had a lease that has ended meanwhile; --with-expired brings it back without one");
+                    self.leave_alone(&change, "had a lease that has just expired; --with-expired restores it without one");
                     continue;
                 }
                 change.kv.iter_mut().for_each(|kv| kv.lease = 0);
