@@ -1,12 +1,11 @@
-//! The judge of this crate is the real etcdctl. Both programs run the command lines of `lines.sh`,
-//! each on a server of its own that has seen the same so far. What they print, and how they end,
-//! must be the same.
+//! Differential test against upstream etcdctl. Both binaries run the command lines of `lines.sh`,
+//! each against its own server with the same history. Output and exit status must match.
 //!
-//! What differs by nature is made equal first: ids of leases, times, ports. Help texts are compared
-//! without their sentences, log lines without times, places in the code and addresses. The servers
-//! are rusd's: `RUSD_BIN`, or the one that cargo has built last.
+//! Nondeterministic parts are normalized first: lease IDs, times, ports. Help is compared without
+//! its descriptions, and log lines without timestamps, source locations and addresses. The servers
+//! are rusd: `RUSD_BIN`, or the one that cargo built last.
 //!
-//! `alike/utl.rs` does the same with etcdutl and the lines of `utl.sh`.
+//! `alike/utl.rs` does the same for etcdutl, with `utl.sh`.
 
 #[path = "../../tests/harness/ports.rs"]
 mod ports;
@@ -23,7 +22,7 @@ use alike::equal::Equal;
 use alike::side::{Side, rusd, tool};
 use std::fmt::Write as _;
 
-/// Whoever looks for one line names a part of it in `ONLY`; the lines before it run all the same.
+/// Set `ONLY` to a substring to report only matching lines. All lines still run.
 const ONLY: &str = "ONLY";
 
 #[test]

@@ -1,4 +1,4 @@
-//! The calls of etcd's API, and short ways to those that several commands need.
+//! The table of RPCs with their retry policy, and typed wrappers for the common ones.
 
 use super::{Connected, Failure, Until};
 use crate::pb::{
@@ -6,22 +6,22 @@ use crate::pb::{
     StatusResponse, TxnRequest, TxnResponse,
 };
 
-/// One call of the API.
+/// An RPC method.
 #[derive(Clone, Copy, Debug)]
 pub struct Method {
     pub path: &'static str,
-    /// Whether a second try does no harm.
+    /// Whether it is safe to retry after it may have been applied.
     pub repeatable: bool,
 }
 
 impl Method {
-    /// The same call, for a request that does no harm when it is applied twice.
+    /// Marks the method retryable, for a request that is known to be idempotent.
     pub const fn idempotent(self) -> Self {
         Self { repeatable: true, ..self }
     }
 }
 
-/// All calls that commands need.
+/// All RPCs that the commands use.
 pub mod method {
     use super::Method;
 
@@ -74,7 +74,7 @@ pub mod method {
     pub const ROLE_DELETE: Method = once("/etcdserverpb.Auth/RoleDelete");
     pub const ROLE_GRANT_PERMISSION: Method = once("/etcdserverpb.Auth/RoleGrantPermission");
     pub const ROLE_REVOKE_PERMISSION: Method = once("/etcdserverpb.Auth/RoleRevokePermission");
-    /// Only rusd has these.
+    /// rusd's extensions.
     pub const PREFIXES: Method = again("/rusd.inspect.Inspect/Prefixes");
     pub const CLIENTS: Method = again("/rusd.inspect.Inspect/Clients");
     pub const LIMITS_SET: Method = again("/rusd.limits.Limits/Set");
@@ -91,7 +91,7 @@ impl Connected {
         self.call(method::DELETE_RANGE, request, until).await
     }
 
-    /// Txns that only read are repeated like other reads.
+    /// Read-only txns are retried like other reads.
     pub async fn txn(&self, request: TxnRequest, until: Until) -> Result<TxnResponse, Failure> {
         use crate::pb::request_op::Request;
         let reads = request.success.iter().chain(&request.failure).all(|op| matches!(op.request, Some(Request::RequestRange(_))));
@@ -107,7 +107,7 @@ impl Connected {
     }
 }
 
-/// Returns the end of the range of all keys with a prefix.
+/// Returns the `range_end` that selects all keys with a prefix.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     match prefix.iter().rposition(|byte| *byte < 0xff) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),

@@ -1,4 +1,5 @@
-//! The way to a server: endpoints as users write them, TLS, and the first one that answers.
+//! Connection setup and failover: parses endpoints, configures TLS, and races the endpoints for the
+//! first connection.
 
 use super::Connected;
 use crate::exit::{BAD_WORDS, Outcome, refuse};
@@ -15,17 +16,17 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-/// Pause after all endpoints have failed. It grows up to the second value.
+/// Initial and maximum backoff after all endpoints have failed.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// grpc-go doesn't ask more often, and members end connections on which they are asked too often.
+/// grpc-go's minimum too: members close connections that ping too often.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
-/// How much of an answer may be under way.
+/// HTTP/2 flow control window for responses.
 const WINDOW_BYTES: u32 = 4 << 20;
 /// In a failover each endpoint is dialled this much earlier than the next one in the list. The one
 /// that failed comes last, since a member without a leader may be the first to accept connections.
 const HEAD_START: Duration = Duration::from_millis(100);
 
-/// One connection to one endpoint. It never reconnects: the client chooses the next endpoint.
+/// A connection to one endpoint. It never reconnects: the client chooses the next endpoint.
 pub(super) struct Connection {
     pub channel: Channel,
     /// The position of the endpoint in the client's list.
@@ -34,7 +35,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Makes later calls fail over. Calls and streams that are under way go on.
+    /// Makes later RPCs fail over. RPCs and streams in flight continue.
     pub fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
     }
@@ -44,23 +45,23 @@ impl Connection {
     }
 }
 
-/// Whether a call found its connection closed, so that no server can have seen it.
+/// Whether an RPC found its connection closed, so that no server can have seen it.
 pub(super) fn was_never_sent(status: &tonic::Status) -> bool {
     std::iter::successors(status.source(), |&error| error.source()).any(|error| error.is::<tonic::ConnectError>())
 }
 
-/// How connections are made.
+/// Opens connections to endpoints, with or without TLS.
 #[derive(Clone, Debug)]
 pub struct Way {
     dialer: Dialer,
-    /// Makes connections over which no gRPC is spoken.
+    /// For HTTP/1 rather than gRPC.
     plain_dialer: Dialer,
-    /// Whether flags ask for TLS, which counts for endpoints that don't say it themselves.
+    /// Whether the flags require TLS. Applies to endpoints without a scheme.
     is_secret: bool,
 }
 
 impl Way {
-    /// Reads the files that the flags name.
+    /// Loads the TLS files named by the flags.
     pub fn new(secure: &Secure) -> Outcome<Self> {
         let (certificate, key) = (&secure.certificate, &secure.key);
         if certificate.is_empty() != key.is_empty() {
@@ -86,8 +87,7 @@ impl Way {
         Ok(Self { dialer: plain_dialer.clone().for_clients(), plain_dialer, is_secret })
     }
 
-    /// Whether TLS is spoken with endpoints of which this is the first. As in etcd's client that
-    /// one decides for all.
+    /// Whether to use TLS. As in etcd's client, the first endpoint decides for all.
     fn speaks_tls(&self, first: &str) -> bool {
         match first.split_once(':').map(|(scheme, _)| scheme) {
             Some("https" | "unixs") => true,
@@ -96,7 +96,7 @@ impl Way {
         }
     }
 
-    /// Returns the URL of an endpoint, whose scheme says whether TLS is spoken.
+    /// Returns the URL of an endpoint, with a scheme that reflects TLS.
     pub fn url(&self, endpoint: &str) -> String {
         let secret = if self.speaks_tls(endpoint) { "s" } else { "" };
         match place(endpoint) {
@@ -135,8 +135,8 @@ impl Way {
 }
 
 impl Connected {
-    /// Connects to whichever endpoint answers first, and tries for ever. The client remembers what
-    /// went wrong last, for whoever gives up.
+    /// Connects to whichever endpoint accepts first, retrying forever. The last error is kept for
+    /// callers that time out.
     pub(super) async fn connect(&self, failed: Option<&Connection>) -> Connection {
         let (with_tls, count) = (self.way.speaks_tls(&self.endpoints[0]), self.endpoints.len());
         let dial = |endpoint: usize| async move {
@@ -194,7 +194,7 @@ fn dialling(what: &str) -> String {
     format!("connection error: desc = \"transport: Error while dialing: {what}\"")
 }
 
-/// Finds the cause of an error, and says it as Go does.
+/// Formats the root cause of a connection error as grpc-go does.
 fn cause(error: &tonic::transport::Error, authority: &str) -> String {
     let mut cause: &dyn Error = error;
     while let Some(deeper) = cause.source() {

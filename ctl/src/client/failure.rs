@@ -1,11 +1,11 @@
-//! Why a call has failed, in the words of etcd's Go client.
+//! RPC errors, formatted as etcd's Go client formats them.
 
 use crate::exit::{Exit, FAILED};
 use std::fmt;
 use tonic::{Code, Status};
 
-/// The errors that the client knows by their texts. It shows them without a gRPC code, and
-/// everything else with it.
+/// Errors that the Go client recognizes by message. It prints them without a gRPC code, and all
+/// others with one.
 const KNOWN: &str = "\
 etcdserver: key is not provided
 etcdserver: key not found
@@ -72,20 +72,20 @@ pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 pub const NO_LEADER: &str = "etcdserver: no leader";
 pub const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 pub const ROOT_ROLE_NOT_GRANTED: &str = "etcdserver: root user does not have root role";
-/// What a call says whose time is over.
+/// Go's message for an expired deadline.
 pub const LATE: &str = "context deadline exceeded";
 
-/// Why a call has failed.
+/// Why an RPC failed.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub code: Code,
     pub text: String,
-    /// Whether the caller's own time is over.
+    /// Whether the caller's own deadline expired.
     pub is_late: bool,
 }
 
 impl Failure {
-    /// The whole status, as logs show it.
+    /// The full gRPC status, as logged.
     pub fn status(&self) -> String {
         format!("rpc error: code = {} desc = {}", code(self.code), self.text)
     }
@@ -94,7 +94,7 @@ impl Failure {
         self.text == text
     }
 
-    /// The caller's time is over; `cause` says what it waited for.
+    /// The caller's deadline expired; `cause` is what it was waiting for.
     pub fn late(cause: String) -> Self {
         Self { code: Code::DeadlineExceeded, text: cause, is_late: true }
     }
@@ -102,7 +102,7 @@ impl Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        // A broken connection has a cause of its own, and no code that a server has sent.
+        // A transport error has a source, and no status code from a server.
         let was_dropped = status.code() == Code::Cancelled && status.message().starts_with("operation was canceled");
         let is_broken = std::error::Error::source(&status).is_some() && (status.code() == Code::Unknown || was_dropped);
         let code = if is_broken { Code::Unavailable } else { status.code() };

@@ -1,4 +1,4 @@
-//! Leases that are kept alive as long as somebody needs them.
+//! Lease keep-alive, and sessions built on it.
 
 use super::{Client, Failure, method};
 use crate::pb::{
@@ -9,12 +9,12 @@ use tokio::sync::mpsc::{self, Receiver, Sender, error::TrySendError};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Pause before a broken stream is opened again.
+/// Delay before a broken stream is reopened.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How many answers wait for a reader. Those after them are dropped.
+/// Responses buffered for the reader. Further ones are dropped.
 const WAITING_MAX: usize = 16;
 
-/// A lease of one's own. It ends when nobody keeps it alive.
+/// A lease that is kept alive for this client, and expires once it no longer is.
 pub struct Session {
     pub lease: i64,
     answers: Receiver<LeaseKeepAliveResponse>,
@@ -27,7 +27,7 @@ impl Session {
         Ok(Self { lease: granted.id, answers: keep_alive(client, granted.id) })
     }
 
-    /// Ends the lease, and so its keys, even one that is still on its way to the cluster.
+    /// Revokes the lease and so deletes its keys, including one whose put is still in flight.
     pub async fn revoke(&self, client: &Client) -> Result<LeaseRevokeResponse, Failure> {
         client.call(method::LEASE_REVOKE, LeaseRevokeRequest { id: self.lease }, None).await
     }
@@ -38,7 +38,7 @@ impl Session {
     }
 }
 
-/// Keeps a lease alive until it is lost. Then there are no more answers.
+/// Keeps a lease alive until it is lost, which closes the channel.
 pub fn keep_alive(client: &Client, id: i64) -> Receiver<LeaseKeepAliveResponse> {
     let (answers, received) = mpsc::channel(WAITING_MAX);
     let client = client.clone();
@@ -47,7 +47,7 @@ pub fn keep_alive(client: &Client, id: i64) -> Receiver<LeaseKeepAliveResponse> 
 }
 
 async fn keep(client: &Client, id: i64, out: &Sender<LeaseKeepAliveResponse>) {
-    // Until the first answer nobody knows how long the lease lives.
+    // The TTL is unknown until the first response.
     let mut deadline = Instant::now() + client.dial_timeout + Duration::from_secs(1);
     while Instant::now() < deadline && !out.is_closed() {
         let (requests, sent) = mpsc::channel(1);

@@ -1,13 +1,13 @@
-//! A client of etcd: one connection, and calls on it that fail as those of etcd's Go client do.
+//! A minimal etcd client with retries and failover. Its errors match those of etcd's Go client.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `connect.rs` | endpoints, TLS, the first server that answers, failover |
-//! | `calls.rs` | the calls that several commands need |
-//! | `watch.rs` | watches, which go on after a connection has broken |
-//! | `lease.rs` | leases that are kept alive |
-//! | `page.rs` | pages over HTTP/1 |
-//! | `failure.rs` | errors |
+//! | `connect.rs` | endpoints, TLS, connection racing, failover |
+//! | `rpc.rs` | the RPC table and typed wrappers |
+//! | `watch.rs` | watches that resume after a reconnect |
+//! | `lease.rs` | lease keep-alive and sessions |
+//! | `http1.rs` | HTTP/1 requests, for metrics |
+//! | `error.rs` | errors |
 
 mod calls;
 mod connect;
@@ -39,16 +39,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Request, Streaming};
 use tonic_prost::ProstCodec;
 
-/// The version of the API, which servers count.
+/// The API version sent to servers, which count requests by it.
 const API_VERSION: &str = "3.7";
-/// How often a call that can be repeated is tried, and the pause between two tries.
+/// Maximum attempts of a retryable RPC, and the delay between them.
 const TRIES_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// A client. Clones share the connection.
 pub type Client = Arc<Connected>;
 
-/// A connection, made when it is needed, and made anew when it has broken.
+/// The client's state. It connects lazily and reconnects after a failure.
 pub struct Connected {
     pub endpoints: Vec<String>,
     way: Way,
@@ -62,15 +62,15 @@ pub struct Connected {
     logger: Logger,
 }
 
-/// Until when a call may take. `None` is for ever.
+/// The deadline of an RPC; `None` for no timeout.
 pub type Until = Option<Instant>;
 
-/// Makes a client, and logs the user in.
+/// Creates a client and authenticates.
 pub async fn client(settings: &Settings) -> Outcome<Client> {
     client_of(settings, &settings.endpoints, log::CLIENT).await
 }
 
-/// Makes a client for some of the endpoints.
+/// Creates a client for specific endpoints.
 pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger) -> Outcome<Client> {
     let way = Way::new(&settings.secure)?;
     if endpoints.is_empty() {
@@ -96,7 +96,7 @@ pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger
 }
 
 impl Connected {
-    /// Gets a token for the user, from whichever endpoint can give one.
+    /// Obtains an auth token from any endpoint that can issue one.
     async fn authenticate(&self, until: Until) -> Result<(), Failure> {
         let mut attempt = 0;
         loop {
@@ -108,7 +108,7 @@ impl Connected {
         }
     }
 
-    /// Asks one endpoint for a token. A server without authentication needs none.
+    /// Requests an auth token from one endpoint. None is needed if authentication is disabled.
     async fn try_authenticate(&self, until: Until, attempt: u32, needs_leader: bool) -> Result<(), Failure> {
         let token = match &self.user {
             User::Token(token) => Some(token.clone()),
@@ -126,8 +126,8 @@ impl Connected {
         Ok(())
     }
 
-    /// Calls a server. If it isn't there, the call goes to another one, provided that it wasn't
-    /// sent yet or changes nothing when it is repeated.
+    /// Sends a unary RPC. If the endpoint is unavailable, fails over, provided that the request was
+    /// not sent yet or is idempotent.
     pub async fn call<Q, A>(&self, method: Method, request: Q, until: Until) -> Result<A, Failure>
     where
         Q: Message + Clone + 'static,
@@ -155,12 +155,12 @@ impl Connected {
         Err(last.expect("it was tried"))
     }
 
-    /// Whether a learner has refused the call, and there are other endpoints.
+    /// Whether a learner rejected the RPC and there are other endpoints.
     fn is_from_learner(&self, failure: &Failure) -> bool {
         failure.is("etcdserver: rpc not supported for learner") && self.endpoints.len() > 1
     }
 
-    /// Whether the endpoint can't serve the call, though another one might.
+    /// Whether this endpoint cannot serve the RPC, though another might.
     fn is_unavailable(&self, failure: &Failure) -> bool {
         failure.code == Code::Unavailable || self.is_from_learner(failure)
     }
@@ -174,7 +174,7 @@ impl Connected {
         }
     }
 
-    /// Sends a call once. If the endpoint is unavailable or too slow, the next call fails over.
+    /// Makes one attempt. If the endpoint is unavailable or times out, the next RPC fails over.
     async fn try_call<Q, A>(&self, method: Method, request: &Q, until: Until, attempt: u32, needs_leader: bool) -> Result<A, Failure>
     where
         Q: Message + Clone + 'static,
@@ -206,7 +206,7 @@ impl Connected {
         let outcome = within(until, calling).await;
         let failure = match outcome {
             Ok(Ok(answer)) => return Ok(answer.into_inner()),
-            // The library looks at the clock, too.
+            // tonic enforces the deadline too.
             Ok(Err(status)) if until.is_some_and(|until| Instant::now() + PAUSE >= until) => match Failure::from(status) {
                 failure if matches!(failure.code, Code::DeadlineExceeded | Code::Cancelled) => Failure::late(self.waited_for()),
                 failure => failure,
@@ -220,7 +220,7 @@ impl Connected {
         Err(self.report(method, attempt, failure))
     }
 
-    /// What a call waited for when its time was over.
+    /// What an RPC was waiting for when its deadline expired.
     fn waited_for(&self) -> String {
         let last = self.last_error.lock().clone();
         last.map_or_else(|| failure::LATE.to_owned(), |error| format!("latest balancer error: {error}"))
@@ -262,9 +262,9 @@ impl Connected {
         request
     }
 
-    /// Opens a stream. `requests` may go on for as long as the answers. With `needs_leader` the
-    /// server ends it when there is no leader. After a failure with the code `Unavailable` the
-    /// caller may try again, and reaches another endpoint then.
+    /// Opens a streaming RPC. `requests` may continue for as long as the responses. With
+    /// `needs_leader` the server closes the stream when it has no leader. After an `Unavailable`
+    /// error the caller may retry, which reaches another endpoint.
     pub async fn stream<Q, A>(
         &self,
         method: Method,
@@ -279,7 +279,7 @@ impl Connected {
             true => Failure { code: Code::Unavailable, ..failure },
             false => failure,
         };
-        // A token may have expired while a stream was open.
+        // The token may have expired while the previous stream was open.
         let until = Instant::now() + self.dial_timeout.max(Duration::from_secs(1));
         self.try_authenticate(Some(until), 0, needs_leader).await.map_err(retryable)?;
         let connection = self.connection().await;
@@ -297,7 +297,7 @@ impl Connected {
     }
 }
 
-/// Waits until a time, or for ever.
+/// Runs a future with an optional deadline.
 pub async fn within<T>(until: Until, work: impl Future<Output = T>) -> Result<T, tokio::time::error::Elapsed> {
     match until {
         Some(until) => timeout_at(until, work).await,

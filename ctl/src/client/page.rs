@@ -1,28 +1,29 @@
-//! Pages that members have beside their calls: metrics, above all.
+//! A minimal HTTP/1 client for members' HTTP endpoints, and a reader for Prometheus text from
+//! `/metrics`.
 
 use rusd_transport::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Metrics of a member with many histograms take some hundred kilobytes.
+/// With many histograms, a member's metrics take a few hundred KiB.
 const PAGE_BYTES_MAX: u64 = 16 << 20;
 
-/// An answer over HTTP/1.
+/// An HTTP/1 response.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// When it was sent, by the server's clock, in seconds since 1970.
+    /// The `Date` header, in Unix seconds.
     pub date_secs: Option<i64>,
-    /// What it says. Empty if the server has no such page.
+    /// The body. Empty unless the status is 200.
     pub text: String,
 }
 
-/// Asks for a page. The connection ends with it.
+/// Sends a GET request. The server closes the connection after responding.
 pub async fn page(stream: &mut Stream, path: &str) -> io::Result<Page> {
-    // In this old version of HTTP an answer ends with the connection, and comes in one piece.
+    // An HTTP/1.0 response is not chunked and ends with the connection.
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
     let mut answer = Vec::new();
     match stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await {
-        // Some servers cut a TLS connection off without a farewell.
+        // Some servers close a TLS connection without `close_notify`.
         Err(error) if error.kind() != io::ErrorKind::UnexpectedEof || answer.is_empty() => return Err(error),
         _ => {}
     }
@@ -38,19 +39,19 @@ impl Page {
         Self { date_secs: date.map(|date| date.timestamp()), text: if is_there { text.to_owned() } else { String::new() } }
     }
 
-    /// The value of a metric. Its labels, if it has any, belong to the name.
+    /// The value of a series. `name` includes its labels, if any.
     pub fn metric(&self, name: &str) -> Option<f64> {
         let values = self.text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         values.filter_map(|value| value.trim().parse().ok()).next()
     }
 
-    /// The label of a metric that has only one, and exists for its sake.
+    /// The label value of an info metric with a single label.
     pub fn label(&self, name: &str) -> Option<&str> {
         let labels = self.text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
         labels.filter_map(|label| label.split('"').nth(1)).next()
     }
 
-    /// One of the labels of a metric, for each of its series that isn't 0.
+    /// The values of `label` for each non-zero series of a metric.
     pub fn labels<'p>(&'p self, name: &'p str, label: &'p str) -> impl Iterator<Item = &'p str> {
         let series = self.text.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('{')?.rsplit_once("} "));
         let on = series.filter(|(_, value)| value.trim().parse::<f64>().is_ok_and(|value| value != 0.0));
@@ -62,12 +63,12 @@ impl Page {
 
 #[test]
 fn a_page_tells_time_and_metrics() {
-    let page = Page::read(
+    let metrics = Page::read(
         "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\ndate: Thu, 01 Jan 1970 00:01:00 GMT\r\n\r\n\
          # HELP a b\na_more 1\na 2.5e+01\nb{side=\"peer\"} -3\nv{server_version=\"3.7.4\"} 1\n",
     );
-    assert_eq!((page.date_secs, page.metric("a"), page.metric("b{side=\"peer\"}")), (Some(60), Some(25.0), Some(-3.0)));
-    assert_eq!((page.label("v"), page.label("a"), page.metric("v")), (Some("3.7.4"), None, None));
+    assert_eq!((metrics.date_secs, metrics.metric("a"), metrics.metric("b{side=\"peer\"}")), (Some(60), Some(25.0), Some(-3.0)));
+    assert_eq!((metrics.label("v"), metrics.label("a"), metrics.metric("v")), (Some("3.7.4"), None, None));
     let peers = Page::read("HTTP/1.1 200 OK\r\n\r\np{Local=\"1\",Remote=\"2\"} 1\np{Local=\"1\",Remote=\"3\"} 0\np 1\n");
     assert_eq!(peers.labels("p", "Remote").collect::<Vec<_>>(), ["2"]);
     let refused = Page::read("HTTP/1.0 404 Not Found\r\nDate: nonsense\r\n\r\na 1\n");

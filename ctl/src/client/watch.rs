@@ -1,4 +1,5 @@
-//! Watches. All of a watcher share one stream, and go on where they were when it has broken.
+//! Resumable watches. All watches of a `Watcher` are multiplexed on one stream, and resume at their
+//! next revision after a reconnect.
 
 use super::failure::{COMPACTED, Failure, NO_LEADER};
 use super::{Client, method};
@@ -10,14 +11,14 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-/// How many answers wait for whoever reads them. Then the server waits.
+/// Responses buffered for the reader before backpressure reaches the server.
 const WAITING_MAX: usize = 64;
-/// Pause before a broken stream is opened again.
+/// Delay before a broken stream is reopened.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The id in answers that are for all watches of a stream, or for none.
+/// The watch ID of responses that are for all watches of a stream, or for none.
 const NO_ID: i64 = -1;
 
-/// Takes watches. They go on without it.
+/// Creates watches. They outlive it.
 pub struct Watcher(Sender<Order>);
 
 enum Order {
@@ -25,7 +26,7 @@ enum Order {
     Progress,
 }
 
-/// A watch. It has ended when there is no next answer.
+/// The updates of one watch. It has ended when `next` returns `None`.
 pub struct Watching(Receiver<Watched>);
 
 impl Watching {
@@ -35,7 +36,7 @@ impl Watching {
 }
 
 impl Watcher {
-    /// With `needs_leader` watches end when the server has no leader.
+    /// With `needs_leader`, watches are cancelled when the server has no leader.
     pub fn new(client: &Client, needs_leader: bool) -> Self {
         let (orders, received) = mpsc::channel(WAITING_MAX);
         tokio::spawn(run(client.clone(), needs_leader, received));
@@ -44,22 +45,22 @@ impl Watcher {
 
     pub async fn watch(&self, request: WatchCreateRequest) -> Watching {
         let (answers, watching) = mpsc::channel(WAITING_MAX);
-        // The task is there as long as the watcher.
+        // The task lives at least as long as the watcher.
         let _ = self.0.send(Order::Watch(request, answers)).await;
         Watching(watching)
     }
 
-    /// Asks how far all watches are.
+    /// Requests a progress notification for all watches.
     pub async fn progress(&self) {
         let _ = self.0.send(Order::Progress).await;
     }
 }
 
 struct Watch {
-    /// What to ask for if the stream has to be opened again.
+    /// The request that resumes the watch on a new stream.
     request: WatchCreateRequest,
-    /// `None` until the server has answered. It is asked for one watch after the other, so that its
-    /// answers can be told apart.
+    /// `None` until the server has created it. Watches are created one at a time, so that responses
+    /// can be matched to them.
     id: Option<i64>,
     answers: Sender<Watched>,
 }
@@ -83,8 +84,8 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<Order>) {
             let order = match next.take() {
                 Some(order) => order,
                 None => tokio::select! {
-                    // Nobody orders anything else once the watcher has gone. What was
-                    // ordered goes on.
+                    // Once the watcher is dropped there are no more commands, but existing watches
+                    // continue.
                     Some(order) = orders.recv() => order,
                     answer = answers.recv() => match answer {
                         Some(Ok(answer)) => {
@@ -121,8 +122,7 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<Order>) {
     }
 }
 
-/// Opens a stream in a task of its own, since a server answers only after it has been
-/// asked something.
+/// Opens the stream in its own task, since a server responds only after the first request.
 fn open(client: Client, needs_leader: bool, requests: Receiver<WatchRequest>) -> Receiver<Result<WatchResponse, Failure>> {
     let (answers, received) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -144,7 +144,7 @@ fn request(union: RequestUnion) -> WatchRequest {
     WatchRequest { request_union: Some(union) }
 }
 
-/// Asks for the first watch that the server doesn't know yet.
+/// Sends the create request of the first watch that has no ID yet.
 async fn ask(watches: &[Watch], requests: &Sender<WatchRequest>) {
     if let Some(watch) = watches.iter().find(|watch| watch.id.is_none()) {
         let _ = requests.send(request(RequestUnion::CreateRequest(watch.request.clone()))).await;
@@ -199,7 +199,7 @@ async fn take(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Sender
 }
 
 impl Watched {
-    /// Why the watch has ended.
+    /// Why the watch was cancelled.
     pub fn reason(&self) -> String {
         match &self.error {
             Some(error) => error.clone(),
@@ -209,7 +209,7 @@ impl Watched {
         }
     }
 
-    /// Whether this says only how far the watch is.
+    /// Whether this is a progress notification.
     pub fn is_progress(&self) -> bool {
         self.events().is_empty() && !self.canceled && !self.created && self.compact_revision == 0 && self.header.revision != 0
     }

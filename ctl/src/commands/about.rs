@@ -1,4 +1,4 @@
-//! `help`, `options`, `version`, `completion`.
+//! The informational commands: `help`, `options`, `version`, `completion`.
 
 use crate::Call;
 use crate::exit::{Exit, Outcome};
@@ -6,7 +6,7 @@ use crate::go::quote;
 use crate::line::{find, help as help_text, options as options_text, script, text, usage};
 use crate::print::{stdout, tell_part};
 
-/// The etcdctl that this one stands in for.
+/// The etcdctl version that this is compatible with.
 const VERSION: &str = "3.7.4";
 const API_VERSION: &str = "3.7";
 

@@ -1,4 +1,4 @@
-//! `auth` and `user`.
+//! Authentication and user management: the `auth` and `user` commands.
 
 use super::role;
 use crate::Call;
@@ -24,7 +24,7 @@ pub async fn status(mut call: Call) -> Outcome {
     printer.show_without_fields(&answer, |text| text.line(simple))
 }
 
-/// The user `root` gets the role `root` if that is all that is missing.
+/// Grants the `root` role to the `root` user first, if only that is missing.
 pub async fn enable(mut call: Call) -> Outcome {
     call.expect_words(0, "auth enable command does not accept any arguments")?;
     let (client, _, until) = call.connect().await?;
@@ -53,7 +53,7 @@ pub async fn disable(mut call: Call) -> Outcome {
     Ok(())
 }
 
-/// Returns the password that somebody types twice, or the first word of stdin.
+/// Prompts twice for the password, or reads the first word of stdin.
 fn password(call: &Call, user: &str) -> Outcome<String> {
     if !call.flags.bool("interactive") {
         let mut line = String::new();

@@ -1,5 +1,4 @@
-//! `check perf` and `check datascale`: whether a cluster keeps up with a load, and how much
-//! memory keys take.
+//! Load tests: `check perf` measures write throughput and latency, `check datascale` memory usage.
 
 use super::stop::Stop;
 use crate::Call;
@@ -23,16 +22,16 @@ use tokio::time::{Instant, sleep_until};
 
 /// How long the load of `check perf` lasts.
 const PERF: Duration = Duration::from_secs(60);
-/// How long it may take to clean up, each step of it.
+/// Timeout of each cleanup step.
 const CLEANING: Duration = Duration::from_secs(30);
-/// The metric that tells how much memory a server has.
+/// The server's resident memory.
 const MEMORY: &str = "process_resident_memory_bytes";
 
 fn say(line: impl AsRef<str>) {
     stdout(format!("{}\n", line.as_ref()).as_bytes());
 }
 
-/// Finds the load that a flag names, by its size.
+/// Selects the workload named by `--load`.
 fn load<T: Copy>(call: &Call, loads: [T; 4]) -> Outcome<T> {
     match &call.flags.text("load")[..] {
         "s" | "small" => Ok(loads[0]),
@@ -43,16 +42,16 @@ fn load<T: Copy>(call: &Call, loads: [T; 4]) -> Outcome<T> {
     }
 }
 
-/// Puts that many clients do at once.
+/// A workload of puts from many concurrent clients.
 struct Load {
     clients: Vec<Client>,
     prefix: Word,
-    /// Bytes of the random part of a key, and of a value.
+    /// Size in bytes of the key suffix and of the value.
     sizes: (usize, usize),
-    /// How many there are, and how many a second at most.
+    /// Total number of puts, and the rate limit.
     count: u64,
     per_second: Option<u32>,
-    /// No more puts begin once this is set.
+    /// No new puts start once this is set.
     is_over: Arc<AtomicBool>,
 }
 
@@ -76,8 +75,8 @@ impl Load {
         Ok(Self { clients: connected, prefix, sizes, count: 0, per_second: None, is_over: Arc::default() })
     }
 
-    /// Runs until all is done, or until the time is over. Each client takes the next put when it
-    /// has finished one.
+    /// Runs until all puts are done or the deadline passes. Each client has one put in flight at a
+    /// time.
     async fn run(&self, until: Until) -> Outcomes {
         let (next, start, mut tasks) = (Arc::new(AtomicU64::new(0)), Instant::now(), JoinSet::new());
         for client in &self.clients {
@@ -141,7 +140,7 @@ impl Load {
         Ok(deleted.header.map_or(0, |header| header.revision))
     }
 
-    /// Compacts and defragments, if flags ask for it.
+    /// Compacts and defragments, if the flags request it.
     async fn tidy(&self, call: &Call, settings: &Settings, revision: Option<i64>) -> Outcome {
         let until = || Some(Instant::now() + CLEANING);
         if let Some(revision) = revision.filter(|_| call.flags.bool("auto-compact")) {
@@ -184,7 +183,7 @@ pub async fn perf(mut call: Call) -> Outcome {
     let outcomes = tokio::select! {
         outcomes = &mut running => outcomes,
         () = stop.came() => {
-            // A put that is under way could come after the delete, and its key would stay.
+            // Wait for puts in flight: one applied after the delete would leave its key behind.
             load.is_over.store(true, Ordering::Relaxed);
             stop.clean_up(async { Outcome::Ok(running.await) }).await?
         }
@@ -238,7 +237,7 @@ pub async fn datascale(mut call: Call) -> Outcome {
     Ok(())
 }
 
-/// Asks the first endpoint how much memory it has.
+/// Reads the resident memory of the first endpoint.
 async fn memory(client: &Client, when: &str) -> Outcome<f64> {
     match metric(client).await {
         Ok(bytes) if bytes > 0.0 => return Ok(bytes),

@@ -1,4 +1,4 @@
-//! `alarm`, `move-leader`, `downgrade`.
+//! Cluster maintenance commands: `alarm`, `move-leader`, `downgrade`.
 
 use super::member::meant;
 use crate::Call;
@@ -45,7 +45,7 @@ pub async fn disarm(mut call: Call) -> Outcome {
     call.expect_words(0, "alarm disarm command accepts no arguments")?;
     let (client, printer, until) = call.connect().await?;
     let raised: AlarmResponse = client.call(method::ALARM, AlarmRequest::default(), until).await?;
-    // There is no answer for all of them, so the one that is shown has no header.
+    // The printed response merges several, so it has no header.
     let mut disarmed = AlarmResponse::default();
     for alarm in raised.alarms {
         let request = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id: alarm.member_id, alarm: alarm.alarm };
@@ -58,7 +58,7 @@ pub async fn disarm(mut call: Call) -> Outcome {
 pub async fn move_leader(mut call: Call) -> Outcome {
     call.expect_words(1, "move-leader command needs 1 argument")?;
     let settings = call.settings().await?;
-    // The user is let in, or not, before anybody is asked who the leader is.
+    // Authenticate before looking for the leader.
     let (whoever, until) = (client(&settings).await?, settings.until());
     let target_id = meant(&whoever, &call.word(0), until).await.map_err(|sentence| Exit::Because(BAD_WORDS, sentence))?;
     for endpoint in &settings.endpoints {
@@ -80,7 +80,7 @@ async fn downgrade(mut call: Call, action: DowngradeAction, version: String, nam
     printer.show_without_fields(&answer, |text| text.line(simple))
 }
 
-/// The version that a downgrade leads to.
+/// The target version of a downgrade.
 fn version(call: &Call) -> Outcome<String> {
     match &call.words[..] {
         [] => refuse(BAD_WORDS, "TARGET_VERSION not provided"),

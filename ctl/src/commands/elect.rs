@@ -1,4 +1,5 @@
-//! `elect`: who has the lock is the leader, and the key's value is what they propose.
+//! Leader election, `elect`: the lock recipe, with the holder as leader and its proposal as the
+//! key's value.
 
 use super::lock::{Own, is_created_at, oldest, step};
 use super::stop::Stop;
@@ -10,7 +11,7 @@ use crate::pb::request_op::Request;
 use crate::pb::{DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest};
 use crate::print::{Keys, Printer};
 
-/// How long a leader's key outlives a leader that has died.
+/// Session TTL: how long the key outlives a dead leader.
 const TTL_SECS: i64 = 60;
 
 pub async fn elect(mut call: Call) -> Outcome {
@@ -51,7 +52,7 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
     }
 }
 
-/// Deletes the key, if it is still the same.
+/// Deletes the key, unless it has been recreated.
 async fn resign(client: &Client, own: &Own) -> Outcome {
     let delete = DeleteRangeRequest { key: own.key.clone(), ..DeleteRangeRequest::default() };
     let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
@@ -60,7 +61,7 @@ async fn resign(client: &Client, own: &Own) -> Outcome {
     Ok(())
 }
 
-/// Prints who leads, again and again.
+/// Prints each new leader or proposal.
 async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
     let lost = || refuse(FAILED, "elect: observer lost");
     let print =
@@ -74,7 +75,7 @@ async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
                 print(found.header, leader.clone())?;
                 leader
             }
-            // Nobody leads, so whoever comes first does.
+            // There is no leader, so the first candidate becomes it.
             None => {
                 let (key, range_end) = (prefix.to_vec(), prefix_end(prefix));
                 let request = WatchCreateRequest { key, range_end, start_revision: revision, ..WatchCreateRequest::default() };

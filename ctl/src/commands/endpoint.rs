@@ -1,4 +1,4 @@
-//! `endpoint health`, `endpoint status`, `endpoint hashkv`, `defrag`: one member after the other.
+//! Per-endpoint commands: `endpoint health`, `endpoint status`, `endpoint hashkv`, `defrag`.
 
 use crate::Call;
 use crate::client::{Client, Failure, PERMISSION_DENIED, client, client_of, method};
@@ -16,10 +16,10 @@ use futures::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// The key that is read to find out whether a member answers. It needn't be there.
+/// The key that the health check reads. It need not exist.
 const ANY_KEY: &[u8] = b"health";
 
-/// Returns the endpoints that were named, or with `--cluster` those of all members.
+/// Returns the given endpoints, or with `--cluster` the client URLs of all members.
 pub async fn endpoints(call: &Call, settings: &Settings) -> Outcome<Vec<String>> {
     if !call.flags.bool("cluster") {
         return Ok(settings.endpoints.clone());
@@ -29,11 +29,11 @@ pub async fn endpoints(call: &Call, settings: &Settings) -> Outcome<Vec<String>>
     Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-/// Writes one endpoint for people.
+/// Formats one endpoint's result for the simple format.
 type Simple<T> = dyn Fn(&mut Text, &T);
 
-/// Prints what was found of each endpoint. Only the formats that list something have a
-/// word for nothing.
+/// Prints the result of each endpoint. An empty result is `null` in JSON, and just the header in a
+/// table.
 fn print<T: Serialize>(
     printer: Printer,
     found: &[T],
@@ -91,7 +91,7 @@ pub async fn health(mut call: Call) -> Outcome {
     if found.iter().any(|one| !one.error.is_empty()) { refuse(FAILED, "unhealthy cluster") } else { Ok(()) }
 }
 
-/// A member is healthy if it reads something as the cluster has it, and there is no alarm.
+/// A member is healthy if it serves a linearizable read and there is no alarm.
 async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
     let sick = |error: String| Health { endpoint: endpoint.to_owned(), health: false, took: String::new(), error };
     let client = match client_of(settings, &[endpoint.to_owned()], log::ONE).await {
@@ -104,7 +104,7 @@ async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
     let took = duration(start.elapsed());
     let error = match read {
         Err(failure) if !failure.is(PERMISSION_DENIED) => failure.to_string(),
-        // Who isn't let in has been answered by the whole cluster nevertheless.
+        // "Permission denied" also proves that the read went through consensus.
         _ => match client.call::<_, AlarmResponse>(method::ALARM, AlarmRequest::default(), until).await {
             Ok(answer) if answer.alarms.is_empty() => String::new(),
             Ok(answer) => {

@@ -1,4 +1,4 @@
-//! `get`, `put`, `del`, `compaction`.
+//! The key-value commands: `get`, `put`, `del`, `compaction`.
 
 use super::is_serializable;
 use crate::Call;
@@ -14,7 +14,7 @@ use crate::print::{Format, Keys, tell};
 use std::io::Read;
 use std::time::Duration;
 
-/// How long somebody has to think again before a range of keys is deleted.
+/// Time to cancel before a range is deleted without `--range`.
 const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
 
 pub async fn get(mut call: Call) -> Outcome {
@@ -37,7 +37,7 @@ pub async fn get(mut call: Call) -> Outcome {
     answer.print(printer)
 }
 
-/// Gets an answer in pieces, so that neither side needs memory for a message that holds it all.
+/// Fetches a range in chunks, so that neither side has to hold it in a single message.
 async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, Failure> {
     let mut pieces = client.stream::<_, RangeStreamResponse>(method::RANGE_STREAM, futures::stream::iter([request]), false).await?;
     let mut whole = RangeResponse::default();
@@ -50,12 +50,12 @@ async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse,
     Ok(whole)
 }
 
-/// What `put` says without a value.
+/// The error for a `put` without a value.
 pub const TOO_FEW: &str = "put command needs 1 argument and input from stdin or 2 arguments";
-/// The end of a range that goes on to the last key.
+/// The `range_end` that extends to the last key.
 const TO_THE_END: &[u8] = b"\0";
 
-/// Reads what `get` is asked for. In a txn the same words and flags count.
+/// Builds the request of `get`, on the command line or in a txn.
 pub fn range_request(flags: &Flags, words: &[Word]) -> Outcome<RangeRequest> {
     let Some(key) = words.first() else {
         return refuse(BAD_WORDS, "get command needs one argument as key and an optional argument as range_end");
@@ -90,8 +90,7 @@ pub fn range_request(flags: &Flags, words: &[Word]) -> Outcome<RangeRequest> {
     };
     let (min_create_revision, max_create_revision) = between("Create", "min-create-rev", "max-create-rev")?;
     let (min_mod_revision, max_mod_revision) = between("Mod", "min-mod-rev", "max-mod-rev")?;
-    // Servers answer in this order anyway, but for one that is asked for it they read
-    // all keys first.
+    // This is the natural order, and requesting it explicitly makes servers read all keys first.
     let is_usual = (sort_order, sort_target) == (SortOrder::Ascend, SortTarget::Key);
     Ok(RangeRequest {
         key,
@@ -110,7 +109,7 @@ pub fn range_request(flags: &Flags, words: &[Word]) -> Outcome<RangeRequest> {
     })
 }
 
-/// Reads a range: one key, those up to an end, those with a prefix, or all from a key on.
+/// Builds a key range: a single key, an explicit range, a prefix, or everything from a key on.
 fn range(flags: &Flags, key: &Word, end: Option<&Word>) -> Outcome<(Word, Word)> {
     let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
     Ok(match end {
@@ -132,7 +131,7 @@ pub async fn put(mut call: Call) -> Outcome {
     answer.print(printer)
 }
 
-/// Reads what `put` is asked for. A value that isn't among the words comes from stdin.
+/// Builds the request of `put`. Without a value argument, the value is read from stdin.
 pub fn put_request(flags: &Flags, words: &[Word]) -> Outcome<PutRequest> {
     let (Some(key), ignore_value) = (words.first(), flags.bool("ignore-value")) else { return refuse(BAD_WORDS, TOO_FEW) };
     let value = match words.get(1) {
@@ -159,7 +158,7 @@ pub async fn del(mut call: Call) -> Outcome {
     client.delete(request, until).await?.print(printer)
 }
 
-/// Reads what `del` is asked for. A range needs a flag, or some patience.
+/// Builds the request of `del`. An explicit range without `--range` prints a warning and waits.
 pub fn delete_request(flags: &Flags, words: &[Word]) -> Outcome<DeleteRangeRequest> {
     let ([key] | [key, _]) = words else {
         return refuse(BAD_WORDS, "del command needs one argument as key and an optional argument as range_end");
@@ -180,7 +179,7 @@ pub fn delete_request(flags: &Flags, words: &[Word]) -> Outcome<DeleteRangeReque
     Ok(DeleteRangeRequest { key, range_end, prev_kv: flags.bool("prev-kv") })
 }
 
-/// Stands for the newest revision.
+/// The argument that means the current revision.
 const NOW: &str = "now";
 
 pub async fn compaction(mut call: Call) -> Outcome {
@@ -196,7 +195,7 @@ pub async fn compaction(mut call: Call) -> Outcome {
     let revision = revision.map_or(asked, |header| header.revision);
     let request = CompactionRequest { revision, physical: call.flags.bool("physical") };
     match client.call::<_, CompactionResponse>(method::COMPACT, request, until).await {
-        // Nothing has been written since somebody did it.
+        // Already compacted at the current revision.
         Err(failure) if is_now && failure.is(COMPACTED) => {}
         compacted => drop(compacted?),
     }

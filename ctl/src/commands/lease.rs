@@ -1,4 +1,4 @@
-//! `lease`.
+//! The `lease` commands: grant, revoke, timetolive, list, keep-alive.
 
 use crate::Call;
 use crate::client::{Failure, LEASE_NOT_FOUND, keep_alive, method};
@@ -12,12 +12,12 @@ use crate::print::{Fields, Format, Printer, json, lease as hex, stdout};
 use serde::Serialize;
 use tonic::Code;
 
-/// An id in hexadecimal digits, as all commands print it.
+/// Parses a lease ID in hex, as all commands print it.
 fn id(call: &Call) -> Outcome<i64> {
     parse_int(&call.word(0), 16).or_else(|(_, sentence)| refuse(BAD_WORDS, format!("bad lease ID arg ({sentence}), expecting ID in Hex")))
 }
 
-/// These commands have no time limit, and a code of their own when they fail.
+/// These commands have no timeout, and fail with `NO_CONNECTION`.
 fn no_connection(failure: Failure) -> Exit {
     Exit::Because(NO_CONNECTION, failure.to_string())
 }
@@ -94,7 +94,7 @@ impl Serialize for Base64 {
 pub async fn time_to_live(mut call: Call) -> Outcome {
     call.expect_words(1, "lease timetolive command needs lease ID as argument")?;
     let keys = call.flags.bool("keys");
-    // Connecting comes first here, so variables that contradict flags are found before a wrong id.
+    // Connect first, so that a conflict of flags and variables is reported before a bad ID.
     let (client, printer, _) = call.connect().await?;
     let request = LeaseTimeToLiveRequest { id: id(&call)?, keys };
     let answer: LeaseTimeToLiveResponse = client.call(method::LEASE_TIME_TO_LIVE, request, None).await.map_err(no_connection)?;
@@ -198,7 +198,7 @@ pub async fn keep(mut call: Call) -> Outcome {
             Ok(Some(answer)) if answer.ttl > 0 => return print_kept(printer, &answer),
             Ok(Some(_)) => return refuse(NO_CONNECTION, LEASE_NOT_FOUND),
             Err(failure) if !matches!(failure.code, Code::Unavailable | Code::Internal) => return Err(no_connection(failure)),
-            // The server will be back.
+            // Retry until the server is back.
             Ok(None) | Err(_) => tokio::time::sleep(std::time::Duration::from_millis(100)).await,
         }
     }

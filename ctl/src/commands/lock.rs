@@ -1,4 +1,5 @@
-//! `lock`: a key for each who wants the lock. Whose key is the oldest has it.
+//! The distributed lock recipe, `lock`: each contender creates a key under the lock's prefix, and
+//! the lowest create revision holds the lock.
 
 use super::stop::Stop;
 use super::watch::failure;
@@ -20,18 +21,18 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::Stdio;
 
-/// How long a lock lives after its owner, if the flag says nothing that makes sense.
+/// Session TTL if `--ttl` is not positive.
 const TTL_SECS: i64 = 60;
 
-/// A key of one's own below a name: the lease's id, so that it is nobody else's.
+/// This client's key under the lock's prefix. The lease ID makes it unique.
 pub struct Own {
     pub key: Word,
-    /// When it was created.
+    /// Its create revision.
     pub revision: i64,
 }
 
 impl Own {
-    /// Creates the key, or finds it. Returns it with the answer.
+    /// Creates the key unless it exists. Returns it with the txn response.
     pub async fn create(client: &Client, prefix: &[u8], session: &Session, value: Word) -> Result<(Self, TxnResponse), Failure> {
         let id = session.lease;
         let id = if id < 0 { format!("-{:x}", id.unsigned_abs()) } else { format!("{id:x}") };
@@ -76,7 +77,7 @@ impl Own {
         client.range(RangeRequest { key: self.key.clone(), ..RangeRequest::default() }, None).await
     }
 
-    /// Deletes the key. No other client creates it, so the request can be repeated.
+    /// Deletes the key. No other client creates it, so the request is idempotent.
     pub async fn delete(&self, client: &Client) -> Result<(), Failure> {
         let request = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         client.call::<_, DeleteRangeResponse>(method::DELETE_RANGE.idempotent(), request, None).await.map(drop)
@@ -93,7 +94,7 @@ pub fn is_created_at(key: &[u8], revision: i64) -> Compare {
     }
 }
 
-/// Asks for the oldest key with a prefix.
+/// The request for the key with the lowest create revision under a prefix.
 pub fn oldest(prefix: &[u8]) -> RangeRequest {
     RangeRequest {
         key: prefix.to_vec(),
@@ -140,7 +141,8 @@ pub async fn lock(mut call: Call) -> Outcome {
     }
 }
 
-/// Waits until the key that `created` tells of has the lock. Returns the revision of that moment.
+/// Waits until the key from the `created` response holds the lock. Returns the revision at that
+/// point.
 async fn turn(client: &Client, own: &Own, prefix: &[u8], created: &TxnResponse) -> Result<i64, Exit> {
     let owner = found(&created.responses, 1).and_then(|owner| owner.kvs.first());
     if owner.is_none_or(|owner| owner.create_revision == own.revision) {
@@ -154,19 +156,19 @@ async fn turn(client: &Client, own: &Own, prefix: &[u8], created: &TxnResponse) 
     Ok(kept.header.map_or(0, |header| header.revision))
 }
 
-/// Takes a step on the way to a lock. If that fails, or a signal ends it, the session's key is
-/// removed, so that nobody has to wait for the end of its lease.
+/// Runs one step of acquiring a lock. On an error or a signal, revokes the session, so that other
+/// contenders need not wait for its lease to expire.
 pub async fn step<T>(stop: &mut Stop, client: &Client, session: &Session, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let outcome = stop.unless(work).await;
     if outcome.is_err() {
-        // The user must hear of the first failure.
+        // Report the original error, not this one.
         let _ = stop.clean_up(session.revoke(client)).await;
     }
     outcome
 }
 
-/// Runs a command that finds the lock in its environment, and ends as it ends. Signals are left to
-/// the command, so that the lock is given back after it.
+/// Runs a command with the lock in its environment, and exits with its status. Signals are left to
+/// the command, so that the lock is released only after it exits.
 async fn run(client: &Client, own: &Own, revision: i64, words: &[Word], mut stop: Stop) -> Outcome {
     let words: Vec<OsString> = words.iter().cloned().map(OsString::from_vec).collect();
     let mut command = tokio::process::Command::new(&words[0]);

@@ -1,4 +1,4 @@
-//! `member`.
+//! The `member` commands: list, add, remove, update, promote.
 
 use super::is_serializable;
 use crate::Call;
@@ -47,7 +47,7 @@ pub async fn list(mut call: Call) -> Outcome {
     show(printer, &answer, &hex, simple, Some(fields))
 }
 
-/// Prints an answer about members. Only here `--hex` changes JSON.
+/// Prints a membership response. These are the only ones whose JSON `--hex` affects.
 fn show<M: Message + Serialize>(
     printer: Printer,
     answer: &M,
@@ -64,7 +64,7 @@ fn show<M: Message + Serialize>(
     printer.print(answer, || Ok(answer.encode_to_vec()), simple, fields)
 }
 
-/// Prints what has happened to a member.
+/// Prints the result of a membership change.
 fn changed<M: Message + Serialize>(
     printer: Printer,
     answer: &M,
@@ -75,10 +75,10 @@ fn changed<M: Message + Serialize>(
     show(printer, answer, &HexMembers::new(header, member, members), simple, None::<fn(&mut Fields)>)
 }
 
-/// Finds out whom a word means: the member with this ID in hexadecimal, as with etcd, or else the
-/// one with this name or peer URL. Returns why it can't be an ID if it is neither.
+/// Resolves an argument to a member ID: a hex ID as in etcdctl, or else a name or peer URL. If
+/// nothing matches, returns the result of parsing it as an ID.
 pub async fn meant(client: &Connected, word: &str, until: Until) -> Result<u64, String> {
-    // Any member may tell: some are removed while there is no quorum to ask.
+    // A serializable read, so that this also works without quorum.
     let members = client.members(false, until).await.map(|answer| answer.members).unwrap_or_default();
     let id = parse_uint(word, 16).map_err(|(_, sentence)| sentence);
     if let Ok(id) = id
@@ -129,7 +129,7 @@ pub async fn add(mut call: Call) -> Outcome {
     Ok(())
 }
 
-/// The variables with which a member starts that was added under this id.
+/// The environment variables with which the member added under `id` must start.
 pub fn settings(name: &str, urls: &str, id: u64, members: &[Member]) -> [String; 4] {
     let named = |one: &Member| {
         let name = if one.id == id { name } else { &one.name };
@@ -144,7 +144,7 @@ pub fn settings(name: &str, urls: &str, id: u64, members: &[Member]) -> [String;
     ]
 }
 
-/// Reads URLs of members. Some mistakes are found here, so that no server has to.
+/// Parses peer URLs, with the client-side validation of etcd's client.
 pub fn peer_urls(urls: &str) -> Outcome<Vec<String>> {
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
     for url in urls.iter().map(|url| url.trim()) {

@@ -1,4 +1,4 @@
-//! `make-mirror`: copies what there is, then what changes, to another cluster.
+//! `make-mirror`: one-way replication to another cluster, as an initial copy followed by a watch.
 
 use crate::Call;
 use crate::client::{COMPACTED, Client, Watcher, client, client_of, method, prefix_end};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How many keys are read at once.
+/// Keys per range request.
 const PAGE: i64 = 1000;
 /// How often the number of copied changes is printed.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ struct Mirror {
     source: Client,
     destination: Client,
     prefix: Word,
-    /// What stands in place of the prefix there.
+    /// Replaces the prefix at the destination.
     destination_prefix: Word,
     ops_max: usize,
     copied: Arc<AtomicU64>,
@@ -58,7 +58,7 @@ pub async fn mirror(mut call: Call) -> Outcome {
             stdout(format!("{}\n", copied.load(Ordering::Relaxed)).as_bytes());
         }
     });
-    // With a revision only what has changed since then is copied.
+    // With `--rev`, skip the initial copy.
     let revision = match call.flags.int("rev") - 1 {
         before if before > 0 => before,
         _ => mirror.copy_all().await?,
@@ -71,7 +71,7 @@ impl Mirror {
         [&self.destination_prefix, key.strip_prefix(&self.prefix[..]).unwrap_or(key)].concat()
     }
 
-    /// Copies all keys as they are at one revision, which it returns.
+    /// Copies all keys at one revision, which it returns.
     async fn copy_all(&self) -> Outcome<i64> {
         let any = if self.prefix.is_empty() { b"foo".to_vec() } else { self.prefix.clone() };
         let now = self.source.range(RangeRequest { key: any, ..RangeRequest::default() }, None).await?;
@@ -93,7 +93,7 @@ impl Mirror {
         }
     }
 
-    /// Copies changes, those of one revision together unless they are too many.
+    /// Replicates changes, one transaction per revision unless that exceeds `--max-txn-ops`.
     async fn follow(&self, start_revision: i64) -> Outcome {
         let (key, range_end) = if self.prefix.is_empty() { (vec![0], vec![0]) } else { (self.prefix.clone(), prefix_end(&self.prefix)) };
         let request = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };

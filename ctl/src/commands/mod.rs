@@ -1,4 +1,4 @@
-//! What the commands do. `tree.rs` says which words and flags lead here.
+//! The implementations of etcdctl's commands. `tree.rs` declares their names and flags.
 
 pub mod about;
 pub mod access;
@@ -27,22 +27,21 @@ use crate::settings::Settings;
 use tokio::time::Instant;
 
 impl Settings {
-    /// Until when a call of a command may take.
+    /// The deadline of a command's RPC, from `--command-timeout`.
     pub fn until(&self) -> Until {
         Some(Instant::now() + self.command_timeout)
     }
 }
 
 impl Call {
-    /// Connects. Returns what most commands need: the client, how to print, and until
-    /// when they may take.
+    /// Connects, and returns what most commands need: the client, the printer and the deadline.
     async fn connect(&mut self) -> Outcome<(Client, Printer, Until)> {
         let settings = self.settings().await?;
         let until = settings.until();
         Ok((client(&settings).await?, settings.printer, until))
     }
 
-    /// Refuses a command with a wrong number of words.
+    /// Fails unless there are exactly `count` positional arguments.
     fn expect_words(&self, count: usize, sentence: &str) -> Outcome {
         if self.words.len() == count { Ok(()) } else { refuse(BAD_WORDS, sentence) }
     }
@@ -52,8 +51,8 @@ impl Call {
     }
 }
 
-/// Whether reads may be answered by one member alone. As in etcdctl, the error for a wrong `word`
-/// quotes `named`, which is the value of the flag of `get`.
+/// Parses `--consistency`. As in etcdctl, the error for an invalid value quotes `named`, the value
+/// of `get`'s flag.
 fn is_serializable(word: &str, named: &str) -> Outcome<bool> {
     match word {
         "s" => Ok(true),
@@ -62,8 +61,8 @@ fn is_serializable(word: &str, named: &str) -> Outcome<bool> {
     }
 }
 
-/// Splits a line of an interactive command into words: with quotes as Go has them, or
-/// between apostrophes.
+/// Splits a line of interactive input into arguments, honouring Go string literals and single
+/// quotes.
 fn split(line: &[u8]) -> Outcome<Vec<Word>> {
     let (mut words, mut rest) = (Vec::new(), line);
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0c);
@@ -79,7 +78,7 @@ fn split(line: &[u8]) -> Outcome<Vec<Word>> {
                 continue;
             }
         };
-        // A quote that isn't closed counts for nothing.
+        // An unclosed quote is ignored.
         let Some(end) = end else {
             rest = after;
             continue;
@@ -96,7 +95,7 @@ fn split(line: &[u8]) -> Outcome<Vec<Word>> {
     Ok(words)
 }
 
-/// Finds the quote that closes a text.
+/// Finds the closing double quote of a string literal.
 fn closing(text: &[u8]) -> Option<usize> {
     let mut place = 0;
     while *text.get(place)? != b'"' {

@@ -1,4 +1,4 @@
-//! `role`.
+//! Role-based access control: the `role` commands.
 
 use crate::Call;
 use crate::client::{Client, method, prefix_end};
@@ -13,7 +13,7 @@ use crate::pb::{
 };
 use crate::print::{Fields, Printer, Text};
 
-/// The end of a range that goes on to the last key.
+/// The `range_end` that extends to the last key.
 const TO_THE_END: &[u8] = b"\0";
 
 pub async fn add(mut call: Call) -> Outcome {
@@ -40,7 +40,7 @@ pub async fn get(mut call: Call) -> Outcome {
     print(&client, printer, &call.word(0)).await
 }
 
-/// Gets a role, and prints what it allows.
+/// Fetches a role and prints its permissions.
 pub async fn print(client: &Client, printer: Printer, role: &str) -> Outcome {
     let answer: AuthRoleGetResponse = client.call(method::ROLE_GET, AuthRoleGetRequest { role: role.to_owned() }, None).await?;
     let simple = |text: &mut Text| {
@@ -58,7 +58,7 @@ pub async fn print(client: &Client, printer: Printer, role: &str) -> Outcome {
     let fields = |fields: &mut Fields| {
         fields.header(answer.header.as_ref());
         for permission in &answer.perm {
-            // There are two blanks here, and only here.
+            // etcdctl prints two spaces for this field only.
             fields.field("PermType", format!(" {}", permission.perm_type().as_str_name()));
             fields.quoted("Key", &permission.key);
             fields.quoted("RangeEnd", &permission.range_end);
@@ -135,8 +135,8 @@ pub async fn revoke(mut call: Call) -> Outcome {
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
-/// Reads a key with an optional end, or with flags in its place. An empty key stands
-/// for the first one.
+/// Parses a key with an optional range end, or with `--prefix` or `--from-key`. An empty key means
+/// the first key.
 fn range(call: &Call, words: &[Word]) -> Outcome<(Word, Word)> {
     let (prefix, from_key) = (call.flags.bool("prefix"), call.flags.bool("from-key"));
     let key = words[0].clone();

@@ -1,4 +1,4 @@
-//! `snapshot save`: the whole state of a member, in a file.
+//! `snapshot save`: downloads a member's snapshot and writes it to a file atomically.
 
 use crate::Call;
 use crate::client::{Failure, client_of, method, within};
@@ -16,7 +16,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use tokio::time::Instant;
 
-/// A file ends with a checksum of 32 bytes, and all before it are whole pages.
+/// A snapshot is a whole number of pages followed by a 32-byte checksum.
 const PAGE_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 
@@ -25,7 +25,7 @@ pub async fn save(mut call: Call) -> Outcome {
     let settings = call.settings().await?;
     let shown = call.word(0);
     let path = OsString::from_vec(call.words[0].clone());
-    // A snapshot may take long, so there is no limit that nobody has asked for.
+    // A snapshot may take long, so there is no timeout by default.
     let until = if call.flags.is_set("command-timeout") { settings.until() } else { None };
     let mut part = path.clone();
     part.push(".part");
@@ -49,8 +49,7 @@ fn failed(what: &str, error: &io::Error) -> Exit {
     Exit::Because(INTERRUPTED, format!("{what}: {}", error.split(" (os error").next().unwrap_or_default().to_lowercase()))
 }
 
-/// Writes the file beside its place, and moves it there when it is whole. Returns the version
-/// of what is in it.
+/// Downloads to `part` and renames it to `path` once complete. Returns the snapshot's version.
 async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Outcome<String> {
     let [endpoint] = &settings.endpoints[..] else {
         let endpoints = settings.endpoints.join(" ");
@@ -60,7 +59,7 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         Exit::Because(NO_CONNECTION, sentence) => Exit::Because(INTERRUPTED, sentence),
         other => other,
     })?;
-    // Only the owner may read what is in it.
+    // Readable by the owner only.
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part);
     let mut file = opened.map_err(|error| {
         let error = error.to_string();
@@ -99,7 +98,7 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
     ];
     log::info(None, "fetched snapshot", &fields);
     std::fs::rename(part, path).map_err(|error| failed(&format!("could not rename {shown}.part to {shown}"), &error))?;
-    // After a power cut the file must be there under its name.
+    // Sync the directory, so that the rename survives a power loss.
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| failed("could not fsync snapshot", &error))?;
     log::info(None, "saved", &[("path", shown.into())]);

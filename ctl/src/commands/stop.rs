@@ -1,30 +1,30 @@
-//! A request to stop, by Ctrl-C or from whoever ends the process, for commands that clean up.
+//! Graceful shutdown on SIGINT or SIGTERM, for commands that must clean up.
 
 use crate::exit::{Exit, FAILED, Outcome, refuse};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// What Go says of work that a signal has ended.
+/// Go's error for cancelled work.
 const CANCELED: &str = "context canceled";
-/// How long cleaning up may go on after a signal.
+/// How long cleanup may continue after a signal.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Tells whether SIGINT or SIGTERM has come.
+/// Detects SIGINT and SIGTERM.
 pub struct Stop {
-    /// `None` if the system doesn't tell of signals.
+    /// `None` if the handlers could not be installed.
     signals: Option<(Signal, Signal)>,
     has_come: bool,
 }
 
 impl Stop {
-    /// From now on these signals no longer end the process, and one that comes is kept. This isn't
-    /// `async`: a future would listen only once somebody waits for it, and a signal before that
-    /// would leave a lock behind.
+    /// Installs the handlers: the signals are recorded instead of killing the process. Not `async`,
+    /// because a future would install them only when first polled, and a signal before that would
+    /// leave a lock behind.
     pub fn listen() -> Self {
         Self { signals: signal(SignalKind::interrupt()).ok().zip(signal(SignalKind::terminate()).ok()), has_come: false }
     }
 
-    /// Waits for a signal, unless one has come before.
+    /// Waits for a signal. Returns immediately if one was already received.
     pub async fn came(&mut self) {
         let Some((interrupt, terminate)) = &mut self.signals else { return std::future::pending().await };
         if !self.has_come {
@@ -36,7 +36,7 @@ impl Stop {
         }
     }
 
-    /// Does work that a signal gives up at once.
+    /// Runs work that a signal cancels immediately.
     pub async fn unless<T, E: Into<Exit>>(&mut self, work: impl Future<Output = Result<T, E>>) -> Outcome<T> {
         tokio::select! {
             biased;
@@ -45,8 +45,9 @@ impl Stop {
         }
     }
 
-    /// Does work that must go on after a signal, but not for ever, for the cluster may be gone. A
-    /// second signal doesn't end it, because wrappers such as `timeout` send theirs twice.
+    /// Runs work that must continue after a signal, with a timeout since the cluster may be
+    /// unreachable. A second signal does not cancel it, because wrappers such as `timeout` send
+    /// theirs twice.
     pub async fn clean_up<T, E: Into<Exit>>(&mut self, work: impl Future<Output = Result<T, E>>) -> Outcome<T> {
         let patience = async {
             self.came().await;

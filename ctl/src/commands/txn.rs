@@ -1,4 +1,4 @@
-//! `txn`: comparisons and operations, read line by line from stdin.
+//! `txn`: parses a transaction's comparisons and operations from stdin, line by line.
 
 use super::keys::{TOO_FEW, delete_request, put_request, range_request};
 use super::split;
@@ -52,7 +52,7 @@ fn line() -> Outcome<Vec<u8>> {
     }
 }
 
-/// A wrong operation is refused before the next one is read.
+/// Reads operations. An invalid one fails before the next line is read.
 fn operations(grammar: &'static Command) -> Outcome<Vec<RequestOp>> {
     let mut operations = Vec::new();
     loop {
@@ -63,7 +63,7 @@ fn operations(grammar: &'static Command) -> Outcome<Vec<RequestOp>> {
     }
 }
 
-/// Reads `get`, `put` or `del` with their words and flags.
+/// Parses a `get`, `put` or `del` with its arguments and flags.
 fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
     let invalid = |what: &str| Exit::Because(INVALID_INPUT, format!("invalid txn {what}request: {}", text(line)));
     let words = split(line)?;
@@ -77,7 +77,7 @@ fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
         invalid("")
     })?;
     match path.command().name() {
-        // What is left on stdin belongs to the transaction.
+        // Do not read the value from stdin: the rest of it belongs to the transaction.
         "put" if words.len() == 1 && !flags.bool("ignore-value") => refuse(BAD_WORDS, TOO_FEW),
         "get" => range_request(&flags, &words).map(Request::RequestRange),
         "put" => put_request(&flags, &words).map(Request::RequestPut),
@@ -86,7 +86,7 @@ fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
     }
 }
 
-/// Reads a comparison such as `mod("key") > "0"`.
+/// Parses a comparison such as `mod("key") > "0"`.
 fn comparison(line: &[u8]) -> Outcome<Compare> {
     let shown = text(line);
     let malformed = |why: String| Exit::Because(INVALID_INPUT, format!("malformed comparison: {shown}{why}"));
@@ -119,10 +119,10 @@ fn comparison(line: &[u8]) -> Outcome<Compare> {
     Ok(Compare { result: result.into(), target: target.into(), key, target_union: Some(union), ..Compare::default() })
 }
 
-/// A key, an operator and a value, as far as they are there.
+/// Key, operator and value, as far as they could be parsed.
 type Parts = (Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>);
 
-/// Reads `"key") operator "value"`. Blanks between the three are needed.
+/// Parses `"key") operator "value"`. The three must be separated by whitespace.
 fn parts(rest: &[u8]) -> Parts {
     let Some((key, rest)) = scan_quoted(rest) else { return (None, None, None) };
     let is_blank = |byte: &u8| byte.is_ascii_whitespace();

@@ -1,4 +1,4 @@
-//! `watch`: prints events, and runs a command for each of them if there is one.
+//! `watch`: prints events, and optionally runs a command for each.
 
 use super::split;
 use crate::Call;
@@ -16,7 +16,7 @@ use std::process::{ExitStatus, Stdio};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Variables that stand in place of the words for key and end.
+/// Environment variables that replace the key and range end arguments.
 const KEY: &str = "ETCDCTL_WATCH_KEY";
 const RANGE_END: &str = "ETCDCTL_WATCH_RANGE_END";
 
@@ -42,8 +42,8 @@ pub async fn watch(mut call: Call) -> Outcome {
     refuse(INTERRUPTED, "watch is canceled by the server")
 }
 
-/// Divides words into keys and a command behind `--`. `typed` are the same words with flags and
-/// with that mark; `named` are the keys that the environment names.
+/// Splits the arguments into keys and the command after `--`. `raw_args` still include flags and
+/// the separator; `from_env` are the keys from the environment.
 fn parts(words: &[Word], typed: &[Word], named: &[Word]) -> Outcome<(Vec<Word>, Vec<Word>)> {
     let mark = typed.iter().position(|word| word == b"--");
     let command = mark.map(|place| typed[place + 1..].to_vec()).unwrap_or_default();
@@ -78,7 +78,7 @@ fn request(flags: &Flags, keys: &[Word]) -> Result<WatchCreateRequest, String> {
     })
 }
 
-/// Reads lines, each of which begins a watch or asks how far all are.
+/// Reads lines from stdin, each of which starts a watch or requests progress.
 async fn interactive(mut call: Call, named: &[Word]) -> Outcome {
     let settings = call.settings().await?;
     let client = client(&settings).await?;
@@ -87,7 +87,7 @@ async fn interactive(mut call: Call, named: &[Word]) -> Outcome {
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
-            // A watch ends the program only if its command has failed.
+            // A watch terminates the process only if its command fails.
             Some(ended) = watches.join_next() => {
                 ended.unwrap_or(Ok(()))?;
                 continue;
@@ -118,7 +118,7 @@ async fn interactive(mut call: Call, named: &[Word]) -> Outcome {
     }
 }
 
-/// Reads stdin in a thread of its own, because nothing else can wait for a line and for events.
+/// Reads stdin on a separate thread, so that lines and events can be awaited together.
 fn lines() -> mpsc::Receiver<Word> {
     let (lines, received) = mpsc::channel(1);
     std::thread::spawn(move || {
@@ -148,7 +148,7 @@ async fn follow(mut watching: Watching, command: Vec<Word>, printer: Printer) ->
     Ok(())
 }
 
-/// Runs a command for each event, which it finds in its environment.
+/// Runs the command once per event, passing the event in environment variables.
 async fn run(said: &Watched, command: &[Word]) -> Outcome {
     let words: Vec<OsString> = command.iter().cloned().map(OsString::from_vec).collect();
     for event in said.events() {
@@ -166,13 +166,13 @@ async fn run(said: &Watched, command: &[Word]) -> Outcome {
     Ok(())
 }
 
-/// Returns why a command has failed, with the code that it has ended with.
+/// Returns the exit code and Go's error message if a child process failed.
 pub fn failure(name: &OsStr, outcome: std::io::Result<ExitStatus>) -> Option<(u8, String)> {
     match outcome {
         Ok(status) if status.success() => None,
         Ok(status) => Some(match (status.code(), status.signal()) {
             (Some(code), _) => (u8::try_from(code).unwrap_or(FAILED), format!("exit status {code}")),
-            // Go has no code for a process that a signal has ended, and -1 becomes this.
+            // Go reports -1 for a process killed by a signal, which becomes 255.
             (None, signal) => (u8::MAX, format!("signal: {}", signal.map_or("unknown", signal_name))),
         }),
         Err(error) => {

@@ -159,12 +159,12 @@ struct DoneJson {
 
 /// Prints the result.
 pub fn done(done: Done, format: Format) {
-    let Done { written, left, left_keys } = done;
+    let (written, count) = (done.written, done.left);
     if format == Format::Json {
-        let mut text = json::text(&DoneJson { written, left_alone: left, left_keys });
+        let mut text = json::text(&DoneJson { written, left_alone: count, left_keys: done.left_keys });
         text.push(b'\n');
         return stdout(&text);
     }
-    let alone = if left == 0 { String::new() } else { format!(", {left} skipped") };
+    let alone = if count == 0 { String::new() } else { format!(", {count} skipped") };
     stdout(format!("{written} {} done{alone}.\n", if written == 1 { "key" } else { "keys" }).as_bytes());
 }

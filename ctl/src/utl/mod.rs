@@ -1,7 +1,7 @@
-//! `etcdutl`: looks after the files of members that are stopped. Words, flags, formats, codes and
-//! texts are those of etcdutl 3.7.
+//! `etcdutl`: offline maintenance of snapshots and data directories. Arguments, flags, formats,
+//! exit codes and messages match etcdutl 3.7.
 //!
-//! This crate knows nothing of files, so whoever has them implements [`Files`].
+//! This crate does not know the file formats, so the caller implements [`DataFiles`].
 
 mod show;
 
@@ -17,105 +17,105 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What is done with files. An error is the sentence that the user reads.
+/// The operations on snapshots and data directories. Errors are messages for the user.
 pub trait Files: 'static {
-    /// Makes the data dir of a member from a snapshot.
+    /// Restores a member's data dir from a snapshot.
     ///
     /// # Errors
-    /// The file or the flags can't be used.
+    /// The file or the flags are invalid.
     fn restore(order: &Restore) -> Result<(), String>;
 
-    /// Reads a whole snapshot.
+    /// Scans a whole snapshot.
     ///
     /// # Errors
-    /// It can't be read, or is damaged.
+    /// It is unreadable or corrupt.
     fn status(file: &Path) -> Result<Status, String>;
 
-    /// Hashes the history of keys in a database up to a revision; 0 is the newest.
+    /// Hashes a database's key history up to a revision; 0 is the latest.
     ///
     /// # Errors
-    /// It can't be read, or doesn't have that revision.
+    /// It is unreadable or lacks that revision.
     fn hash(file: &Path, revision: i64, patience: Patience) -> Result<Hash, String>;
 
-    /// Gives space back that a store doesn't use.
+    /// Defragments a store to release unused disk space.
     ///
     /// # Errors
-    /// There is no store, or somebody uses it.
+    /// There is no store, or it is in use.
     fn defragment(data_dir: &Path, patience: Patience) -> Result<(), String>;
 
-    /// Makes a store legible for another minor version of etcd. `forced` overrides what speaks
-    /// against it.
+    /// Migrates a store to the schema of another minor version of etcd. `forced` skips the
+    /// compatibility checks.
     ///
     /// # Errors
-    /// That version can't read what is in it.
+    /// That version cannot read the data.
     fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, patience: Patience) -> Result<(), String>;
 }
 
-/// How long to wait for whoever uses a file. `None` is for ever.
+/// How long to wait for a file lock; `None` waits forever.
 pub type Patience = Option<Duration>;
 
-/// What the flags of `snapshot restore` say. Lists are as they were typed.
+/// The flags of `snapshot restore`. Lists are unparsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
     /// The snapshot.
     pub file: PathBuf,
-    /// Where the data go.
+    /// The data directory to create.
     pub data_dir: PathBuf,
-    /// Where the log goes, if somewhere else.
+    /// A separate WAL directory, if any.
     pub wal_dir: Option<PathBuf>,
     /// The name of the member.
     pub name: String,
     /// All members, `NAME=URL,...`.
     pub cluster: String,
-    /// What tells this cluster from others.
+    /// The initial cluster token.
     pub token: String,
-    /// Where others reach this member.
+    /// This member's advertised peer URLs.
     pub peer_urls: String,
     /// Whether the file may lack its checksum.
     pub skip_hash_check: bool,
-    /// How far revisions jump; 0 is not at all.
+    /// Amount to add to the revision; 0 for none.
     pub bump: u64,
 }
 
-/// What is in a snapshot.
+/// The summary of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// Over all that is in it.
+    /// Hash of the whole content.
     pub hash: u32,
-    /// The newest.
+    /// The latest revision.
     pub revision: i64,
-    /// How many keys exist then.
+    /// Number of keys at that revision.
     pub total_key: u64,
     /// Bytes.
     pub total_size: u64,
-    /// Which release can read it. Empty before 3.6.
+    /// The storage version. Empty before 3.6.
     pub version: String,
 }
 
-/// A hash over the history of keys.
+/// A hash of the key history.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Hash {
     /// The hash.
     pub hash: u32,
-    /// Up to which revision the history is hashed.
+    /// The highest revision that is hashed.
     pub hash_revision: i64,
-    /// From which compaction on it is hashed.
+    /// The compaction revision from which it is hashed.
     pub compact_revision: i64,
 }
 
-/// The name under which it is called.
+/// The binary name.
 pub const NAME: &str = "etcdutl";
-/// Older data dirs can't be told apart.
+/// The versions of older data dirs cannot be detected.
 const OLDEST: (i64, i64) = (3, 5);
 
-/// Runs it. `arguments` are the words after its name.
+/// Entry point of etcdutl. `arguments` exclude the binary name.
 pub fn main<F: Files>(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
     start(Tree::<F>::PROGRAM, arguments, environment)
 }
 
-/// All commands. They know who reads files by their type.
+/// The command tree, generic over the file operations.
 struct Tree<F>(PhantomData<F>);
 
 const fn string(name: &'static str, default: &'static str, help: &'static str) -> Flag {
@@ -223,13 +223,13 @@ fn format(call: &Call) -> Outcome<Format> {
     Format::named(&call.flags.text("write-out")).map_or_else(|| refuse(BAD_VALUE, "unsupported output format"), Ok)
 }
 
-/// Refuses a command that lacks flags it can't do without.
+/// Fails if a required flag is missing.
 fn require(call: &Call, flags: &[&str]) -> Outcome {
     let missing: Vec<String> = flags.iter().filter(|name| !call.flags.is_set(name)).map(|name| format!("\"{name}\"")).collect();
     if missing.is_empty() { Ok(()) } else { Err(Exit::Misused(format!("required flag(s) {} not set", missing.join(", ")))) }
 }
 
-/// Says of a file that isn't there what etcdutl says.
+/// Fails with etcdutl's message if the file does not exist.
 fn must_exist(path: &Path) -> Outcome {
     match std::fs::metadata(path) {
         Ok(_) => Ok(()),

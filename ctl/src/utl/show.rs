@@ -1,4 +1,4 @@
-//! What etcdutl prints, in its formats.
+//! Output of `etcdutl snapshot status` and `hashkv`, in each format.
 
 use super::{Hash, Status};
 use crate::exit::Outcome;

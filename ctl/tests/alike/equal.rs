@@ -1,15 +1,15 @@
-//! Makes equal what differs by nature.
+//! Normalizes the nondeterministic parts of command output.
 
 use super::side::Side;
 use std::fmt;
 use std::process::Output;
 
-/// What of a log line says the same at any time and place.
+/// Log fields that do not depend on time or host.
 const OF_LOGS: [&str; 9] = ["level", "logger", "msg", "method", "error", "environment-variable", "path", "size", "etcd-version"];
-/// A number with so many digits is an id.
+/// A number with at least this many digits is an ID.
 const ID_DIGITS: usize = 14;
 
-/// What a program has said, and how it has ended.
+/// A command's normalized output and exit status.
 #[derive(PartialEq, Eq)]
 pub struct Equal {
     status: String,
@@ -37,18 +37,18 @@ fn text(line: &str, side: &Side, bytes: &[u8]) -> String {
     let text = text.replace(&directory, "DIR").replace(&side.endpoint, "ENDPOINT");
     let is_help = text.contains("Usage:") || text.starts_with("The following options");
     let text = if is_help { without_sentences(&text) } else { text };
-    // The real one lets `stty` hide passwords, which complains where there is no terminal.
+    // Upstream hides passwords with `stty`, which complains without a terminal.
     let mut lines: Vec<String> =
         text.lines().filter(|line| !line.starts_with("stty: ")).map(|line| plain(&logged(line), &side.ids)).collect();
-    // Members answer in any order.
+    // Members respond in any order.
     if line.contains("health") {
         lines.sort();
     }
     lines.join("\n")
 }
 
-/// Leaves the layout of help texts: how commands are used, names, types and defaults. Sentences
-/// and examples go.
+/// Keeps the structure of a help text (usage, names, types, defaults) and drops descriptions and
+/// examples.
 pub fn without_sentences(text: &str) -> String {
     let (before, usage) = text.split_once("Usage:").unwrap_or(("", text));
     let is_told = |line: &&str| line.starts_with("Error:") || line.starts_with("Unknown");
@@ -58,7 +58,7 @@ pub fn without_sentences(text: &str) -> String {
         is_example = line == "Examples:" || (is_example && !line.is_empty());
         let row = line.trim_start();
         if row.starts_with('-') {
-            // A flag, what it takes, and after some blanks its sentence, perhaps with a default.
+            // A flag and its type, then padding and the description, perhaps with a default.
             let default = row.rfind("(default ").map_or("", |at| &row[at..]);
             kept.push(format!("{} {default}", row.split("   ").next().unwrap_or_default()));
         } else if line.starts_with("  ") && !row.starts_with("etcd") && row.starts_with(|first: char| first.is_ascii_lowercase()) {
@@ -79,7 +79,7 @@ fn logged(line: &str) -> String {
     kept.collect::<Vec<_>>().join(" ")
 }
 
-/// Writes ids, times, and seconds that are left of a lease as words.
+/// Replaces IDs, durations and remaining TTLs with placeholders.
 fn plain(line: &str, ids: &[String]) -> String {
     let mut plain = String::new();
     let mut rest = line;
@@ -100,7 +100,7 @@ fn plain(line: &str, ids: &[String]) -> String {
                 continue;
             }
             _ if digits.len() >= ID_DIGITS && !ids.iter().any(|id| id == digits) => plain.push_str("ID"),
-            // The key of a lock ends in the id of a lease, without its leading zeros.
+            // A lock key ends in a lease ID without leading zeros.
             _ if digits.len() >= ID_DIGITS / 2 && plain.ends_with('/') => plain.push_str("ID"),
             _ if digits.len() == 3 && digits.starts_with("99") || digits == "1000" => plain.push_str("TTL"),
             _ => plain.push_str(digits),

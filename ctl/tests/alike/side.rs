@@ -1,4 +1,4 @@
-//! One of the two programs, and the server that it talks to.
+//! One side of the differential test: an etcdctl binary and its own server.
 
 use crate::ports;
 use std::os::unix::fs::PermissionsExt;
@@ -8,19 +8,19 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// After this time a server counts as one that doesn't start, and a line as one that doesn't end.
+/// Timeout for the server's start and for each command line.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A real tool, if it was built.
+/// Path of an upstream binary, if it was built.
 pub fn tool(name: &str) -> Option<PathBuf> {
     root().join("tools/bin").join(name).canonicalize().ok()
 }
 
-/// The server.
+/// Path of the rusd binary.
 pub fn rusd() -> Option<PathBuf> {
     let built = ["debug", "release"].map(|profile| root().join("target").join(profile).join("rusd"));
     std::env::var_os("RUSD_BIN").map(PathBuf::from).or_else(|| built.into_iter().find(|path| path.exists()))
@@ -28,13 +28,12 @@ pub fn rusd() -> Option<PathBuf> {
 
 pub struct Side {
     server: Child,
-    /// Where the server takes clients.
+    /// The server's client endpoint.
     pub endpoint: String,
-    /// Where nobody does.
+    /// An endpoint where nothing listens.
     pub dead: String,
     pub directory: TempDir,
-    /// The ids of the member and the cluster, in decimal and hexadecimal digits. They are the
-    /// same on both sides.
+    /// The member and cluster IDs, in decimal and hex. They are the same on both sides.
     pub ids: Vec<String>,
     lease: Mutex<String>,
 }
@@ -56,8 +55,8 @@ impl Side {
         let short = bin.join("ctl");
         std::fs::write(&short, "#!/bin/sh\nexec etcdctl --endpoints=\"$E\" \"$@\"\n").expect("it writes");
         std::fs::set_permissions(&short, std::fs::Permissions::from_mode(0o755)).expect("it is ours");
-        // Ids are made of the URL that members are told, so it is the same on both sides. Nobody
-        // else is there to use it.
+        // IDs derive from the advertised peer URL, so both sides use the same one. No peer ever
+        // dials it.
         let told = "http://127.0.0.1:9999";
         let mut command = Command::new(server);
         command.args([

@@ -1,7 +1,7 @@
-//! The real etcdutl beside ours. Each has a copy of the same files, which an etcd has left, and
-//! sees what its earlier lines have changed.
+//! Differential test against upstream etcdutl. Each binary has its own copy of the same files,
+//! written by etcd, and sees the effects of its earlier lines.
 //!
-//! Logs aren't compared: those of the real one name places in its code.
+//! Logs are not compared: upstream's contain source locations.
 
 use super::equal::without_sentences;
 use super::side::{rusd, tool};
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What an etcd leaves: `data`, its data dir, and `snap.db`, a snapshot of it.
+/// The script that populates `data`, etcd's data dir, and saves its snapshot `snap.db`.
 const FILES: &str = "
 for i in 1 2 3 4 5 6; do etcdctl put k$i v$i; etcdctl put k$i w$i; done
 etcdctl del k3
@@ -45,7 +45,7 @@ fn both_tools_say_the_same() {
     assert!(different == 0, "{different} of {count} lines differ:\n{report}");
 }
 
-/// Lets an etcd make the files.
+/// Runs an etcd to create the files.
 fn files(etcd: &Path, etcdctl: &Path) -> TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let url = || format!("http://127.0.0.1:{}", ports::free());
