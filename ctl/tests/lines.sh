@@ -1,5 +1,5 @@
-# Command lines that both programs run, each in a shell of its own. `ctl` is `etcdctl` with the
-# endpoint of the program's own server, $E; $DEAD is one where nobody listens, $D an empty
+# Command lines that both binaries run, each in a shell of its own. `ctl` is `etcdctl` with the
+# endpoint of the binary's own server, $E; $DEAD is one where nothing listens, $D an empty
 # directory. Lines see what those before them have changed.
 
 # ---- reading and writing keys
@@ -551,7 +551,7 @@ ctl --cert=/no/such --key=/no/such get a
 ctl --insecure-transport=false --command-timeout=3s get a
 ctl --insecure-skip-tls-verify --command-timeout=3s get a
 
-# ---- help, and what isn't there
+# ---- help, and unknown commands
 etcdctl
 etcdctl help
 etcdctl --help

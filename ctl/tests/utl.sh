@@ -1,7 +1,7 @@
-# Command lines of etcdutl that both programs run. They stand in a directory with the data dir
+# Command lines of etcdutl that both binaries run. They run in a directory with the data dir
 # `data` of an etcd, and the snapshot `snap.db`.
 
-# ---- help and words
+# ---- help and arguments
 etcdutl
 etcdutl --help
 etcdutl help
@@ -73,7 +73,7 @@ etcdutl snapshot restore snap.db --name x
 etcdutl snapshot restore snap.db --name x --initial-cluster x=http://localhost:2380; test -d x.etcd/member
 etcdutl snapshot restore snap.db --data-dir r2 --initial-cluster x=nonsense
 etcdutl snapshot restore snap.db --data-dir r2 --initial-advertise-peer-urls http://10.0.0.1:2380
-# The real one leaves behind what it has begun.
+# Upstream leaves its partial output behind.
 etcdutl snapshot restore data/member/snap/db --data-dir r3a
 etcdutl snapshot restore data/member/snap/db --data-dir r3 --skip-hash-check; test -d r3/member
 etcdutl snapshot restore snap.db --data-dir r4 --bump-revision 1000 --mark-compacted; test -d r4/member

@@ -152,7 +152,7 @@ impl Connected {
             }
             last = Some(failure);
         }
-        Err(last.expect("it was tried"))
+        Err(last.expect("at least one attempt was made"))
     }
 
     /// Whether a learner rejected the RPC and there are other endpoints.

@@ -122,7 +122,7 @@ impl Mirror {
             }
             self.apply(ops).await?;
         }
-        refuse(FAILED, "the watch on the source has ended")
+        refuse(FAILED, "the watch on the source was closed")
     }
 
     async fn apply(&self, ops: Vec<Request>) -> Outcome {

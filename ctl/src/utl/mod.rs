@@ -125,71 +125,70 @@ const fn string(name: &'static str, default: &'static str, help: &'static str) -
 impl<F: Files> Tree<F> {
     const PROGRAM: &'static Command = &Command {
         usage: NAME,
-        about: "Looks after the files of members that are stopped, of rusd's and etcd's.",
+        about: "Offline maintenance of rusd and etcd snapshots and data directories.",
         shared: &[
-            Flag::new("timeout", FlagKind::Duration, "10s", "How long to wait for whoever uses a file, 0 for ever"),
-            Flag::new("write-out", FlagKind::Text, "simple", "Format of the output (fields, json, protobuf, simple, table)").short('w'),
+            Flag::new("timeout", FlagKind::Duration, "10s", "Time to wait for a file lock, 0 to wait forever"),
+            Flag::new("write-out", FlagKind::Text, "simple", "Output format (fields, json, protobuf, simple, table)").short('w'),
         ],
         below: &[
             Command {
                 usage: "defrag",
-                about: "Give space back that a store doesn't use",
-                flags: &[string("data-dir", "", "Required. The data dir of a member that is stopped")],
+                about: "Defragment a data dir to release unused disk space",
+                flags: &[string("data-dir", "", "Data dir of a stopped member (required)")],
                 run: Some(|call| Box::pin(defragment::<F>(call))),
                 ..BLANK
             },
             Command {
                 usage: "snapshot <subcommand>",
-                about: "Restore a snapshot, or look into it",
+                about: "Restore or inspect a snapshot",
                 below: &[Self::RESTORE, Self::STATUS],
                 ..BLANK
             },
             Command {
                 usage: "hashkv <filename>",
-                about: "Print a hash over the history of keys in a file",
-                flags: &[Flag::new("rev", FlagKind::Int, "0", "Leave out what came after this revision (default: nothing)")],
+                about: "Print the KV history hash of a file",
+                flags: &[Flag::new("rev", FlagKind::Int, "0", "Highest revision to hash (default: the latest)")],
                 run: Some(|call| Box::pin(hash::<F>(call))),
                 ..BLANK
             },
             Command { usage: "version", about: "Print the version", run: Some(|call| Box::pin(about::version(call))), ..BLANK },
             Command {
                 usage: "completion [bash|zsh|fish|powershell]",
-                about: "Print a script with which a shell completes commands and flags",
+                about: "Generate a shell completion script",
                 run: Some(|call| Box::pin(about::completion(call))),
                 ..BLANK
             },
             Command {
                 usage: "migrate",
-                about: "Make the data dir of an etcd legible for another version",
+                about: "Migrate an etcd data dir to the schema of another version",
                 flags: &[
-                    string("data-dir", "", "The data dir of an etcd that is stopped"),
-                    string("target-version", "", "The version that shall read it, as 3.6. None before 3.5"),
-                    Flag::bool("force", "Change the version even if that etcd may not understand the data"),
+                    string("data-dir", "", "Data dir of a stopped etcd"),
+                    string("target-version", "", "Target etcd version, such as 3.6 (at least 3.5)"),
+                    Flag::bool("force", "Change the storage version even if the target may not support the data"),
                 ],
                 run: Some(|call| Box::pin(migrate::<F>(call))),
                 ..BLANK
             },
-            Command { usage: "help [command]", about: "Explain a command", run: Some(|call| Box::pin(about::help(call))), ..BLANK },
+            Command { usage: "help [command]", about: "Show help for a command", run: Some(|call| Box::pin(about::help(call))), ..BLANK },
         ],
         ..BLANK
     };
 
     const RESTORE: Command = Command {
         usage: "restore <filename> --data-dir {output dir} [options]",
-        about: "Make the data dir of a member of a new cluster from a snapshot",
-        details: "Makes the data dir of a member of a new cluster from a snapshot, of rusd's or etcd's members.\n\
-                  A rusd starts from it. To go on with an etcd, use that etcd's own etcdutl.\n",
+        about: "Restore a snapshot to the data dir of a member of a new cluster",
+        details: "Restores a rusd or etcd snapshot to the data dir of a member of a new cluster.\nThe result is for rusd. To run etcd, use that etcd's own etcdutl.\n",
         flags: &[
-            string("data-dir", "", "Where the data go (default: NAME.etcd)"),
-            string("wal-dir", "", "Without effect: the log lies beside the state"),
-            string("initial-cluster", "default=http://localhost:2380", "All members of the new cluster"),
-            string("initial-cluster-token", "etcd-cluster", "What tells this cluster from others with the same URLs"),
-            string("initial-advertise-peer-urls", "http://localhost:2380", "Where other members reach this one"),
+            string("data-dir", "", "Output data dir (default: NAME.etcd)"),
+            string("wal-dir", "", "Ignored: the log is stored in the data dir"),
+            string("initial-cluster", "default=http://localhost:2380", "Initial members of the new cluster, as NAME=URL,..."),
+            string("initial-cluster-token", "etcd-cluster", "Token that distinguishes this cluster from others with the same URLs"),
+            string("initial-advertise-peer-urls", "http://localhost:2380", "Peer URLs of this member"),
             string("name", "default", "Name of this member"),
-            Flag::bool("skip-hash-check", "Accept a database without its checksum, as one copied from a data dir"),
-            Flag::new("initial-memory-map-size", FlagKind::Uint, "10737418240", "Without effect: nothing is mapped into memory"),
-            Flag::new("bump-revision", FlagKind::Uint, "0", "How far revisions jump, so that no client sees one twice"),
-            Flag::bool("mark-compacted", "Compact everything below the new revision; goes with --bump-revision"),
+            Flag::bool("skip-hash-check", "Skip the integrity check, as needed for a database copied from a data dir"),
+            Flag::new("initial-memory-map-size", FlagKind::Uint, "10737418240", "Ignored: nothing is memory-mapped"),
+            Flag::new("bump-revision", FlagKind::Uint, "0", "Amount to add to the revision, so that clients never see one reused"),
+            Flag::bool("mark-compacted", "Mark all revisions below the new one as compacted (required with --bump-revision)"),
         ],
         run: Some(|call| Box::pin(restore::<F>(call))),
         ..BLANK
@@ -197,7 +196,7 @@ impl<F: Files> Tree<F> {
 
     const STATUS: Command = Command {
         usage: "status <filename>",
-        about: "Print hash, revision, number of keys, size and version of a snapshot",
+        about: "Print the hash, revision, key count, size and version of a snapshot",
         run: Some(|call| Box::pin(status::<F>(call))),
         ..BLANK
     };

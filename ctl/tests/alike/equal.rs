@@ -81,11 +81,11 @@ fn logged(line: &str) -> String {
 
 /// Replaces IDs, durations and remaining TTLs with placeholders.
 fn plain(line: &str, ids: &[String]) -> String {
-    let mut plain = String::new();
+    let mut masked = String::new();
     let mut rest = line;
     while let Some(start) = rest.find(|char: char| char.is_ascii_hexdigit()) {
         let is_inside = rest[..start].chars().next_back().is_some_and(|before| before.is_ascii_alphanumeric());
-        plain.push_str(&rest[..start]);
+        masked.push_str(&rest[..start]);
         rest = &rest[start..];
         let end = rest.find(|char: char| !char.is_ascii_hexdigit()).unwrap_or(rest.len());
         let digits = &rest[..end];
@@ -93,19 +93,19 @@ fn plain(line: &str, ids: &[String]) -> String {
         let unit = ["ms", "µs", "s"].into_iter().find(|unit| rest[number..].starts_with(unit));
         let has_fraction = rest[..number].contains('.');
         match unit {
-            _ if is_inside => plain.push_str(digits),
+            _ if is_inside => masked.push_str(digits),
             Some(unit) if number > 0 && (unit != "s" || has_fraction) => {
-                plain.push_str("TIME");
+                masked.push_str("TIME");
                 rest = &rest[number + unit.len()..];
                 continue;
             }
-            _ if digits.len() >= ID_DIGITS && !ids.iter().any(|id| id == digits) => plain.push_str("ID"),
+            _ if digits.len() >= ID_DIGITS && !ids.iter().any(|id| id == digits) => masked.push_str("ID"),
             // A lock key ends in a lease ID without leading zeros.
-            _ if digits.len() >= ID_DIGITS / 2 && plain.ends_with('/') => plain.push_str("ID"),
-            _ if digits.len() == 3 && digits.starts_with("99") || digits == "1000" => plain.push_str("TTL"),
-            _ => plain.push_str(digits),
+            _ if digits.len() >= ID_DIGITS / 2 && masked.ends_with('/') => masked.push_str("ID"),
+            _ if digits.len() == 3 && digits.starts_with("99") || digits == "1000" => masked.push_str("TTL"),
+            _ => masked.push_str(digits),
         }
         rest = &rest[end..];
     }
-    plain + rest
+    masked + rest
 }

@@ -80,7 +80,7 @@ impl Side {
         }
         for format in ["", " --hex"] {
             let fields = side.run(&format!("ctl member list -w fields{format}")).stdout;
-            let fields = String::from_utf8(fields).expect("it is text");
+            let fields = String::from_utf8(fields).expect("valid UTF-8");
             let ids = fields.lines().filter(|line| line.contains("ID\" : ")).filter_map(|line| line.split(' ').next_back());
             side.ids.extend(ids.map(str::to_owned));
         }
@@ -96,11 +96,11 @@ impl Side {
         let mut command = Command::new("timeout");
         command.arg(PATIENCE.as_secs().to_string()).args(["bash", "-c", line]).stdin(Stdio::null());
         command.env("PATH", path).env("E", &self.endpoint).env("DEAD", &self.dead).env("D", &here).env("TZ", "UTC");
-        command.env("LEASE", &*self.lease.lock().expect("nobody panics")).env("MEMBER", self.ids.last().map_or("", String::as_str));
+        command.env("LEASE", &*self.lease.lock().expect("not poisoned")).env("MEMBER", self.ids.last().map_or("", String::as_str));
         let output = command.output().expect("there is a shell");
         let text = String::from_utf8_lossy(&output.stdout);
         if let Some((lease, _)) = text.strip_prefix("lease ").and_then(|rest| rest.split_once(" granted with TTL(1000s)\n")) {
-            lease.clone_into(&mut self.lease.lock().expect("nobody panics"));
+            lease.clone_into(&mut self.lease.lock().expect("not poisoned"));
         }
         output
     }
