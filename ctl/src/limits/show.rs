@@ -5,11 +5,11 @@ use crate::Call;
 use crate::client::{client_of, method};
 use crate::commands::endpoint;
 use crate::exit::{Exit, FAILED, Outcome, refuse};
-use crate::go::{bytes, escaped, quote};
+use crate::go::{escaped, quote};
 use crate::log;
 use crate::own::MISUSED;
 use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
-use crate::print::{Format, Text, json, table, tell};
+use crate::print::{Format, Text, iec_bytes, json, table, tell};
 use crate::settings::Settings;
 use futures::future::join_all;
 use serde::Serialize;
@@ -95,7 +95,7 @@ fn figures(row: &Row) -> [String; 3] {
     // An empty prefix means all keys.
     let name = if row.name.is_empty() { "\"\"".to_owned() } else { escaped(&row.name) };
     match row.kind {
-        "size" => [name, bytes(row.used), bytes(row.limit)],
+        "size" => [name, iec_bytes(row.used), iec_bytes(row.limit)],
         "writes" => [name, row.used.to_string(), format!("{}/s", row.limit)],
         _ => [name, row.used.to_string(), format!("{} in flight", row.limit)],
     }

@@ -11,10 +11,12 @@
 mod fields;
 pub mod json;
 mod keys;
+mod size;
 mod table;
 
 pub use fields::{Fields, lease};
 pub use keys::{Keys, Watched, event_type};
+pub use size::iec_bytes;
 pub use table::table;
 
 use crate::exit::{BAD_VALUE, Outcome, refuse};

@@ -3,7 +3,7 @@
 
 use super::member::Member;
 use super::scene::{Finding, Scene, Step, names};
-use crate::go::bytes;
+use crate::print::iec_bytes;
 
 /// Quota usage at which a finding is reported.
 const QUOTA_PERCENT: u64 = 80;
@@ -58,10 +58,10 @@ fn want(member: Option<&Member>) -> String {
     let disk = member.and_then(|member| Some((member.disk_free_bytes?, member.disk_low_bytes?)));
     match (quota, disk) {
         (_, Some((free, low))) if free < low => {
-            format!("Its disk has {} free. Free disk space, then disarm the alarm.", bytes(free))
+            format!("Its disk has {} free. Free disk space, then disarm the alarm.", iec_bytes(free))
         }
         (Some((size, quota)), _) => {
-            format!("Its database uses {} of a {} quota. Compact, defragment and disarm the alarm; current keys are kept.", bytes(size), bytes(quota))
+            format!("Its database uses {} of a {} quota. Compact, defragment and disarm the alarm; current keys are kept.", iec_bytes(size), iec_bytes(quota))
         }
         _ => "Compact, defragment and disarm the alarm; current keys are kept.".to_owned(),
     }
@@ -88,14 +88,14 @@ pub fn space(scene: &Scene<'_>) -> Vec<Finding> {
             let text = format!(
                 "Quota nearly exhausted: {} uses {percent}% of {}. Writes are rejected once it is full. Compact and defragment, or raise --quota-backend-bytes on all members.",
                 member.name,
-                bytes(quota)
+                iec_bytes(quota)
             );
             found.push(finding("quota", member, text, free_space(scene, false)));
         }
         if let (Some(free), Some(low)) = (member.disk_free_bytes, member.disk_low_bytes)
             && free < low.saturating_mul(2)
         {
-            let text = format!("Low disk space on {}: {} free. Writes are rejected below {}.", member.name, bytes(free), bytes(low));
+            let text = format!("Low disk space on {}: {} free. Writes are rejected below {}.", member.name, iec_bytes(free), iec_bytes(low));
             found.push(finding("disk", member, text, vec![Step { on: Some(member.name.clone()), command: "df -h".into() }]));
         }
     }
@@ -155,7 +155,7 @@ pub fn loose(scene: &Scene<'_>) -> Vec<Finding> {
     let sizes = scene.answering().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
     let loose = sizes.filter(|(_, size, used)| *size > LOOSE_BYTES && size / 2 > *used);
     let text = |name: &str, size, used| {
-        format!("Fragmented database on {name}: {} allocated, {} in use. Defragment it to release the rest.", bytes(size), bytes(used))
+        format!("Fragmented database on {name}: {} allocated, {} in use. Defragment it to release the rest.", iec_bytes(size), iec_bytes(used))
     };
     loose
         .map(|(member, size, used)| {

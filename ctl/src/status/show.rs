@@ -5,8 +5,7 @@ use super::ailments::days;
 use super::cluster::Cluster;
 use super::member::{Member, Role};
 use super::scene::Finding;
-use crate::go::bytes;
-use crate::print::Text;
+use crate::print::{Text, iec_bytes};
 use rustix::termios::tcgetwinsize;
 use std::io::IsTerminal;
 
@@ -87,8 +86,8 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
         role.to_owned(),
         or_nothing(member.own_version().map(plain)),
         or_nothing(member.behind_entries.map(|behind| behind.to_string())),
-        or_nothing(member.db_size_bytes.map(|size| bytes(size) + &share)),
-        or_nothing(member.disk_free_bytes.map(bytes)),
+        or_nothing(member.db_size_bytes.map(|size| iec_bytes(size) + &share)),
+        or_nothing(member.disk_free_bytes.map(iec_bytes)),
         or_nothing(certificate),
         if alarms.is_empty() { NOTHING.to_owned() } else { alarms.join(",") },
     ]

@@ -150,10 +150,10 @@ fn a_line_has_eighty_columns() {
     let well = String::from_utf8(show::show(&three(), &[], NOW, 80).into_bytes()).expect("valid UTF-8");
     assert_eq!(
         well,
-        "NAME  ROLE      VERSION  BEHIND  SIZE      FREE  CERT  ALARMS\n\
-         a     leader    3.7.4    0       20 kB 0%  -     -     -\n\
-         b     follower  3.7.4    0       20 kB 0%  -     -     -\n\
-         c     follower  3.7.4    0       20 kB 0%  -     -     -\n\
+        "NAME  ROLE      VERSION  BEHIND  SIZE       FREE  CERT  ALARMS\n\
+         a     leader    3.7.4    0       20 KiB 0%  -     -     -\n\
+         b     follower  3.7.4    0       20 KiB 0%  -     -     -\n\
+         c     follower  3.7.4    0       20 KiB 0%  -     -     -\n\
          \nAll is well.\n"
     );
 }

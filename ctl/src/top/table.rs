@@ -1,7 +1,8 @@
 //! Renders rows as text tables. Numbers are right-aligned; names, which may be long, come last.
 
 use super::rates::{ClientRow, MemberRow, PrefixRow, Rates, SlowRow};
-use crate::go::{bytes, escaped};
+use crate::go::escaped;
+use crate::print::iec_bytes;
 
 /// Rows per table when there is no terminal height to fit.
 const ROWS: usize = 20;
@@ -75,7 +76,7 @@ pub fn members(rows: &[MemberRow]) -> Table {
             millis(row.answer_millis),
             row.sync_millis.map_or_else(|| NOTHING.into(), millis),
             figure(row.calls_per_second),
-            bytes(row.size_bytes),
+            iec_bytes(row.size_bytes),
             row.role.to_owned(),
             name,
         ]
@@ -87,8 +88,8 @@ pub fn prefixes(rows: &[PrefixRow]) -> Table {
     let cells = |row: &PrefixRow| {
         vec![
             row.keys.to_string(),
-            bytes(row.bytes),
-            bytes(row.history),
+            iec_bytes(row.bytes),
+            iec_bytes(row.history),
             size(row.history_growth_per_second),
             figure(row.changes_per_second),
             row.watchers.to_string(),
@@ -105,7 +106,7 @@ pub fn clients(rows: &[ClientRow]) -> Table {
             figure(row.writes_per_second),
             size(row.written_bytes_per_second),
             size(row.sent_bytes_per_second),
-            bytes(row.written_bytes),
+            iec_bytes(row.written_bytes),
             row.watchers.to_string(),
             row.late_events.to_string(),
             row.refused.to_string(),
@@ -143,7 +144,7 @@ fn figure(value: Option<f64>) -> String {
 /// Formats a signed byte rate: compaction shrinks the history.
 fn size(value: Option<f64>) -> String {
     let Some(value) = value else { return NOTHING.into() };
-    format!("{}{}", if value <= -1.0 { "-" } else { "" }, bytes(value.abs() as u64))
+    format!("{}{}", if value <= -1.0 { "-" } else { "" }, iec_bytes(value.abs() as u64))
 }
 
 #[test]
@@ -158,12 +159,12 @@ fn figures_stand_below_each_other_and_names_last() {
         ..PrefixRow::default()
     };
     let table = prefixes(&[row("/a/", 7, Some(-2048.0)), PrefixRow { is_key: true, ..row("/b", 123_456, None) }]);
-    assert_eq!(table.head, "  KEYS    SIZE  WITH HISTORY  GROWTH/S  WRITES/S  WATCHERS  PREFIX");
+    assert_eq!(table.head, "  KEYS     SIZE  WITH HISTORY  GROWTH/S  WRITES/S  WATCHERS  PREFIX");
     assert_eq!(
         table.lines,
         [
-            "     7  1.5 kB        3.0 kB   -2.0 kB       0.2         0  /a/*",
-            "123456  1.5 kB        3.0 kB         -       0.2         0  /b"
+            "     7  1.5 KiB       2.9 KiB  -2.0 KiB       0.2         0  /a/*",
+            "123456  1.5 KiB       2.9 KiB         -       0.2         0  /b"
         ]
     );
 }

@@ -3,7 +3,8 @@
 use super::rates::{ByClients, ByPrefixes, Rates};
 use super::screen::{Key, Line, Style};
 use super::table::{self, Table};
-use crate::go::{bytes, quote};
+use crate::go::quote;
+use crate::print::iec_bytes;
 
 /// The footer line.
 const HELP: &str = "q quit   up/down select   enter open   backspace back   s sort prefixes   c sort clients";
@@ -114,7 +115,7 @@ impl View {
             prefix => format!("prefix {}", quote(prefix)),
         };
         let whole =
-            rates.keys.as_ref().map(|keys| format!(": {} in {}, {} with history", keys.keys, bytes(keys.bytes), bytes(keys.history)));
+            rates.keys.as_ref().map(|keys| format!(": {} in {}, {} with history", keys.keys, iec_bytes(keys.bytes), iec_bytes(keys.history)));
         format!("{keys}{}, sorted by {}", whole.unwrap_or_default(), self.order.0.name())
     }
 }

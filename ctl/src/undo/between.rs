@@ -10,11 +10,11 @@ use super::progress::Progress;
 use super::target::{self, Times, times};
 use super::words::Keys;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::{bytes, quote};
+use crate::go::quote;
 use crate::line::Flags;
 use crate::own::MISUSED;
 use crate::pb::KeyValue;
-use crate::print::{Format, Text, json};
+use crate::print::{Format, Text, iec_bytes, json};
 use serde::Serialize;
 
 /// A key at one of the two revisions.
@@ -192,7 +192,7 @@ impl Teller<'_> {
 fn sizes(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     let size = |kv: &KeyValue| {
         let kind = if is_text(&kv.value) { "" } else { " (binary)" };
-        format!("{}{kind}", bytes(kv.value.len() as u64))
+        format!("{}{kind}", iec_bytes(kv.value.len() as u64))
     };
     match (was, is) {
         (Some(was), Some(is)) => format!("{} -> {}", size(was), size(is)),

@@ -9,12 +9,12 @@ use super::target::{Times, age, times};
 use super::words::Keys;
 use crate::client::COMPACTED;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::{bytes, duration};
+use crate::go::duration;
 use crate::line::Flags;
 use crate::own::MISUSED;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue, WatchCreateRequest};
-use crate::print::{Format, Text, json, lease};
+use crate::print::{Format, Text, iec_bytes, json, lease};
 use chrono::{SecondsFormat, Utc};
 use serde::Serialize;
 use std::collections::VecDeque;
@@ -190,7 +190,7 @@ fn described(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     let same = if was.is_some_and(|was| was.value == is.value) { ", value unchanged" } else { "" };
     let kind = if is_text(&is.value) { "" } else { ", binary" };
     let lease = if is.lease == 0 { String::new() } else { format!(", with lease {}", lease(is.lease)) };
-    format!("version {}, {}{kind}{same}{lease}", is.version, bytes(is.value.len() as u64))
+    format!("version {}, {}{kind}{same}{lease}", is.version, iec_bytes(is.value.len() as u64))
 }
 
 /// Streams changes to stdout. With a limit, the most recent ones are buffered until the end of the

@@ -4,9 +4,9 @@ use super::plan::{Plan, Since, Tally};
 use super::words::Keys;
 use super::write::Done;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::{bytes, quote};
+use crate::go::quote;
 use crate::line::Word;
-use crate::print::{Format, Text, json, stdout};
+use crate::print::{Format, Text, iec_bytes, json, stdout};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
@@ -86,11 +86,11 @@ fn lines(plan: &Plan, keys: &Keys, source: &str, text: &mut Text) {
             (plan.created, "created since", gone, None),
         ];
         for (count, since, done, size) in rows.into_iter().filter(|(count, ..)| *count > 0) {
-            let size = size.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
+            let size = size.map(|size| format!(", {}", iec_bytes(size))).unwrap_or_default();
             text.line(format!("{count:>9} {since}: {done}{size}"));
         }
         for (since, key, size) in &plan.first {
-            let size = if *size > 0 { format!(", {}", bytes(*size)) } else { String::new() };
+            let size = if *size > 0 { format!(", {}", iec_bytes(*size)) } else { String::new() };
             text.line(format!("  {} {}{size}", word(*since), quote(key)));
         }
         let more = plan.differing() - plan.first.len() as u64;
