@@ -11,8 +11,8 @@
 //! | `txn` | `commands/txn.rs` |
 //! | `watch` | `commands/watch.rs` |
 //! | `lease` | `commands/lease.rs` |
-//! | `endpoint` | `commands/endpoint.rs` |
-//! | `defrag`, `move-leader`, `alarm`, `downgrade` | `commands/cluster.rs` |
+//! | `endpoint`, `defrag` | `commands/endpoint.rs` |
+//! | `move-leader`, `alarm`, `downgrade` | `commands/cluster.rs` |
 //! | `member` | `commands/member.rs` |
 //! | `snapshot` | `commands/snapshot.rs` |
 //! | `auth`, `user`, `role` | `commands/auth.rs`, `commands/role.rs` |
