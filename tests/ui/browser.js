@@ -73,7 +73,7 @@ export async function open(test, browser, url, options) {
 
 /** @param {import("playwright-core").Page} page @param {string} name @param {string} password */
 export async function signIn(page, name, password) {
-	await page.getByLabel("Name", { exact: true }).fill(name);
+	await page.getByLabel("Username", { exact: true }).fill(name);
 	await page.getByLabel("Password").fill(password);
 	await page.keyboard.press("Enter");
 }

@@ -26,44 +26,44 @@ async function heading(page, name) {
 test("one look tells who is there, who leads, and who is missing", async (t) => {
 	const page = await open(t, browser, `${alfa.url}/ui`);
 	const table = page.getByRole("table", { name: "Members", exact: true });
-	await heading(page, "All is well");
+	await heading(page, "Cluster healthy");
 	assert.equal(await table.getByText("up to date").count(), 3);
-	assert.equal(await table.getByText("leads").count(), 1);
-	assert.match(await page.getByRole("status").innerText(), /^All is well\n+3 members answer, (alfa|bravo|charlie) leads\.$/);
+	assert.equal(await table.getByText("leader").count(), 1);
+	assert.match(await page.getByRole("status").innerText(), /^Cluster healthy\n+3 members reachable\. Leader: (alfa|bravo|charlie)\.$/);
 
 	await charlie.stop();
-	await heading(page, "charlie doesn't answer");
+	await heading(page, "charlie is unreachable");
 	await table
 		.getByRole("row", { name: /^charlie/ })
-		.getByText("doesn't answer")
+		.getByText("unreachable")
 		.waitFor();
-	assert.match(await page.getByRole("status").innerText(), /If one more fails, nothing can be written\./);
+	assert.match(await page.getByRole("status").innerText(), /One more failure loses quorum and blocks writes\./);
 
 	await bravo.stop();
-	await heading(page, "Nobody leads");
+	await heading(page, "No leader");
 
 	await Promise.all([bravo.start(), charlie.start()]);
-	await heading(page, "All is well");
+	await heading(page, "Cluster healthy");
 });
 
 test("the page says that its member is away, and goes on when it is back", async (t) => {
 	const page = await open(t, browser, `${alfa.url}/ui`);
-	await page.getByRole("heading", { name: "All is well" }).waitFor();
+	await page.getByRole("heading", { name: "Cluster healthy" }).waitFor();
 	await alfa.stop();
-	await page.getByRole("alert").filter({ hasText: "This member hasn't answered since" }).waitFor();
-	assert.equal(await page.getByRole("heading", { name: "All is well" }).isVisible(), true, "what was known stays to be read");
+	await page.getByRole("alert").filter({ hasText: "Member unreachable since" }).waitFor();
+	assert.equal(await page.getByRole("heading", { name: "Cluster healthy" }).isVisible(), true, "what was known stays to be read");
 	await alfa.start();
-	await page.getByRole("alert").filter({ hasText: "hasn't answered" }).waitFor({ state: "detached" });
+	await page.getByRole("alert").filter({ hasText: "unreachable" }).waitFor({ state: "detached" });
 });
 
 test("alarms say what to do", async (t) => {
 	const { members: all } = await alfa.call("cluster/member/list");
 	await alfa.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: all[0].ID });
 	const page = await open(t, browser, `${alfa.url}/ui`);
-	await heading(page, /^There is no space: NOSPACE of member /);
+	await heading(page, /^Out of space: NOSPACE of member /);
 	assert.match(await page.getByRole("status").innerText(), /rusd ctl compact now && rusd ctl defrag && rusd ctl alarm disarm/);
 	await alfa.call("maintenance/alarm", { action: "DEACTIVATE", alarm: "NOSPACE", memberID: all[0].ID });
-	await heading(page, "All is well");
+	await heading(page, "Cluster healthy");
 });
 
 test("the last hour can be read at any moment, and as a table", async (t) => {
@@ -76,15 +76,15 @@ test("the last hour can be read at any moment, and as a table", async (t) => {
 	}));
 	await page.route("**/v3/rusd/recent", (route) => route.fulfill({ json: { step_millis: "10000", samples } }));
 	await page.reload();
-	const calls = page.getByRole("figure").filter({ hasText: "Calls" });
+	const calls = page.getByRole("figure").filter({ hasText: "Requests" });
 	await calls.getByText("359/s").waitFor();
 	await page.getByRole("slider").fill("100");
 	await calls.getByText("100/s").waitFor();
 	assert.match((await page.getByRole("slider").getAttribute("aria-valuetext")) ?? "", /, 43 min ago$/);
-	await page.getByText("The same as a table").click();
+	await page.getByText("Show as table").click();
 	assert.equal(
 		await page
-			.getByRole("table", { name: /^The last hour/ })
+			.getByRole("table", { name: /^Last hour/ })
 			.getByRole("row")
 			.count(),
 		13,

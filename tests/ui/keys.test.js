@@ -29,10 +29,16 @@ test("many keys are shown as soon as a few", async (t) => {
 
 /** @param {import("node:test").TestContext} t @param {import("playwright-core").Page} page */
 async function visitAll(t, page) {
-	await page.getByRole("heading", { name: "All is well" }).waitFor();
+	await page.getByRole("heading", { name: "Cluster healthy" }).waitFor();
 	for (const [view, ready] of [
-		["Prefixes", page.getByRole("group", { name: /^Map/ }).getByRole("link").first()],
-		["Keys", page.getByRole("list", { name: "Found keys" }).getByRole("listitem").first()],
+		[
+			"Prefixes",
+			page
+				.getByRole("group", { name: /^Treemap/ })
+				.getByRole("link")
+				.first(),
+		],
+		["Keys", page.getByRole("list", { name: "Search results" }).getByRole("listitem").first()],
 		["Clients", page.getByRole("table", { name: "Clients" })],
 		["Cluster", page.getByRole("table", { name: "Members", exact: true })],
 	]) {
@@ -49,16 +55,16 @@ async function visitAll(t, page) {
 test("a search goes through names and values, and can be stopped", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys`);
 	const status = page.getByRole("status");
-	const found = page.getByRole("list", { name: "Found keys" }).getByRole("listitem");
+	const found = page.getByRole("list", { name: "Search results" }).getByRole("listitem");
 	await page.getByLabel("Value contains").fill("NEEDLE");
 	await page.getByRole("button", { name: "Search", exact: true }).click();
-	await status.filter({ hasText: /^1 found · .* That is all\.$/ }).waitFor();
+	await status.filter({ hasText: /^1 found · .* Search complete\.$/ }).waitFor();
 	assert.match(await found.innerText(), /^\/many\/\d+\/\d+\n/);
 	assert.equal(await found.locator("mark").innerText(), "needle");
 
 	await page.getByLabel("Value contains").fill("");
-	await page.getByLabel("Begins with").fill("/registry/pods/shop/");
-	await page.getByLabel("Name contains").fill("Web");
+	await page.getByLabel("Prefix", { exact: true }).fill("/registry/pods/shop/");
+	await page.getByLabel("Key contains").fill("Web");
 	await page.keyboard.press("Enter");
 	await status.filter({ hasText: /^15 found · 120 keys searched/ }).waitFor();
 
@@ -70,13 +76,13 @@ test("a search goes through names and values, and can be stopped", async (t) => 
 		downloadThroughput: -1,
 		uploadThroughput: -1,
 	});
-	await page.getByLabel("Name contains").fill("");
+	await page.getByLabel("Key contains").fill("");
 	await page.keyboard.press("Enter");
 	await page.getByRole("button", { name: "Stop" }).click();
 	await status.filter({ hasText: "Stopped." }).waitFor();
 	await network.send("Network.emulateNetworkConditions", { offline: false, latency: 0, downloadThroughput: -1, uploadThroughput: -1 });
-	await page.getByRole("button", { name: "Search on" }).click();
-	await status.filter({ hasText: "There may be more." }).waitFor();
+	await page.getByRole("button", { name: "Continue search" }).click();
+	await status.filter({ hasText: "More keys may match." }).waitFor();
 	assert.equal(await found.count(), 100);
 });
 
@@ -88,8 +94,8 @@ test("markup in keys and values is text", async (t) => {
 	await link.waitFor();
 	await page.getByText(`second ${MARKUP}`).waitFor();
 	await link.click();
-	await page.getByRole("region", { name: "Text of the value" }).getByText(MARKUP).waitFor();
-	await page.getByRole("region", { name: /^Difference/ }).waitFor();
+	await page.getByRole("region", { name: "Value contents" }).getByText(MARKUP).waitFor();
+	await page.getByRole("region", { name: /^Diff/ }).waitFor();
 	await page.getByRole("link", { name: "/markup/" }).click();
 	await page.getByRole("table").getByRole("link", { name: MARKUP }).waitFor();
 	await page.getByRole("link", { name: "Clients" }).click();
@@ -99,18 +105,18 @@ test("markup in keys and values is text", async (t) => {
 
 test("objects of Kubernetes are text, and secrets are shown to who asks", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys?prefix=/registry/pods/shop/&name=checkout`);
-	await page.getByRole("list", { name: "Found keys" }).getByRole("link").first().click();
-	const text = page.getByRole("region", { name: "Text of the value" });
+	await page.getByRole("list", { name: "Search results" }).getByRole("link").first().click();
+	const text = page.getByRole("region", { name: "Value contents" });
 	await text.waitFor();
 	const begin = /^apiVersion: v1\nkind: Pod\nmetadata:\n {2}name: checkout-\w+-\w+\n {2}namespace: shop\n/;
 	assert.match(await text.innerText(), begin);
 	assert.match(await text.innerText(), /\n {2}containers:\n {4}- name: checkout\n {6}image: registry\.example\.com\/checkout:2\.\d\.1\n/);
 
 	await page.goto(`${member.url}/ui#keys?prefix=/registry/secrets/shop/`);
-	await page.getByRole("list", { name: "Found keys" }).getByRole("link").first().click();
-	await page.getByText("This is a secret.").waitFor();
+	await page.getByRole("list", { name: "Search results" }).getByRole("link").first().click();
+	await page.getByText("Secret value hidden.").waitFor();
 	assert.equal(await page.getByText("token:").count(), 0);
-	await page.getByRole("button", { name: "Show it" }).click();
+	await page.getByRole("button", { name: "Reveal" }).click();
 	await text.getByText("token:").waitFor();
 });
 
@@ -118,15 +124,15 @@ test("a key's history tells what has changed, back to the last compaction", asyn
 	const name = "/config/limits.json";
 	for (const burst of [10, 20, 30, 40]) await member.put(name, JSON.stringify({ burst, big: 1, paths: ["/a", "/b"] }));
 	const page = await open(t, browser, `${member.url}/ui#key?name=${name}`);
-	const changes = page.getByRole("region", { name: /^Difference/ });
-	await page.getByText("This created the key.").waitFor();
+	const changes = page.getByRole("region", { name: /^Diff/ });
+	await page.getByText("Key created.").waitFor();
 	assert.equal(await changes.count(), 3);
 	assert.equal(await changes.first().innerText(), '  {\n-   "burst": 30,\n+   "burst": 40,\n    "big": 1,\n    "paths": [\n⋯');
 
 	const { kvs } = await member.call("kv/range", { key: Buffer.from(name).toString("base64") });
 	await member.call("kv/compaction", { revision: String(Number(kvs[0].mod_revision) - 1) });
 	await page.reload();
-	await page.getByText("What was before has been removed by a compaction.").waitFor();
+	await page.getByText("Earlier revisions have been compacted.").waitFor();
 	assert.equal(await changes.count(), 1);
 });
 
@@ -136,7 +142,7 @@ test("bytes that are no text are found again", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys?prefix=/%ff`);
 	await page.getByRole("link", { name: "/\\xff\\u{0}\\n%\\\\" }).click();
 	await page.getByText("000000  00 01 fe 41").waitFor();
-	assert.match(await page.getByRole("region", { name: "Text of the value" }).innerText(), /···A\n$/);
+	assert.match(await page.getByRole("region", { name: "Value contents" }).innerText(), /···A\n$/);
 });
 
 // This is the last test, because from here on nobody is let in without a password.

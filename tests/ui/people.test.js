@@ -20,7 +20,7 @@ const VIEWS = [
 
 test("everything can be reached by keys", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui`);
-	await page.getByRole("heading", { name: "All is well" }).waitFor();
+	await page.getByRole("heading", { name: "Cluster healthy" }).waitFor();
 	const focused = () => page.evaluate(() => document.activeElement?.textContent || document.activeElement?.getAttribute("name"));
 	const reach = async (/** @type {string} */ text, key = "Tab") => {
 		for (let steps = 0; steps < 30 && (await focused()) !== text; steps += 1) await page.keyboard.press(key);
@@ -91,7 +91,7 @@ for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
  */
 async function settled(page, view) {
 	const title =
-		{ cluster: "All is well", prefixes: "All keys", keys: "Keys", clients: "Clients of alfa" }[view.split("?")[0]] ??
+		{ cluster: "Cluster healthy", prefixes: "All keys", keys: "Keys", clients: "Clients of alfa" }[view.split("?")[0]] ??
 		view.split("=")[1];
 	await page.getByRole("heading", { name: title, exact: true }).waitFor();
 	await page.locator("body:not([aria-busy])").waitFor();

@@ -88,7 +88,7 @@ test("objects of Kubernetes are read as far as anybody can", () => {
 	]);
 	assert.equal(text(unknown), "apiVersion: example.com/v1\nkind: Thing\nmetadata:\n  name: x\nfield 7:\n  field 3: 5\nfield 9: ff fe");
 	// Half an object isn't one.
-	assert.equal(layout(new Uint8Array(unknown.subarray(0, 30))).kind, "bytes");
+	assert.equal(layout(new Uint8Array(unknown.subarray(0, 30))).kind, "binary");
 	assert.ok(message([[1, "x"]]).equals(Buffer.from([0x0a, 1, 0x78])));
 });
 
@@ -125,6 +125,6 @@ test("the page asks for all its modules at once", () => {
 
 test("objects that are long or odd are laid out, too", () => {
 	const long = layout(configMap("default", "long", { text: "line\n".repeat(150_000) })).lines;
-	assert.deepEqual([long.length, long.at(-1)], [20_001, "... and more, which the bytes have"]);
+	assert.deepEqual([long.length, long.at(-1)], [20_001, "... truncated, see the hex view"]);
 	assert.equal(layout(object("v1", "constructor", [[1, "x"]])).lines[1], "kind: constructor");
 });

@@ -29,19 +29,19 @@ test("nobody sees anything before signing in, and then only what they may", asyn
 	await page.getByRole("heading", { name: "Sign in" }).waitFor();
 	assert.equal(await page.getByText("/config").count(), 0);
 	await signIn(page, "clerk", "wrong");
-	await page.getByRole("alert").filter({ hasText: "This name and password don't belong together." }).waitFor();
+	await page.getByRole("alert").filter({ hasText: "Invalid username or password." }).waitFor();
 
 	await signIn(page, "clerk", "correct");
-	await page.getByText("You may not see this. clerk may read:").waitFor();
+	await page.getByText("Permission denied. clerk can read:").waitFor();
 	await page.getByRole("link", { name: "/config/shop/…" }).click();
 	await page.getByRole("link", { name: "/config/shop/web.yaml" }).waitFor();
 
 	await page.getByRole("link", { name: "Cluster" }).click();
-	await page.getByRole("heading", { name: "All is well" }).waitFor();
+	await page.getByRole("heading", { name: "Cluster healthy" }).waitFor();
 	await page.getByRole("link", { name: "Clients" }).click();
-	await page.getByText("You may not see this.").waitFor();
+	await page.getByText("Permission denied.").waitFor();
 	await page.getByRole("heading", { name: "Clients of alfa" }).waitFor();
-	assert.equal(await page.getByText("None lately.").count(), 0, "nobody may think that there is nothing");
+	assert.equal(await page.getByText("No recent slow requests.").count(), 0, "nobody may think that there is nothing");
 
 	await page.getByRole("button", { name: "Sign out" }).click();
 	await page.getByRole("heading", { name: "Sign in" }).waitFor();
@@ -54,28 +54,28 @@ test("a key is changed and deleted, but not what somebody else has written meanw
 	const field = page.getByLabel("New value");
 	assert.equal(await field.inputValue(), "workers: 2\nlog: info\n");
 	await field.fill("workers: 3\nlog: info\n");
-	await page.getByRole("button", { name: "Write it" }).click();
-	const difference = page.getByRole("region", { name: /^Difference at revision/ }).first();
+	await page.getByRole("button", { name: "Save" }).click();
+	const difference = page.getByRole("region", { name: /^Diff at revision/ }).first();
 	assert.equal(await difference.innerText(), "- workers: 2\n+ workers: 3\n  log: info");
 
 	await page.getByRole("button", { name: "Edit" }).click();
 	member.token = (await member.call("auth/authenticate", { name: "root", password: "r" })).token;
 	await member.put("/config/shop/web.yaml", "workers: 9\n");
 	await field.fill("workers: 4\n");
-	await page.getByRole("button", { name: "Write it" }).click();
-	await page.getByRole("alert").filter({ hasText: "Nothing was written, because somebody has changed the key meanwhile." }).waitFor();
+	await page.getByRole("button", { name: "Save" }).click();
+	await page.getByRole("alert").filter({ hasText: "Write conflict: the key was modified after it was read." }).waitFor();
 
 	await page.goto(`${member.url}/ui#key?name=/config/shop/old`);
 	await page.getByRole("button", { name: "Delete" }).click();
-	await page.getByRole("button", { name: "Delete it" }).click();
-	await page.getByText("There is no such key.").waitFor();
+	await page.getByRole("button", { name: "Delete key" }).click();
+	await page.getByText("Key not found.").waitFor();
 	const { count } = await member.call("kv/range", { key: base64("/config/shop/old") });
 	assert.equal(count, undefined);
 
 	await page.goto(`${member.url}/ui#keys?prefix=/config/shop/new`);
-	await page.getByRole("link", { name: "Create the key /config/shop/new" }).click();
-	await page.getByRole("button", { name: "Create it" }).click();
+	await page.getByRole("link", { name: "Create key /config/shop/new" }).click();
+	await page.getByRole("button", { name: "Create" }).click();
 	await page.getByLabel("New value").fill("first");
-	await page.getByRole("button", { name: "Write it" }).click();
-	await page.getByRole("region", { name: "Text of the value" }).getByText("first").waitFor();
+	await page.getByRole("button", { name: "Save" }).click();
+	await page.getByRole("region", { name: "Value contents" }).getByText("first").waitFor();
 });

@@ -97,7 +97,7 @@ async function guard(work, signal) {
 		return await work;
 	} catch (error) {
 		if (signal?.aborted) throw error;
-		throw new Away("The member doesn't answer.", { cause: error });
+		throw new Away("The member is unreachable.", { cause: error });
 	}
 }
 
@@ -111,7 +111,7 @@ function understood(response, text) {
 		// A proxy on the way, or the member itself, may answer in plain words.
 	}
 	if (response.ok && answer) return answer;
-	if (!answer && response.status >= 502) throw new Away("A proxy doesn't reach the member.");
+	if (!answer && response.status >= 502) throw new Away("A proxy cannot reach the member.");
 	const told = answer?.message ?? answer?.error?.message ?? text.trim().slice(0, 200);
-	throw new Refusal(answer?.code ?? answer?.error?.code ?? 0, told || `The answer was ${response.status}.`);
+	throw new Refusal(answer?.code ?? answer?.error?.code ?? 0, told || `HTTP status ${response.status}.`);
 }

@@ -18,7 +18,7 @@ export function clients(page) {
 	let slow = [];
 	let taken = 0;
 	let timer = 0;
-	let order = { by: "Calls", isBackward: false };
+	let order = { by: "Requests", isBackward: false };
 
 	return {
 		title: "Clients",
@@ -35,10 +35,9 @@ export function clients(page) {
 		},
 		draw: () => [
 			heading("Clients of ", page.about.name),
-			quiet("Each member knows its own clients. Rates are those of the last seconds."),
-			taken > 0 &&
-				h("div", { class: "panel scroll" }, rows.length ? list() : quiet("Nobody has asked this member for anything yet.")),
-			taken > 0 && section("Calls that took long", slow.length ? slowCalls(slow) : quiet("None lately.")),
+			quiet("Statistics are per member. Rates cover the last few seconds."),
+			taken > 0 && h("div", { class: "panel scroll" }, rows.length ? list() : quiet("No client requests yet.")),
+			taken > 0 && section("Slow requests", slow.length ? slowCalls(slow) : quiet("No recent slow requests.")),
 		],
 		close: () => clearTimeout(timer),
 	};
@@ -85,26 +84,26 @@ function asks(client) {
 const COLUMNS = [
 	{ name: "Client", by: id, cell: (client) => client.host || h("i", {}, "all others") },
 	{ name: "User", by: (client) => client.user ?? "", cell: (client) => client.user, isWide: true },
-	{ name: "Asks for", by: asks, cell: (client) => h("span", { class: "name" }, asks(client)), isWide: true },
-	figure("Calls", "calls_rate", rate),
+	{ name: "Top requests", by: asks, cell: (client) => h("span", { class: "name" }, asks(client)), isWide: true },
+	figure("Requests", "calls_rate", rate),
 	figure("Writes", "writes_rate", rate),
 	figure("Written", "written_bytes_rate", (value) => `${size(value)}/s`, true),
 	figure("Sent", "sent_bytes_rate", (value) => `${size(value)}/s`, true),
-	figure("Watches", "watchers", brief, true),
+	figure("Watchers", "watchers", brief, true),
 	figure("Late events", "late_events", count, true),
-	figure("Refused", "refused", count, true),
-	figure("Calls ever", "calls", brief, true),
+	figure("Rejected", "refused", count, true),
+	figure("Total requests", "calls", brief, true),
 ];
 
 /** @param {any[]} calls */
 function slowCalls(calls) {
 	/** @type {Column<any>[]} */
 	const columns = [
-		{ name: "Ended", isShort: true, cell: (call) => `${duration(number(call.ago_millis))} ago` },
-		{ name: "Took", cell: (call) => `${count(number(call.took_millis))} ms`, isNumber: true },
-		{ name: "Call", cell: (call) => [h("strong", {}, call.method), " ", h("span", { class: "name" }, call.content)] },
+		{ name: "Finished", isShort: true, cell: (call) => `${duration(number(call.ago_millis))} ago` },
+		{ name: "Duration", cell: (call) => `${count(number(call.took_millis))} ms`, isNumber: true },
+		{ name: "Request", cell: (call) => [h("strong", {}, call.method), " ", h("span", { class: "name" }, call.content)] },
 		{ name: "Client", cell: (call) => call.client, isShort: true, isWide: true },
-		{ name: "Result", cell: (call) => call.code, isShort: true, isWide: true },
+		{ name: "Status", cell: (call) => call.code, isShort: true, isWide: true },
 	];
-	return h("div", { class: "calls" }, table("Calls that took long", columns, calls, { id: (call) => String(calls.indexOf(call)) }));
+	return h("div", { class: "calls" }, table("Slow requests", columns, calls, { id: (call) => String(calls.indexOf(call)) }));
 }

@@ -36,7 +36,7 @@ export function cluster(page) {
 					figures(overview, recent),
 				),
 			overview && section("Members", members(overview)),
-			recent && h("section", { class: "panel" }, recents.draw(`The last hour of ${page.about.name}`, recent, chosen, choose)),
+			recent && h("section", { class: "panel" }, recents.draw(`Last hour on ${page.about.name}`, recent, chosen, choose)),
 		],
 	};
 
@@ -54,7 +54,7 @@ function verdict({ tone, text, advice, command, leads }, at) {
 		"div",
 		{ class: `verdict ${tone}` },
 		at ? h("h2", {}, text) : heading(text),
-		advice && h("p", {}, advice, leads && " ", leads && h("a", { href: link(leads) }, "See the prefixes")),
+		advice && h("p", {}, advice, leads && " ", leads && h("a", { href: link(leads) }, "View usage by prefix")),
 		command && h("code", {}, command),
 	);
 }
@@ -70,19 +70,19 @@ function members(overview) {
 			name: "Member",
 			cell: (member) => [
 				h("strong", {}, name(member)),
-				member.id === overview.leader_id && h("span", { class: "badge" }, "leads"),
+				member.id === overview.leader_id && h("span", { class: "badge" }, "leader"),
 				member.is_learner && h("span", { class: "badge plain" }, "learner"),
-				member.id === overview.member_id && h("span", { class: "quiet" }, " this one"),
+				member.id === overview.member_id && h("span", { class: "quiet" }, " this member"),
 			],
 		},
-		{ name: "State", isShort: true, cell: (member) => state(member, all) },
+		{ name: "Status", isShort: true, cell: (member) => state(member, all) },
 		{
-			name: quota ? `Store, of ${size(quota)}` : "Store",
+			name: quota ? `DB size (quota ${size(quota)})` : "DB size",
 			isShort: true,
 			cell: (member) => member.answers && [h("span", { class: "bar" }, ...bars(member, largest)), size(number(member.db_size))],
 		},
 		{ name: "Version", isWide: true, cell: (member) => member.version },
-		{ name: "Address", isWide: true, cell: (member) => (member.client_urls ?? []).flatMap(address) },
+		{ name: "Client URLs", isWide: true, cell: (member) => (member.client_urls ?? []).flatMap(address) },
 	];
 	return table("Members", columns, all, { id: (member) => member.id });
 }
@@ -104,7 +104,7 @@ function bars(member, largest) {
 
 /** @param {Member} member @param {Member[]} all */
 function state(member, all) {
-	if (!member.answers) return h("span", { class: "state bad" }, "doesn't answer");
+	if (!member.answers) return h("span", { class: "state bad" }, "unreachable");
 	const behind = lag(member, all);
 	const tone = behind > BEHIND_MANY ? "warn" : "";
 	// Whoever asks while others write is nearly always a little behind.
@@ -118,6 +118,6 @@ function figures(overview, recent) {
 	return facts([
 		typeof keys === "number" && ["Keys", count(keys)],
 		["Revision", count(number(overview.revision))],
-		own && ["In use", size(number(own.db_in_use))],
+		own && ["DB in use", size(number(own.db_in_use))],
 	]);
 }

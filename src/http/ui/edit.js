@@ -30,7 +30,7 @@ export function editor(page, name) {
 	/** What can be done. @param {State | null} state null if there is no such key */
 	function buttons(state) {
 		if (!mayEdit(page) || intent) return null;
-		const change = editable(state ?? NOTHING) === null ? null : button(state ? "Edit" : "Create it", () => intend("put"));
+		const change = editable(state ?? NOTHING) === null ? null : button(state ? "Edit" : "Create", () => intend("put"));
 		return h("div", { class: "buttons" }, change, state && button("Delete", () => intend("delete")));
 	}
 
@@ -53,15 +53,15 @@ export function editor(page, name) {
 			change(state, { request_put: request });
 		});
 		const area = h("textarea", { name: "value", rows: 16, spellcheck: "false", made: focus, value: editable(state) ?? "" });
-		const question = `Write this to ${shown(name)}, for all who use this cluster?`;
-		return h("form", { onsubmit: write }, h("label", {}, "New value", area), h("p", {}, question), answers("Write it", "main"));
+		const question = `Write this value to ${shown(name)}? This affects all clients of the cluster.`;
+		return h("form", { onsubmit: write }, h("label", {}, "New value", area), h("p", {}, question), answers("Save", "main"));
 	}
 
 	/** @param {State} state */
 	function remove(state) {
 		const write = submitted(() => change(state, { request_delete_range: { key: toBase64(name) } }));
-		const question = `Delete ${shown(name)}, for all who use this cluster?`;
-		return h("form", { onsubmit: write }, h("p", {}, question), answers("Delete it", "danger"));
+		const question = `Delete ${shown(name)}? This affects all clients of the cluster.`;
+		return h("form", { onsubmit: write }, h("p", {}, question), answers("Delete key", "danger"));
 	}
 
 	/** @param {string} yes @param {string} tone */
@@ -84,13 +84,13 @@ export function editor(page, name) {
 		try {
 			const { succeeded } = await ask("kv/txn", { compare, success: [operation] });
 			if (succeeded) return page.reload();
-			problem = "Nothing was written, because somebody has changed the key meanwhile. Look at it again first.";
+			problem = "Write conflict: the key was modified after it was read. Nothing was written. Reload the key first.";
 		} catch (error) {
 			const { message } = /** @type {Error} */ (error);
 			const isCertain = error instanceof Refusal && CERTAIN.includes(error.code);
 			problem = isCertain
-				? `Nothing was written: ${message}`
-				: `It may have been written or not. Look at the key again. (${message})`;
+				? `Write rejected: ${message}`
+				: `Outcome unknown: the write may have been applied. Reload the key. (${message})`;
 		}
 		page.redraw();
 	}

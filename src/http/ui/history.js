@@ -46,10 +46,10 @@ export function history(page, name) {
 				const last = /** @type {State} */ (states.at(-1));
 				const before = last.version !== "1" && (await look(name, String(BigInt(last.mod) - 1n)));
 				if (before) states.push(before);
-				else end = "This created the key.";
+				else end = "Key created.";
 			}
 		} catch (error) {
-			if (error instanceof Refusal && error.isCompacted) end = "What was before has been removed by a compaction.";
+			if (error instanceof Refusal && error.isCompacted) end = "Earlier revisions have been compacted.";
 			else page.fail(error);
 		}
 		isAsking = false;
@@ -61,7 +61,7 @@ export function history(page, name) {
 		const old = known;
 		known = new Map();
 		const changes = states.map((state, at) => change(state, states[at + 1], read, old));
-		const more = !end && button(isAsking ? "Reading …" : "Earlier changes", earlier, { disabled: isAsking });
+		const more = !end && button(isAsking ? "Loading …" : "Load earlier revisions", earlier, { disabled: isAsking });
 		return section("History", h("ol", { class: "history" }, changes), more);
 	}
 
@@ -75,7 +75,7 @@ export function history(page, name) {
 		const told = changes.length
 			? `${some(amount("+"), "line")} added, ${count(amount("-"))} removed`
 			: before && unseen(state, before, read);
-		const label = `Difference at revision ${state.mod}`;
+		const label = `Diff at revision ${state.mod}`;
 		return h(
 			"li",
 			{ key: state.mod },
@@ -105,9 +105,9 @@ export function history(page, name) {
  */
 function unseen(state, before, read) {
 	const { isSecret, lines } = read(state.value);
-	if (isSecret && !lines.length) return "a secret, whose differences are shown with its value";
-	if (!same(state.value, before.value)) return "differs in bytes that aren't shown here";
-	return state.lease === before.lease ? "written again with the same value" : "the same value with another lease";
+	if (isSecret && !lines.length) return "secret: diff hidden until the value is revealed";
+	if (!same(state.value, before.value)) return "differs only in bytes not shown here";
+	return state.lease === before.lease ? "rewritten with the same value" : "same value, different lease";
 }
 
 /** @param {Change} change */

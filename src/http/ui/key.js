@@ -56,30 +56,29 @@ export function key(page, words) {
 	function read(value) {
 		const known = layouts.layout(value);
 		if (isVeiled(known)) return { ...known, lines: NOTHING };
-		return way === "Bytes" ? layouts.bytes(value) : way === "Text" ? layouts.plain(value) : known;
+		return way === "Hex" ? layouts.bytes(value) : way === "Text" ? layouts.plain(value) : known;
 	}
 
 	/** Says that the key isn't any more what is shown. */
 	function changed() {
 		if (state === undefined || newest === (state?.mod ?? "")) return null;
-		if (revision)
-			return note("plain", `This is how it was at revision ${revision}. `, h("a", { href: link("key", { name }) }, "See it now"));
-		if (!newest) return note("warn", "It has been deleted. What you see is the last value.");
-		return note("warn", `It has changed since, at revision ${newest}. `, button("Show that", page.reload));
+		if (revision) return note("plain", `Showing revision ${revision}. `, h("a", { href: link("key", { name }) }, "Show latest"));
+		if (!newest) return note("warn", "The key has been deleted. Showing its last value.");
+		return note("warn", `The key was modified at revision ${newest}. `, button("Show latest", page.reload));
 	}
 
 	function missing() {
-		const when = revision ? `At revision ${revision} there was no such key.` : "There is no such key.";
+		const when = revision ? `Key not found at revision ${revision}.` : "Key not found.";
 		const quoted = toText(name) === shown(name) && `'${shown(name).replaceAll("'", "'\\''")}'`;
 		const command = quoted && h("code", {}, `rusd history ${quoted}`);
-		return note("plain", h("strong", {}, when), " If it was deleted lately, this tells when, and what it was:", command);
+		return note("plain", h("strong", {}, when), " If it was deleted recently, this command shows when, and its last value:", command);
 	}
 
 	/** @param {State} state */
 	function about({ value, create, mod, version, lease: id }) {
 		return facts([
 			["Size", size(value.length)],
-			["Changed", `revision ${count(Number(mod))}`],
+			["Modified", `revision ${count(Number(mod))}`],
 			["Created", `revision ${count(Number(create))}`],
 			["Version", count(Number(version))],
 			number(id) && ["Lease", `${BigInt(id).toString(16)}${lease && `, ${lease}`}`],
@@ -91,21 +90,21 @@ export function key(page, words) {
 		const known = layouts.layout(value);
 		const { lines } = read(value);
 		const isText = toText(value) !== null;
-		const ways = [known.isLaidOut && "Laid out", isText && "Text", "Bytes"].filter((way) => way !== false);
+		const ways = [known.isLaidOut && "Formatted", isText && "Text", "Hex"].filter((way) => way !== false);
 		// Zeros and the like may be in a text, but then it is hardly meant to be one.
-		const chosen = ways.includes(way) ? way : lines === layouts.bytes(value).lines ? "Bytes" : ways[0];
+		const chosen = ways.includes(way) ? way : lines === layouts.bytes(value).lines ? "Hex" : ways[0];
 		const buttons = ways.map((one) => button(one, () => choose(one), { "aria-pressed": String(one === chosen) }));
 		const choices =
-			ways.length > 1 && !isVeiled(known) && h("div", { class: "choice", role: "group", "aria-label": "How it is shown" }, buttons);
+			ways.length > 1 && !isVeiled(known) && h("div", { class: "choice", role: "group", "aria-label": "Display format" }, buttons);
 		return h(
 			"section",
 			{ class: "panel" },
 			h("div", { class: "title" }, h("h2", {}, "Value ", h("span", { class: "quiet" }, known.kind)), choices),
 			isVeiled(known)
-				? note("plain", "This is a secret. ", button("Show it", unveil))
+				? note("plain", "Secret value hidden. ", button("Reveal", unveil))
 				: value.length
 					? text(page, lines)
-					: quiet("It is empty."),
+					: quiet("Empty value."),
 		);
 	}
 
@@ -130,5 +129,5 @@ export function key(page, words) {
 async function left(id) {
 	const answer = await ask("lease/timetolive", { ID: id });
 	const seconds = number(answer.TTL);
-	return seconds < 0 ? "which has ended" : `ends in ${duration(seconds * 1000)} unless it is kept alive`;
+	return seconds < 0 ? "expired" : `expires in ${duration(seconds * 1000)} unless kept alive`;
 }

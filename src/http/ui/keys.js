@@ -47,8 +47,8 @@ export function keys(page, words) {
 				"div",
 				{ class: "panel" },
 				h("p", { role: "status" }, progress()),
-				h("ol", { class: `found ${value.length ? "deep" : ""}`, "aria-label": "Found keys" }, found.map(row)),
-				!running && next && hasBegun && button("Search on", search),
+				h("ol", { class: `found ${value.length ? "deep" : ""}`, "aria-label": "Search results" }, found.map(row)),
+				!running && next && hasBegun && button("Continue search", search),
 				!running && !next && !found.length && prefix.length > 0 && mayEdit(page) && create(),
 			),
 		],
@@ -100,23 +100,23 @@ export function keys(page, words) {
 		return h(
 			"form",
 			{ class: "search", role: "search", onsubmit: submit },
-			field("Begins with", "prefix", { value: shown(prefix), placeholder: "/registry/pods/" }),
-			field("Name contains", "name", { value: shown(name), placeholder: "web" }),
+			field("Prefix", "prefix", { value: shown(prefix), placeholder: "/registry/pods/" }),
+			field("Key contains", "name", { value: shown(name), placeholder: "web" }),
 			field("Value contains", "value", { value: toText(value) ?? shown(value), placeholder: "any text" }),
 			running ? button("Stop", stop, { key: "stop" }) : h("button", { key: "go", type: "submit", class: "main" }, "Search"),
 		);
 	}
 
 	function create() {
-		return h("p", {}, h("a", { href: link("key", { name: prefix }) }, `Create the key ${shown(prefix)}`));
+		return h("p", {}, h("a", { href: link("key", { name: prefix }) }, `Create key ${shown(prefix)}`));
 	}
 
 	function progress() {
 		const looked = `${some(searched.keys, "key")} searched${searched.bytes ? `, ${size(searched.bytes)} of values read` : ""}`;
 		const told = `${count(found.length)} found · ${looked}`;
 		if (running) return `Searching … ${told}`;
-		if (!next) return found.length ? `${told}. That is all.` : `Nothing found. ${looked}.`;
-		return isStopped ? `Stopped. ${told}.` : `${told}. There may be more.`;
+		if (!next) return found.length ? `${told}. Search complete.` : `No matches. ${looked}.`;
+		return isStopped ? `Stopped. ${told}.` : `${told}. More keys may match.`;
 	}
 
 	/** @param {Found} one */

@@ -29,7 +29,7 @@ export function object(value) {
 	const type = fieldsOf(kind).size ? kind : "Object";
 	const lines = [`apiVersion: ${version}`, `kind: ${kind}`];
 	write(lines, fields(raw) ?? [], type, 0);
-	if (lines.length > LINES_MAX) lines.splice(LINES_MAX, lines.length, "... and more, which the bytes have");
+	if (lines.length > LINES_MAX) lines.splice(LINES_MAX, lines.length, "... truncated, see the hex view");
 	return { version, kind, lines };
 }
 
@@ -159,7 +159,7 @@ function special(bytes, type) {
 	if (type === "Time" && inner) {
 		const seconds = inner.find(({ number }) => number === 1)?.value;
 		const date = new Date(typeof seconds === "bigint" ? Number(BigInt.asIntN(64, seconds)) * 1000 : 0);
-		return Number.isNaN(date.getTime()) ? "(no time)" : date.toISOString().replace(".000Z", "Z");
+		return Number.isNaN(date.getTime()) ? "(invalid time)" : date.toISOString().replace(".000Z", "Z");
 	}
 	if (type === "IntOrString" && inner) {
 		const text = part(inner, 3);

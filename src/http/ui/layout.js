@@ -32,7 +32,7 @@ function kept(make) {
 function recognized(value) {
 	const thing = object(value);
 	if (thing) {
-		const kind = `${thing.kind}, ${thing.version}, an object of Kubernetes`;
+		const kind = `Kubernetes ${thing.kind}, ${thing.version}`;
 		return { kind, lines: thing.lines, isSecret: thing.kind === "Secret", isLaidOut: true };
 	}
 	const cipher = encryption(value);
@@ -64,7 +64,7 @@ function dumped(value) {
 		lines.push(`${at.toString(16).padStart(6, "0")}  ${numbers}  ${letters}`);
 	}
 	if (value.length > BYTES_MAX) lines.push(`... ${value.length - BYTES_MAX} more bytes`);
-	return { kind: "bytes", lines, isSecret: false, isLaidOut: false };
+	return { kind: "binary", lines, isSecret: false, isLaidOut: false };
 }
 
 /** @param {string} text */

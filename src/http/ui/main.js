@@ -75,7 +75,7 @@ function redraw() {
 function show() {
 	draw(/** @type {Element} */ (document.getElementById("head")), head());
 	draw(/** @type {Element} */ (document.getElementById("away")), [
-		away && `This member hasn't answered since ${clock(away)}. What you see is from before. The page goes on when it is back.`,
+		away && `Member unreachable since ${clock(away)}. The data shown is stale. Reconnecting automatically.`,
 	]);
 	// Nobody should take the state of an hour ago for that of now.
 	document.body.classList.toggle("stale", away !== null);
@@ -176,10 +176,10 @@ function fail(error) {
 		away = null;
 		const mine = turn;
 		const told = (/** @type {Child} */ text) => mine === turn && tell(text);
-		grants().then(told, () => told(note("warn", "You may not see this.")));
+		grants().then(told, () => told(note("warn", "Permission denied.")));
 	} else {
 		away = null;
-		tell(note("bad", h("strong", {}, "This didn't work. "), error instanceof Error ? error.message : String(error)));
+		tell(note("bad", h("strong", {}, "Request failed: "), error instanceof Error ? error.message : String(error)));
 	}
 	redraw();
 }

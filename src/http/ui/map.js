@@ -3,7 +3,7 @@
 
 import { shown, startsWith } from "./bytes.js";
 import { h } from "./dom.js";
-import { rate } from "./format.js";
+import { brief } from "./format.js";
 import { common, grouped } from "./groups.js";
 import { squarify } from "./treemap.js";
 
@@ -50,7 +50,7 @@ export function map(redraw) {
 		const begin = parts[0]?.name.subarray(0, common(prefix, parts)) ?? prefix;
 		const found = width ? tiles(parts, weight, { x: 0, y: 0, width, height }, begin) : [];
 		const boxes = found.map((tile, at) => box(tile, format(weight(tile.part)), address(tile.part), at === 0));
-		const empty = by === "changes" ? "Nothing has changed lately." : "There are no keys.";
+		const empty = by === "changes" ? "No recent writes." : "No keys.";
 		return h(
 			"div",
 			{ class: "map" },
@@ -59,7 +59,7 @@ export function map(redraw) {
 				{
 					class: "boxes",
 					role: "group",
-					"aria-label": "Map of the prefixes. Arrow keys lead to neighbours, Enter leads deeper.",
+					"aria-label": "Treemap of prefixes. Arrow keys move between tiles, Enter opens one.",
 					style: { height: `${height}px` },
 					made: (/** @type {Element} */ element) => observer.observe(element),
 					onkeydown: move,
@@ -98,7 +98,7 @@ function box({ part, box, isFrame, above }, value, href, isFirst) {
 	const isNamed = box.height >= NAMED.height && box.width >= Math.min(width(own), NAMED.width);
 	const isValued = isFrame ? box.width > width(own + value) + 6 : box.height >= 2 * NAMED.height && box.width >= width(value);
 	const shade = SHADES.filter((least) => part.changes >= least).length;
-	const told = `${name}: ${value}${part.changes ? `, ${rate(part.changes)} changed` : ""}`;
+	const told = `${name}: ${value}${part.changes ? `, ${brief(part.changes)} writes/s` : ""}`;
 	const style = {
 		left: `${box.x}px`,
 		top: `${box.y}px`,
@@ -123,9 +123,9 @@ function box({ part, box, isFrame, above }, value, href, isFirst) {
 }
 
 function legend() {
-	const shades = ["calm", ...SHADES.map((least) => `${least}/s`)];
+	const shades = ["idle", ...SHADES.map((least) => `${least}/s`)];
 	const boxes = shades.map((text, at) => h("span", {}, h("i", { class: `shade${at}` }), text));
-	return h("p", { class: "quiet shades" }, "Area is size. Changes: ", boxes);
+	return h("p", { class: "quiet shades" }, "Area shows size. Write rate: ", boxes);
 }
 
 /** Gives the focus to the nearest box in the direction of an arrow. @param {KeyboardEvent} event */

@@ -18,7 +18,7 @@ export function figure(plot, times, chosen, choose) {
 	const most = top(plot);
 	const legend = plot.lines.filter(isWorthy).map(({ name, tone, values }) => {
 		const value = values[at];
-		const text = value === null || value === undefined ? "none" : plot.format(value);
+		const text = value === null || value === undefined ? "no data" : plot.format(value);
 		const shade = tone === "red" && !value ? "" : tone;
 		return h("span", { class: `legend ${shade}` }, name && `${name} `, h("b", {}, text));
 	});
@@ -49,7 +49,7 @@ export function figure(plot, times, chosen, choose) {
 			"figcaption",
 			{},
 			h("strong", {}, plot.title),
-			h("span", { class: "top", title: "The upper end of this plot" }, plot.format(most)),
+			h("span", { class: "top", title: "Y-axis maximum" }, plot.format(most)),
 			h("div", { class: "quiet" }, legend),
 		),
 		drawing,

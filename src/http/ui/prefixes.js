@@ -11,7 +11,7 @@ import { button, choice, heading, path, quiet, table } from "./parts.js";
 import { link } from "./route.js";
 
 /** @type {Record<Measure, string>} */
-const NAMES = { bytes: "Size", history: "With history", keys: "Keys", changes: "Changes" };
+const NAMES = { bytes: "Size", history: "With history", keys: "Keys", changes: "Writes" };
 /** @type {Record<Measure, (value: number) => string>} */
 const FORMATS = { bytes: size, history: size, keys: brief, changes: rate };
 /** More rows are shown only to who asks. */
@@ -48,7 +48,7 @@ export function prefixes(page, words) {
 		},
 		draw: () => [
 			...(prefix.length ? path(prefix) : [heading("All keys")]),
-			whole?.history === 0 && h("div", { class: "panel" }, "There are no keys."),
+			whole?.history === 0 && h("div", { class: "panel" }, "No keys."),
 			...(whole?.history ? contents(whole) : []),
 		],
 		close() {
@@ -83,7 +83,7 @@ export function prefixes(page, words) {
 				"div",
 				{ class: "title" },
 				summary(whole, prefix),
-				choice("Area and order", by, NAMES, (by) => link("prefixes", { prefix, by: by === "bytes" ? "" : by })),
+				choice("Size and sort by", by, NAMES, (by) => link("prefixes", { prefix, by: by === "bytes" ? "" : by })),
 			),
 			h(
 				"div",
@@ -110,7 +110,7 @@ export function prefixes(page, words) {
 			columns.push({ name: NAMES[measure], cell, by: (part) => part[measure], isNumber: true, isWide });
 		}
 		const id = (/** @type {Part} */ part) => `${part.isKey}${shown(part.name)}`;
-		return table("Parts of these keys", columns, rows, { id, order, sort, most });
+		return table("Usage by prefix", columns, rows, { id, order, sort, most });
 	}
 
 	/** @param {number} all */
@@ -137,10 +137,10 @@ function summary(whole, prefix) {
 		some(whole.keys, "key"),
 		size(whole.bytes),
 		`${size(whole.history)} with history`,
-		`${rate(whole.changes)} changed`,
-		some(whole.watchers, "watch", "watches"),
+		`${brief(whole.changes)} writes/s`,
+		some(whole.watchers, "watcher"),
 	];
-	return quiet(figures.join(" · "), " · ", h("a", { href: link("keys", { prefix }) }, "Browse these keys"));
+	return quiet(figures.join(" · "), " · ", h("a", { href: link("keys", { prefix }) }, "Browse keys"));
 }
 
 /**

@@ -31,19 +31,19 @@ export function recent(answer) {
 	});
 	const plots = [
 		plot(
-			"Calls",
+			"Requests",
 			rate,
 			["reads", each("reads", perSecond)],
 			["writes", each("writes", perSecond)],
 			["failed", each("failed", perSecond)],
 		),
-		plot("Reads take", latency, ["99 %", some("read_micros_p99")], ["median", some("read_micros_p50")]),
-		plot("Writes take", latency, ["99 %", some("write_micros_p99")], ["median", some("write_micros_p50")]),
-		plot("The disk takes", latency, ["99 %", some("sync_micros_p99")]),
-		plot("Store", size, ["all", each("db_size")], ["in use", each("db_in_use")]),
-		plot("Memory", size, ["", each("resident_bytes")]),
-		plot("Processor", (value) => `${brief(value)} %`, ["", each("cpu_micros", perSecond / 10_000)]),
-		plot("Watches", brief, ["", each("watchers")]),
+		plot("Read latency", latency, ["p99", some("read_micros_p99")], ["p50", some("read_micros_p50")]),
+		plot("Write latency", latency, ["p99", some("write_micros_p99")], ["p50", some("write_micros_p50")]),
+		plot("Disk sync latency", latency, ["p99", some("sync_micros_p99")]),
+		plot("DB size", size, ["total", each("db_size")], ["in use", each("db_in_use")]),
+		plot("Memory (RSS)", size, ["", each("resident_bytes")]),
+		plot("CPU", (value) => `${brief(value)}%`, ["", each("cpu_micros", perSecond / 10_000)]),
+		plot("Watchers", brief, ["", each("watchers")]),
 	];
 	const times = { agos: each("ago_millis"), span: HOUR, leaderless: samples.map((sample) => !sample.had_leader) };
 	return { plots, times, taken: Date.now(), keys: number(samples.at(-1)?.keys) };
@@ -57,7 +57,8 @@ export function recent(answer) {
 export function draw(title, recent, chosen, choose) {
 	const { plots, times, taken } = recent;
 	const last = times.agos.length - 1;
-	if (last < 0) return [h("h2", {}, title), quiet("The member has just started. Its first figures come in some seconds.")];
+	if (last < 0)
+		return [h("h2", {}, title), quiet("No data yet: the member has just started. The first sample arrives in a few seconds.")];
 	const at = chosen ?? last;
 	const told = chosen === null ? "now" : `${clock(new Date(taken - times.agos[at]))}, ${duration(times.agos[at])} ago`;
 	const slid = (/** @type {any} */ event) => choose(Number(event.target.value) === last ? null : Number(event.target.value));
@@ -66,7 +67,7 @@ export function draw(title, recent, chosen, choose) {
 		min: 0,
 		max: last,
 		value: String(at),
-		"aria-label": "Moment that is read",
+		"aria-label": "Selected time",
 		"aria-valuetext": told,
 		oninput: slid,
 	});
@@ -77,7 +78,7 @@ export function draw(title, recent, chosen, choose) {
 			{ class: "plots" },
 			plots.map((plot) => figure(plot, times, chosen, choose)),
 		),
-		h("details", {}, h("summary", {}, "The same as a table"), asTable(recent)),
+		h("details", {}, h("summary", {}, "Show as table"), asTable(recent)),
 	];
 }
 
@@ -90,15 +91,15 @@ function asTable({ plots, times, taken }) {
 	/** @type {Column<typeof rows[0]>[]} */
 	const columns = plots.flatMap(({ title, format, lines }) =>
 		lines.map(({ name, values }) => ({
-			name: `${title}${name && `: ${name}`}`,
+			name: `${title}${name && ` ${name}`}`,
 			isNumber: true,
 			cell: ({ places }) => {
 				const known = places.map((at) => values[at]).filter((value) => value !== null);
-				return known.length ? format(known.reduce((sum, value) => sum + value, 0) / known.length) : "none";
+				return known.length ? format(known.reduce((sum, value) => sum + value, 0) / known.length) : "no data";
 			},
 		})),
 	);
 	columns.unshift({ name: "Until", cell: ({ until }) => clock(new Date(until)) });
-	const whole = table("The last hour, means of five minutes", columns, rows, { id: ({ until }) => String(until) });
-	return h("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "The last hour as a table" }, whole);
+	const whole = table("Last hour, 5-minute averages", columns, rows, { id: ({ until }) => String(until) });
+	return h("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "Last hour as a table" }, whole);
 }

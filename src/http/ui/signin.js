@@ -24,7 +24,7 @@ export function signIn(redraw, done) {
 		} catch (error) {
 			const { message } = /** @type {Error} */ (error);
 			const isWrong = message.includes("invalid user ID or password");
-			problem = isWrong ? "This name and password don't belong together." : `You aren't signed in: ${message}`;
+			problem = isWrong ? "Invalid username or password." : `Sign-in failed: ${message}`;
 		}
 		isAsking = false;
 		redraw();
@@ -35,8 +35,8 @@ export function signIn(redraw, done) {
 			"form",
 			{ key: "sign-in", class: "panel sign-in", onsubmit: submit },
 			heading("Sign in"),
-			quiet("This cluster has users. Use a name and password as with etcdctl."),
-			field("Name", "name", { required: true, autocomplete: "username", made: focus }),
+			quiet("Authentication is enabled. Use the same credentials as for etcdctl."),
+			field("Username", "name", { required: true, autocomplete: "username", made: focus }),
 			field("Password", "password", { type: "password", autocomplete: "current-password" }),
 			problem && h("p", { class: "bad", role: "alert" }, problem),
 			h("button", { type: "submit", class: "main", disabled: isAsking }, "Sign in"),
@@ -46,13 +46,18 @@ export function signIn(redraw, done) {
 /** Tells somebody who was refused which keys they may read. @returns {Promise<Child>} */
 export async function grants() {
 	const name = session()?.name;
-	const told = h("strong", {}, "You may not see this. ");
-	if (!name) return note("warn", told, "Ask for the right in the cluster's roles.");
+	const told = h("strong", {}, "Permission denied. ");
+	if (!name) return note("warn", told, "Ask for a role that grants access.");
 	const { roles = [] } = await ask("auth/user/get", { name });
 	const answers = await Promise.all(roles.map((/** @type {string} */ role) => ask("auth/role/get", { role })));
 	const rights = answers.flatMap((answer) => answer.perm ?? []).filter((right) => right.permType !== "WRITE");
 	const links = rights.map((right) => h("li", {}, place(fromBase64(right.key), fromBase64(right.range_end))));
-	return note("warn", told, links.length ? `${name} may read:` : `${name} may read no keys.`, links.length > 0 && h("ul", {}, links));
+	return note(
+		"warn",
+		told,
+		links.length ? `${name} can read:` : `${name} has no read permissions.`,
+		links.length > 0 && h("ul", {}, links),
+	);
 }
 
 /** @param {Bytes} from @param {Bytes} to */

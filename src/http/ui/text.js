@@ -23,7 +23,7 @@ export function text(page, all) {
 	return h(
 		"div",
 		{},
-		h("pre", { class: "text", tabindex: 0, role: "region", "aria-label": "Text of the value" }, some.flatMap(named)),
+		h("pre", { class: "text", tabindex: 0, role: "region", "aria-label": "Value contents" }, some.flatMap(named)),
 		some.length < all.length && button(`Show all ${count(all.length)} lines`, more),
 	);
 }

@@ -12,38 +12,38 @@ const NEARLY_FULL = 0.8;
 export function verdicts(overview) {
 	const members = overview.members ?? [];
 	const found = [...leaderless(overview), ...alarms(overview), ...absent(members), ...full(overview), ...behind(members)];
-	return found.length ? found : [{ tone: "good", text: "All is well", advice: well(overview) }];
+	return found.length ? found : [{ tone: "good", text: "Cluster healthy", advice: well(overview) }];
 }
 
 /** @param {Overview} overview */
 function well(overview) {
 	const members = overview.members ?? [];
 	const leader = members.find((member) => member.id === overview.leader_id);
-	return members.length === 1 ? "The only member answers." : `${count(members.length)} members answer, ${name(leader)} leads.`;
+	return members.length === 1 ? "Single-member cluster." : `${count(members.length)} members reachable. Leader: ${name(leader)}.`;
 }
 
 /** @param {Member | undefined} member */
 export function name(member) {
-	return member?.name || (member ? `member ${BigInt(member.id ?? 0).toString(16)}` : "nobody");
+	return member?.name || (member ? `member ${BigInt(member.id ?? 0).toString(16)}` : "none");
 }
 
 /** @param {Overview} overview @returns {Verdict[]} */
 function leaderless(overview) {
 	if (number(overview.leader_id)) return [];
-	const advice = "Writes wait until a majority of the members answers each other. Start those that are down.";
-	return [{ tone: "bad", text: "Nobody leads", advice }];
+	const advice = "Writes are blocked until a quorum of members is connected. Start the members that are down.";
+	return [{ tone: "bad", text: "No leader", advice }];
 }
 
 /** @param {Overview} overview @returns {Verdict[]} */
 function alarms(overview) {
 	return (overview.alarms ?? []).map((alarm) => {
 		if (alarm.startsWith("NOSPACE")) {
-			const advice = "Puts are refused. Delete what nobody needs, then compact, defragment and disarm the alarm:";
+			const advice = "Puts are rejected. Delete unneeded keys, then compact, defragment and disarm the alarm:";
 			const command = "rusd ctl compact now && rusd ctl defrag && rusd ctl alarm disarm";
-			return { tone: "bad", text: `There is no space: ${alarm}`, advice, command, leads: "prefixes" };
+			return { tone: "bad", text: `Out of space: ${alarm}`, advice, command, leads: "prefixes" };
 		}
-		const advice = "Nothing can be written. Find the member whose hash differs, and replace it:";
-		return { tone: "bad", text: `Histories differ: ${alarm}`, advice, command: "rusd ctl endpoint hashkv --cluster" };
+		const advice = "Writes are rejected. Find the member whose hash differs, and replace it:";
+		return { tone: "bad", text: `Data inconsistency: ${alarm}`, advice, command: "rusd ctl endpoint hashkv --cluster" };
 	});
 }
 
@@ -53,8 +53,8 @@ function absent(members) {
 	const down = members.filter((member) => !member.answers);
 	if (!down.length) return [];
 	const spare = voters.filter((member) => member.answers).length - (Math.floor(voters.length / 2) + 1);
-	const advice = spare > 0 ? "The others go on." : "If one more fails, nothing can be written.";
-	const text = `${down.map(name).join(" and ")} ${down.length === 1 ? "doesn't" : "don't"} answer`;
+	const advice = spare > 0 ? "The remaining members have quorum." : "One more failure loses quorum and blocks writes.";
+	const text = `${down.map(name).join(" and ")} ${down.length === 1 ? "is" : "are"} unreachable`;
 	return [{ tone: spare < 0 ? "bad" : "warn", text, advice: spare < 0 ? undefined : advice }];
 }
 
@@ -65,8 +65,8 @@ function full(overview) {
 	// An alarm says it already.
 	const isTold = overview.alarms?.some((alarm) => alarm.startsWith("NOSPACE"));
 	if (!quota || largest < quota * NEARLY_FULL || isTold) return [];
-	const text = `The store is ${Math.floor((100 * largest) / quota)} % full: ${size(largest)} of ${size(quota)}`;
-	return [{ tone: "warn", text, advice: "See which keys take the space, before writes are refused.", leads: "prefixes" }];
+	const text = `Database at ${Math.floor((100 * largest) / quota)}% of quota: ${size(largest)} of ${size(quota)}`;
+	return [{ tone: "warn", text, advice: "Check which keys use the space before writes are rejected.", leads: "prefixes" }];
 }
 
 /** @param {Member[]} members @returns {Verdict[]} */
@@ -75,7 +75,7 @@ function behind(members) {
 	return late.map((member) => ({
 		tone: "warn",
 		text: `${name(member)} is ${some(lag(member, members), "entry", "entries")} behind`,
-		advice: "It may be catching up after a pause. If that number grows, look at its disk and network.",
+		advice: "It may be catching up after downtime. If the lag grows, check its disk and network.",
 	}));
 }
 
