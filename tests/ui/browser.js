@@ -1,4 +1,4 @@
-// A real browser without a window, and what tests ask of the page in it.
+// Headless Chromium, and helpers for driving the web UI in it.
 
 import assert from "node:assert/strict";
 import { accessSync, constants } from "node:fs";
@@ -6,7 +6,7 @@ import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
 const NAMES = ["chromium", "chromium-browser", "google-chrome"];
-/** It must not look for anything but the member. */
+/** The browser must contact nothing but the member. */
 const FLAGS = [
 	"--disable-gpu",
 	"--disable-quic",
@@ -15,7 +15,7 @@ const FLAGS = [
 	"--disable-component-update",
 	"--disable-sync",
 ];
-/** How long the page may take for anything, on a busy machine and with a debug build. */
+/** Timeout for any browser action, allowing for a busy machine and a debug build. */
 const PATIENCE_MILLIS = 15_000;
 
 /** Finds the browser on PATH, unless CHROMIUM names it. */
@@ -23,7 +23,7 @@ function program() {
 	const folders = (process.env.PATH ?? "").split(delimiter);
 	const paths = folders.flatMap((folder) => NAMES.map((name) => join(folder, name)));
 	const found = process.env.CHROMIUM ?? paths.find(isProgram);
-	assert(found, "there is no Chromium on PATH: install the package chromium, or name one in CHROMIUM");
+	assert(found, "Chromium not found on PATH: install the package chromium, or name one in CHROMIUM");
 	return found;
 }
 
@@ -37,14 +37,14 @@ function isProgram(path) {
 	}
 }
 
-/** Starts a browser with an empty profile. Whoever has started it must close it. */
+/** Starts a browser with an empty profile. The caller must close it. */
 export function start() {
 	return chromium.launch({ executablePath: program(), args: FLAGS });
 }
 
 /**
- * Opens the page as somebody who was never there.
- * @param {import("node:test").TestContext} test fails if the page does anything that it may not
+ * Opens the web UI in a fresh browser context.
+ * @param {import("node:test").TestContext} test fails on page errors, dialogs and cross-origin requests
  * @param {import("playwright-core").Browser} browser @param {string} url
  * @param {import("playwright-core").BrowserContextOptions} [options]
  */
@@ -55,13 +55,13 @@ export async function open(test, browser, url, options) {
 	/** @type {string[]} */
 	const errors = [];
 	page.on("pageerror", (error) => errors.push(String(error.stack)));
-	// What breaks the policy is told here, too. A refusal of the member isn't an error of the page.
+	// CSP violations are reported here, too. A rejected request is not a UI error.
 	page.on("console", (message) => {
 		if (message.type() === "error" && !message.text().startsWith("Failed to load resource")) errors.push(message.text());
 	});
 	page.on("dialog", (dialog) => errors.push(`a dialog: ${dialog.message()}`));
 	page.on("request", (request) => {
-		if (!request.url().startsWith(new URL(url).origin) && !request.url().startsWith("data:")) errors.push(`asks ${request.url()}`);
+		if (!request.url().startsWith(new URL(url).origin) && !request.url().startsWith("data:")) errors.push(`cross-origin request: ${request.url()}`);
 	});
 	test.after(async () => {
 		await context.close();

@@ -1,4 +1,4 @@
-// How the cluster is, and what the page says when members go and come back.
+// The cluster view: health, member failures and recovery.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -10,7 +10,7 @@ after(() => browser.close());
 const [alfa, bravo, charlie] = members;
 
 /**
- * Waits for a heading as somebody who goes away and comes back: then the page asks at once.
+ * Waits for a heading. A `visibilitychange` event makes the page poll immediately.
  * @param {import("playwright-core").Page} page @param {string | RegExp} name
  */
 async function heading(page, name) {
@@ -23,7 +23,7 @@ async function heading(page, name) {
 	await wanted.waitFor();
 }
 
-test("one look tells who is there, who leads, and who is missing", async (t) => {
+test("the overview shows the members, the leader and unreachable members", async (t) => {
 	const page = await open(t, browser, `${alfa.url}/ui`);
 	const table = page.getByRole("table", { name: "Members", exact: true });
 	await heading(page, "Cluster healthy");
@@ -46,17 +46,17 @@ test("one look tells who is there, who leads, and who is missing", async (t) => 
 	await heading(page, "Cluster healthy");
 });
 
-test("the page says that its member is away, and goes on when it is back", async (t) => {
+test("the UI reports an unreachable member and reconnects", async (t) => {
 	const page = await open(t, browser, `${alfa.url}/ui`);
 	await page.getByRole("heading", { name: "Cluster healthy" }).waitFor();
 	await alfa.stop();
 	await page.getByRole("alert").filter({ hasText: "Member unreachable since" }).waitFor();
-	assert.equal(await page.getByRole("heading", { name: "Cluster healthy" }).isVisible(), true, "what was known stays to be read");
+	assert.equal(await page.getByRole("heading", { name: "Cluster healthy" }).isVisible(), true, "stale data stays visible");
 	await alfa.start();
 	await page.getByRole("alert").filter({ hasText: "unreachable" }).waitFor({ state: "detached" });
 });
 
-test("alarms say what to do", async (t) => {
+test("alarms show a remedy", async (t) => {
 	const { members: all } = await alfa.call("cluster/member/list");
 	await alfa.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: all[0].ID });
 	const page = await open(t, browser, `${alfa.url}/ui`);
@@ -66,9 +66,9 @@ test("alarms say what to do", async (t) => {
 	await heading(page, "Cluster healthy");
 });
 
-test("the last hour can be read at any moment, and as a table", async (t) => {
+test("metrics can be read at any sample, and as a table", async (t) => {
 	const page = await open(t, browser, `${alfa.url}/ui`);
-	// Nobody waits for an hour here.
+	// Mock an hour of samples.
 	const samples = Array.from({ length: 360 }, (_, at) => ({
 		ago_millis: String((359 - at) * 10_000),
 		writes: String(at * 10),

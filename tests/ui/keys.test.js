@@ -1,4 +1,4 @@
-// Keys: as many as KEYS says, of all kinds, and what they were before.
+// The key views: a large key space (size set by KEYS), search, value formats and history.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -7,7 +7,7 @@ import { cluster as members } from "./member.js";
 import { cluster, fill } from "./store.js";
 
 const KEYS = Number(process.env.KEYS ?? 20_000);
-/** Markup that does something if anybody takes it for that. */
+/** Markup with a visible effect if it is ever parsed as HTML. */
 const MARKUP = `<img src=x onerror="document.title='hit'"><b>`;
 
 const [[member], browser] = await Promise.all([members(["alfa"]), start()]);
@@ -23,7 +23,7 @@ function* many() {
 	}
 }
 
-test("many keys are shown as soon as a few", async (t) => {
+test("all views load with many keys", async (t) => {
 	await visitAll(t, await open(t, browser, `${member.url}/ui`));
 });
 
@@ -52,7 +52,7 @@ async function visitAll(t, page) {
 	}
 }
 
-test("a search goes through names and values, and can be stopped", async (t) => {
+test("a search covers keys and values, and can be stopped", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys`);
 	const status = page.getByRole("status");
 	const found = page.getByRole("list", { name: "Search results" }).getByRole("listitem");
@@ -103,7 +103,7 @@ test("markup in keys and values is text", async (t) => {
 	assert.equal(await page.title(), "Clients – alfa");
 });
 
-test("objects of Kubernetes are text, and secrets are shown to who asks", async (t) => {
+test("Kubernetes objects are decoded, and secrets are hidden until revealed", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys?prefix=/registry/pods/shop/&name=checkout`);
 	await page.getByRole("list", { name: "Search results" }).getByRole("link").first().click();
 	const text = page.getByRole("region", { name: "Value contents" });
@@ -120,7 +120,7 @@ test("objects of Kubernetes are text, and secrets are shown to who asks", async 
 	await text.getByText("token:").waitFor();
 });
 
-test("a key's history tells what has changed, back to the last compaction", async (t) => {
+test("a key's history shows diffs, back to the last compaction", async (t) => {
 	const name = "/config/limits.json";
 	for (const burst of [10, 20, 30, 40]) await member.put(name, JSON.stringify({ burst, big: 1, paths: ["/a", "/b"] }));
 	const page = await open(t, browser, `${member.url}/ui#key?name=${name}`);
@@ -136,7 +136,7 @@ test("a key's history tells what has changed, back to the last compaction", asyn
 	assert.equal(await changes.count(), 1);
 });
 
-test("bytes that are no text are found again", async (t) => {
+test("binary keys and values are displayed and linked", async (t) => {
 	const key = Buffer.from([0x2f, 0xff, 0x00, 0x0a, 0x25, 0x5c]);
 	await member.call("kv/put", { key: key.toString("base64"), value: Buffer.from([0, 1, 0xfe, 0x41]).toString("base64") });
 	const page = await open(t, browser, `${member.url}/ui#keys?prefix=/%ff`);
@@ -145,8 +145,8 @@ test("bytes that are no text are found again", async (t) => {
 	assert.match(await page.getByRole("region", { name: "Value contents" }).innerText(), /···A\n$/);
 });
 
-// This is the last test, because from here on nobody is let in without a password.
-test("as many are shown with users", async (t) => {
+// This test must be last, because it enables authentication.
+test("all views load with many keys and authentication enabled", async (t) => {
 	await call("auth/user/add", { name: "root", password: "r" });
 	await call("auth/user/grant", { user: "root", role: "root" });
 	await call("auth/enable");

@@ -1,4 +1,4 @@
-// Starts members for a test, and ends them with it.
+// Starts members for a test, and stops them when it exits.
 
 import { spawn } from "node:child_process";
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -8,13 +8,13 @@ import { setTimeout as wait } from "node:timers/promises";
 import { serve } from "./serve.js";
 
 const PROGRAM = process.env.RUSD_BIN ?? new URL("../../target/debug/rusd", import.meta.url).pathname;
-/** Each member takes the next three, for clients, members and `serve.js`. */
+/** Each member takes the next three ports: client, peer and `serve.js`. */
 let port = Number(process.env.UI_PORT ?? 2900);
-/** Whether the files of the page are tested as they are now, whatever the member was built with. */
+/** Whether to test the UI files in the working tree instead of those embedded in the binary. */
 const isLive = process.env.UI_LIVE === "1";
 const PATIENCE_MILLIS = 30_000;
 
-/** What must not outlive this process. @type {Set<import("node:child_process").ChildProcess>} */
+/** Child processes to kill on exit. @type {Set<import("node:child_process").ChildProcess>} */
 const running = new Set();
 const home = mkdtempSync(join(tmpdir(), "rusd-ui-"));
 process.on("exit", () => {
@@ -24,7 +24,7 @@ process.on("exit", () => {
 for (const signal of /** @type {const} */ (["SIGINT", "SIGTERM"])) process.on(signal, () => process.exit(1));
 
 /**
- * Starts a cluster and waits until all its members answer. They end with this process.
+ * Starts a cluster and waits until all members are healthy. They exit with this process.
  * @param {string[]} names @param {string[]} flags
  */
 export async function cluster(names, ...flags) {
@@ -42,7 +42,7 @@ export class Member {
 		this.peer = `http://127.0.0.1:${port + 1}`;
 		this.front = port + 2;
 		port += 3;
-		/** Where the page is. */
+		/** Base URL of the web UI. */
 		this.url = isLive ? `http://127.0.0.1:${this.front}` : this.client;
 		this.log = join(home, `${name}.log`);
 		this.flags = [
@@ -65,21 +65,21 @@ export class Member {
 		if (isLive && !this.all) (await serve(this.front, this.client)).unref();
 		this.all = all;
 		const isTaken = await fetch(this.client).then(Boolean, () => false);
-		if (isTaken) throw new Error(`somebody else serves ${this.client}: choose other ports with UI_PORT`);
+		if (isTaken) throw new Error(`${this.client} is already in use: choose other ports with UI_PORT`);
 		const log = openSync(this.log, "a");
-		// The kernel ends it, too, should this process end without being able to do so.
+		// The kernel kills the member if this process dies without cleaning up.
 		const command = ["--pdeathsig", "KILL", PROGRAM, ...this.flags, `--initial-cluster=${all}`];
 		const child = spawn("setpriv", command, { stdio: ["ignore", log, log] });
 		closeSync(log);
 		running.add(child);
 		child.on("error", (error) => writeFileSync(this.log, String(error)));
 		this.process = child;
-		await this.until(`${this.name} answers`, async () => (await fetch(`${this.client}/health`)).ok);
-		// What it does from now on keeps nobody from leaving.
+		await this.until(`${this.name} is healthy`, async () => (await fetch(`${this.client}/health`)).ok);
+		// From here on the child must not keep Node from exiting.
 		child.unref();
 	}
 
-	/** Kills it. Its data stay. */
+	/** Kills the member and keeps its data. */
 	async stop() {
 		const child = this.process;
 		if (!child) return;
@@ -90,7 +90,10 @@ export class Member {
 		running.delete(child);
 	}
 
-	/** Asks the gateway. @param {string} path @param {object} [request] @returns {Promise<any>} */
+	/**
+	 * Calls the JSON gateway.
+	 * @param {string} path @param {object} [request] @returns {Promise<any>}
+	 */
 	async call(path, request = {}) {
 		const headers = { "Content-Type": "application/json", ...(this.token && { Authorization: this.token }) };
 		const response = await fetch(`${this.client}/v3/${path}`, { method: "POST", headers, body: JSON.stringify(request) });
@@ -110,7 +113,7 @@ export class Member {
 		const end = Date.now() + PATIENCE_MILLIS;
 		while (!(await holds().catch(() => false))) {
 			const isOver = Date.now() > end || this.process?.exitCode !== null;
-			if (isOver) throw new Error(`${what} never came true. ${PROGRAM} says:\n${readFileSync(this.log, "utf8").slice(-4000)}`);
+			if (isOver) throw new Error(`condition not met: ${what}. Log of ${PROGRAM}:\n${readFileSync(this.log, "utf8").slice(-4000)}`);
 			await wait(50);
 		}
 	}

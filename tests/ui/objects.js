@@ -1,12 +1,12 @@
-// Makes values as Kubernetes stores them: protobuf in an envelope. The numbers of the fields are
-// those of its public descriptions.
+// Builds values in Kubernetes' storage format: protobuf in an envelope. The field numbers are those
+// of its public schemas.
 
 /** @typedef {string | number | bigint | Buffer | Field[]} Value a list is a message */
 /** @typedef {[number, Value]} Field */
 
 const VARINT = 0;
 const BYTES = 2;
-/** A moment to which all others are related, so that a store is the same at each run. */
+/** A fixed base time, so that every run generates the same data. */
 const BEGIN = 1_790_000_000;
 
 /** @param {number | bigint} value */

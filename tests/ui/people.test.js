@@ -1,4 +1,4 @@
-// The page for people without a mouse, with a small screen, or in the dark.
+// Accessibility of the web UI: keyboard navigation, small screens and colour contrast.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -18,7 +18,7 @@ const VIEWS = [
 	"key?name=/none",
 ];
 
-test("everything can be reached by keys", async (t) => {
+test("everything can be reached by keyboard", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui`);
 	await page.getByRole("heading", { name: "Cluster healthy" }).waitFor();
 	const focused = () => page.evaluate(() => document.activeElement?.textContent || document.activeElement?.getAttribute("name"));
@@ -29,7 +29,7 @@ test("everything can be reached by keys", async (t) => {
 	await reach("Prefixes");
 	await page.keyboard.press("Enter");
 	await page.getByRole("heading", { name: "All keys" }).waitFor();
-	// From here on a reader hears the new view.
+	// A screen reader announces the new view from here.
 	assert.equal(await focused(), "All keys");
 	for (let steps = 0; steps < 12; steps += 1) {
 		await page.keyboard.press("Tab");
@@ -64,7 +64,7 @@ test("everything can be reached by keys", async (t) => {
 		.waitFor();
 });
 
-test("a phone shows all views without moving them aside", async (t) => {
+test("no view scrolls horizontally on a phone", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui`, { viewport: { width: 360, height: 740 }, hasTouch: true, isMobile: true });
 	for (const view of VIEWS) {
 		await page.goto(`${member.url}/ui#${view}`);
@@ -75,7 +75,7 @@ test("a phone shows all views without moving them aside", async (t) => {
 });
 
 for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
-	test(`all text can be read when it is ${colorScheme}`, async (t) => {
+	test(`all text has enough contrast in ${colorScheme} mode`, async (t) => {
 		const page = await open(t, browser, `${member.url}/ui`, { colorScheme });
 		for (const view of VIEWS) {
 			await page.goto(`${member.url}/ui#${view}`);

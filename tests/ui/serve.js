@@ -1,5 +1,5 @@
-// Serves the page as its files are now, before a member that was built earlier: nobody needs to
-// compile rusd to see a change. Everything else the member answers.
+// Development server: serves the web UI from the working tree and proxies all other requests to a
+// member, so that UI changes need no rebuild.
 //
 // node serve.js PORT http://127.0.0.1:2379
 
@@ -25,7 +25,7 @@ export function serve(port, member) {
 /** @param {string} member @param {string} name @param {http.ServerResponse} response */
 async function file(member, name, response) {
 	const text = await readFile(new URL(name, FOLDER)).catch(() => null);
-	// What a browser may do is what the member says.
+	// Use the member's Content-Security-Policy.
 	const { headers } = await fetch(`${member}/ui`, { method: "HEAD" });
 	const policy = headers.get("content-security-policy") ?? "default-src 'none'";
 	response.writeHead(text ? 200 : 404, { "Content-Type": TYPES[extname(name)] ?? "text/plain", "Content-Security-Policy": policy });
@@ -43,7 +43,7 @@ async function pass(member, request, response) {
 		answer.pipe(response);
 	});
 	onward.on("error", () => response.destroy());
-	// Who stops a search here stops it there.
+	// Propagate cancellation, so that a stopped search stops on the member.
 	response.on("close", () => onward.destroy());
 	request.pipe(onward);
 }

@@ -1,13 +1,13 @@
-// Fills a member with what a small Kubernetes cluster keeps.
+// Fills a member with the objects of a small Kubernetes cluster.
 
 import { configMap, lease, metadata, object, pod, secret } from "./objects.js";
 
 const APPS = ["web", "cart", "checkout", "search", "mail", "ledger", "images", "api"];
 const SPACES = { shop: 120, "shop-staging": 40, payments: 60, monitoring: 30, "kube-system": 45, analytics: 90 };
 const NODES = 24;
-/** The gateway takes so many operations in one transaction. */
+/** Operations per transaction. */
 const BATCH = 100;
-/** A member writes many transactions at once, as soon as one alone. */
+/** Concurrent transactions. Group commit makes several as fast as one. */
 const AT_ONCE = 8;
 
 /** @param {string} text a number that is the same for the same text @param {number} digits */
@@ -83,7 +83,7 @@ function settings(app, at) {
 
 /**
  * Puts many keys, in no order.
- * @param {(path: string, request: object) => Promise<any>} call asks the gateway
+ * @param {(path: string, request: object) => Promise<any>} call calls the gateway
  * @param {Iterable<[string | Buffer, string | Buffer]>} pairs
  */
 export async function fill(call, pairs) {

@@ -1,4 +1,4 @@
-// What the page makes of bytes, without a browser: nothing may get lost, whatever they are.
+// Unit tests without a browser: encodings, diffs, value formatting and treemap layout.
 
 import assert from "node:assert/strict";
 import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { configMap, message, object, pod } from "./objects.js";
 
-// Beside the page there is no package.json that calls its files modules, for no browser needs one.
+// Node needs a package.json to load the files as modules, and the UI directory has none.
 const dir = mkdtempSync(join(tmpdir(), "rusd-ui-"));
 process.on("exit", () => rmSync(dir, { recursive: true }));
 cpSync(new URL("../../src/http/ui", import.meta.url), dir, { recursive: true });
@@ -32,8 +32,8 @@ function random(end) {
 	return (state >> 8) % end;
 }
 
-test(`any key is found again by what is shown of it, and by its address (SEED=${SEED})`, () => {
-	// Those that are easily mistaken for something else come often.
+test(`any key round-trips through escaping and URL encoding (SEED=${SEED})`, () => {
+	// Favour bytes that are easily misinterpreted.
 	const odd = [...Buffer.from("\\x41\\u{}%25/ä😀\n\u202e\u200b"), 0, 0xff, 0xc3, 0xed];
 	for (let round = 0; round < 2000; round += 1) {
 		const bytes = Uint8Array.from({ length: random(12) }, () => (random(2) ? odd[random(odd.length)] : random(256)));
@@ -43,12 +43,12 @@ test(`any key is found again by what is shown of it, and by its address (SEED=${
 	}
 });
 
-test(`a difference leads from the old lines to the new ones (SEED=${SEED})`, () => {
+test(`a diff transforms the old lines into the new ones (SEED=${SEED})`, () => {
 	for (let round = 0; round < 500; round += 1) {
 		const old = Array.from({ length: random(9) }, () => "abc"[random(3)]);
 		const now = old.filter(() => random(4)).flatMap((line) => (random(4) ? [line] : [line, "abc"[random(3)]]));
 		const changes = difference(old, now);
-		// Lines that are far from all changes are left out. So only changes can be counted.
+		// Distant context is elided, so only the changes can be counted.
 		const amount = (/** @type {string} */ sign) => changes.filter((change) => change.sign === sign).length;
 		assert.equal(amount("+") - amount("-"), now.length - old.length, `${old} to ${now}`);
 		if (changes.some(({ sign }) => sign === "~")) continue;
@@ -58,7 +58,7 @@ test(`a difference leads from the old lines to the new ones (SEED=${SEED})`, () 
 	}
 });
 
-test("the fewest lines are told to differ", () => {
+test("diffs are minimal", () => {
 	const signs = (/** @type {string} */ old, /** @type {string} */ now) =>
 		difference([...old], [...now]).map(({ sign, text }) => sign.trim() + text);
 	assert.deepEqual(signs("abcdefgh", "abcXefgh"), ["~", "b", "c", "-d", "+X", "e", "f", "~"]);
@@ -66,7 +66,7 @@ test("the fewest lines are told to differ", () => {
 	assert.deepEqual(signs("", "a"), ["+a"]);
 });
 
-test("JSON is laid out without changing anything in it", () => {
+test("JSON is pretty-printed losslessly", () => {
 	const { kind, lines } = layout(fromText('{"big":12345678901234567890,"text":"a,{}\\"b:","none":{ },"list":[1.50,[]]}'));
 	assert.equal(kind, "JSON");
 	const expected = '{\n  "big": 12345678901234567890,\n  "text": "a,{}\\"b:",\n  "none": {},\n  "list": [\n    1.50,\n    []\n  ]\n}';
@@ -76,23 +76,23 @@ test("JSON is laid out without changing anything in it", () => {
 	assert.deepEqual(layout(Uint8Array.of(0x41, 0xff)).lines, [`000000  41 ff${" ".repeat(42)}  A·`]);
 });
 
-test("objects of Kubernetes are read as far as anybody can", () => {
+test("Kubernetes objects of known and unknown kinds are decoded", () => {
 	const text = (/** @type {Buffer} */ value) => layout(new Uint8Array(value)).lines.join("\n");
 	assert.match(text(pod("shop", "web-1-2", "web", "web:1", "node-1")), /\n {2}nodeName: node-1\n/);
 	assert.match(text(configMap("shop", "web", { "a.yaml": "b: 1\nc: 2\n" })), /\ndata:\n {2}a\.yaml: \|\n {4}b: 1\n {4}c: 2$/);
-	// A kind that nobody here knows has numbers instead of names.
+	// An unknown kind shows field numbers instead of names.
 	const unknown = object("example.com/v1", "Thing", [
 		[1, [[1, "x"]]],
 		[7, [[3, 5]]],
 		[9, Buffer.from([0xff, 0xfe])],
 	]);
 	assert.equal(text(unknown), "apiVersion: example.com/v1\nkind: Thing\nmetadata:\n  name: x\nfield 7:\n  field 3: 5\nfield 9: ff fe");
-	// Half an object isn't one.
+	// A truncated object is not decoded.
 	assert.equal(layout(new Uint8Array(unknown.subarray(0, 30))).kind, "binary");
 	assert.ok(message([[1, "x"]]).equals(Buffer.from([0x0a, 1, 0x78])));
 });
 
-test("area is size", () => {
+test("tile area is proportional to size", () => {
 	const sizes = Array.from({ length: 40 }, () => 1 + random(1000)).sort((one, other) => other - one);
 	const all = sizes.reduce((sum, size) => sum + size, 0);
 	const boxes = squarify(sizes, (size) => size, { x: 10, y: 20, width: 300, height: 200 });
@@ -103,7 +103,7 @@ test("area is size", () => {
 	}
 });
 
-test("prefixes are put together up to the next slash", () => {
+test("prefixes are grouped by path segment", () => {
 	const parts = ["/a/b/1/", "/a/b/2/", "/a/c", "/a/d/", "x"].map((name) =>
 		part({ name: fromText(name), keys: 1, history_bytes: name.startsWith("/a/b") ? "100" : "1" }, 1),
 	);
@@ -113,7 +113,7 @@ test("prefixes are put together up to the next slash", () => {
 	assert.deepEqual(names(spread(groups)), ["/a/b/1/ 1", "/a/b/2/ 1", "/a/c 1", "/a/d/ 1", "x 1"]);
 });
 
-test("the page asks for all its modules at once", () => {
+test("the page preloads all its modules", () => {
 	const named = [...readFileSync(join(dir, "page.html"), "utf8").matchAll(/ui\/(\w+\.(?:js|css))"/g)].map(([, name]) => name);
 	assert.deepEqual(
 		named.sort(),
@@ -123,7 +123,7 @@ test("the page asks for all its modules at once", () => {
 	);
 });
 
-test("objects that are long or odd are laid out, too", () => {
+test("long and unusual objects are formatted", () => {
 	const long = layout(configMap("default", "long", { text: "line\n".repeat(150_000) })).lines;
 	assert.deepEqual([long.length, long.at(-1)], [20_001, "... truncated, see the hex view"]);
 	assert.equal(layout(object("v1", "constructor", [[1, "x"]])).lines[1], "kind: constructor");

@@ -1,4 +1,4 @@
-// A cluster with users: who signs in sees and changes what they may, as with any client.
+// The web UI with authentication enabled: users see and change only what their roles permit.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -24,7 +24,7 @@ for (const [name, password, role] of [
 }
 await member.call("auth/enable");
 
-test("nobody sees anything before signing in, and then only what they may", async (t) => {
+test("nothing is shown before sign-in, and only permitted keys after it", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#keys`);
 	await page.getByRole("heading", { name: "Sign in" }).waitFor();
 	assert.equal(await page.getByText("/config").count(), 0);
@@ -41,13 +41,13 @@ test("nobody sees anything before signing in, and then only what they may", asyn
 	await page.getByRole("link", { name: "Clients" }).click();
 	await page.getByText("Permission denied.").waitFor();
 	await page.getByRole("heading", { name: "Clients of alfa" }).waitFor();
-	assert.equal(await page.getByText("No recent slow requests.").count(), 0, "nobody may think that there is nothing");
+	assert.equal(await page.getByText("No recent slow requests.").count(), 0, "a denied view must not look empty");
 
 	await page.getByRole("button", { name: "Sign out" }).click();
 	await page.getByRole("heading", { name: "Sign in" }).waitFor();
 });
 
-test("a key is changed and deleted, but not what somebody else has written meanwhile", async (t) => {
+test("keys can be edited and deleted, and concurrent writes are not overwritten", async (t) => {
 	const page = await open(t, browser, `${member.url}/ui#key?name=/config/shop/web.yaml`);
 	await signIn(page, "clerk", "correct");
 	await page.getByRole("button", { name: "Edit" }).click();

@@ -1,41 +1,41 @@
 // @ts-check
-// Asks the member that has served this page, through the same JSON gateway as any other client.
+// API client: calls the member that served the web UI through its JSON gateway.
 
 import { token } from "./session.js";
 
-/** After so long without an answer the member counts as away. */
+/** A member that does not respond within this time counts as unreachable. */
 const PATIENCE_MILLIS = 15_000;
-/** etcd's codes, which are those of gRPC. */
+/** gRPC status codes, as etcd uses them. */
 const CODES = { denied: 7, compacted: 11, unauthenticated: 16 };
-/** How etcd says that it doesn't know who asks; only some of these have a code of their own. */
+/** etcd's errors for an unauthenticated client. Only some have a status code of their own. */
 const STRANGERS = /user name is empty|invalid auth token|revision of auth store is old/;
 
-/** The member has refused to answer. */
+/** The member rejected the request. */
 export class Refusal extends Error {
 	/** @param {number} code @param {string} message */
 	constructor(code, message) {
 		super(message.replace(/^etcdserver: /, ""));
 		this.code = code;
 	}
-	/** Whether somebody must sign in first. */
+	/** Whether the user must sign in first. */
 	get wantsUser() {
 		return this.code === CODES.unauthenticated || STRANGERS.test(this.message);
 	}
-	/** Whether the user may not do this. */
+	/** Whether the user lacks permission. */
 	get isDenied() {
 		return this.code === CODES.denied;
 	}
-	/** Whether a compaction has removed what was asked for. */
+	/** Whether the requested revision has been compacted. */
 	get isCompacted() {
 		return this.code === CODES.compacted && this.message.includes("compacted");
 	}
 }
 
-/** The member can't be reached. */
+/** The member is unreachable. */
 export class Away extends Error {}
 
 /**
- * Makes one call and returns its answer.
+ * Makes a unary RPC and returns its response.
  * @param {string} path below `/v3/`, such as `kv/range`
  * @param {object} [request] @param {AbortSignal} [signal]
  * @returns {Promise<any>}
@@ -48,8 +48,8 @@ export async function ask(path, request = {}, signal) {
 }
 
 /**
- * Makes a call whose answer comes in pieces, each of them on a line.
- * @param {string} path @param {object} request @param {AbortSignal} signal ends it
+ * Makes a server-streaming RPC, whose responses are newline-delimited JSON.
+ * @param {string} path @param {object} request @param {AbortSignal} signal aborts it
  * @returns {AsyncGenerator<any>}
  */
 export async function* stream(path, request, signal) {
@@ -71,7 +71,7 @@ export async function* stream(path, request, signal) {
 	}
 }
 
-/** Returns a file that the member serves beside this page. @param {string} name */
+/** Fetches a JSON file that the member serves under `ui/`. @param {string} name */
 export async function file(name) {
 	const response = await guard(fetch(new URL(`ui/${name}`, document.baseURI)));
 	return guard(response.json());
@@ -82,14 +82,14 @@ export async function file(name) {
  * @param {AbortSignal | undefined} signal
  */
 function send(path, request, limit, signal) {
-	// As seen from the page, whatever a proxy has put before it.
+	// Relative to the page, so that a reverse proxy may add a path prefix.
 	const address = new URL(`v3/${path}`, document.baseURI);
 	const headers = { "Content-Type": "application/json", ...(token() && { Authorization: token() }) };
 	return guard(fetch(address, { method: "POST", headers, body: JSON.stringify(request), signal: limit }), signal);
 }
 
 /**
- * Whatever breaks on the way means that the member is away, unless we have ended it ourselves.
+ * Maps any transport error to `UnreachableError`, unless the caller aborted the request.
  * @template T @param {Promise<T>} work @param {AbortSignal} [signal] @returns {Promise<T>}
  */
 async function guard(work, signal) {
@@ -108,7 +108,7 @@ function understood(response, text) {
 	try {
 		answer = JSON.parse(text);
 	} catch {
-		// A proxy on the way, or the member itself, may answer in plain words.
+		// A proxy, or the member itself, may respond in plain text.
 	}
 	if (response.ok && answer) return answer;
 	if (!answer && response.status >= 502) throw new Away("A proxy cannot reach the member.");

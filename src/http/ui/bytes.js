@@ -1,12 +1,11 @@
 // @ts-check
-// Keys and values are bytes, and need not be text. The gateway sends them as base64, people see
-// them as text with escapes, and addresses hold them with percent signs. Nothing gets lost on any
-// of these ways.
+// Lossless encodings of keys and values, which are arbitrary bytes: base64 for the gateway, escaped
+// strings for display, and percent-encoding for URLs.
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encoder = new TextEncoder();
 
-/** Letters that can't be seen, or that turn the others around, and the escape itself. */
+/** Characters to escape: invisible ones, bidirectional controls, and the backslash. */
 const HIDDEN = /[\\\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cn}]/gu;
 /** @type {Record<string, string>} */
 const SHORT = { "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t" };
@@ -31,7 +30,7 @@ export function fromText(text) {
 	return encoder.encode(text);
 }
 
-/** Returns null if the bytes are no UTF-8. @param {Bytes} bytes */
+/** Returns null if the bytes are not valid UTF-8. @param {Bytes} bytes */
 export function toText(bytes) {
 	try {
 		return decoder.decode(bytes);
@@ -40,7 +39,7 @@ export function toText(bytes) {
 	}
 }
 
-/** Shows bytes so that `typed` finds them again. @param {Bytes} bytes */
+/** Escapes bytes for display. `unescapeBytes` is the inverse. @param {Bytes} bytes */
 export function shown(bytes) {
 	let text = "";
 	for (const part of parts(bytes)) {
@@ -55,7 +54,7 @@ function escaped(letter) {
 }
 
 /**
- * The texts among the bytes, and each byte that belongs to none.
+ * Yields the valid UTF-8 as strings, and each invalid byte as a number.
  * @param {Bytes} bytes @returns {Generator<string | number>}
  */
 function* parts(bytes) {
@@ -73,7 +72,7 @@ function* parts(bytes) {
 	}
 }
 
-/** Understands the escapes of `shown`. @param {string} text @returns {Bytes} */
+/** Parses the escapes that `escapeBytes` writes. @param {string} text @returns {Bytes} */
 export function typed(text) {
 	const parts = [];
 	let end = 0;

@@ -1,5 +1,5 @@
 // @ts-check
-// Who asks this member for much, and what took long.
+// Clients view: this member's per-client request rates, and its slow requests.
 
 import { ask } from "./api.js";
 import { fromBase64, shown } from "./bytes.js";
@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { brief, count, duration, number, rate, size } from "./format.js";
 import { heading, quiet, section, table } from "./parts.js";
 
-/** What grows; the difference of two answers tells how fast. */
+/** Cumulative counters. Rates come from the difference between two responses. */
 const COUNTERS = ["calls", "writes", "written_bytes", "sent_bytes"];
 
 /** @param {Page} page @returns {View} */
@@ -29,7 +29,7 @@ export function clients(page) {
 			const seconds = taken && (now - taken) / 1000;
 			rows = (answer.clients ?? []).map((/** @type {any} */ client) => counted(client, old.get(id(client)), seconds));
 			slow = [...(answer.slow ?? [])].reverse();
-			// Rates need two answers, and nobody wants to wait for them.
+			// Rates need two samples, so fetch the second one early.
 			if (!taken) timer = window.setTimeout(page.refresh, 1000);
 			taken = now;
 		},
@@ -56,11 +56,14 @@ function id(client) {
 	return `${client.host ?? ""} ${client.user ?? ""}`;
 }
 
-/** Adds rates to what was counted. @param {any} client @param {any} old @param {number} seconds */
+/**
+ * Adds rates to a client's counters.
+ * @param {any} client @param {any} old @param {number} seconds
+ */
 function counted(client, old, seconds) {
 	const rates = COUNTERS.map((name) => {
 		const grown = number(client[name]) - number(old?.[name]);
-		// A new client has done all of it since the last answer.
+		// All counts of a new client accrued since the last response.
 		return [`${name}_rate`, seconds ? Math.max(0, grown) / seconds : 0];
 	});
 	return { ...client, ...Object.fromEntries(rates) };
@@ -75,7 +78,7 @@ function figure(name, field, format, isWide) {
 	return { name, by, cell: (client) => (by(client) ? format(by(client)) : "–"), isNumber: true, isWide };
 }
 
-/** What a client asks for most, in a sample of its calls. @param {any} client @returns {string} */
+/** A client's most frequent requests, from a sample. @param {any} client @returns {string} */
 function asks(client) {
 	return (client.asks ?? []).map((/** @type {any} */ ask) => `${ask.method} ${shown(fromBase64(ask.prefix ?? ""))}*`).join(", ");
 }

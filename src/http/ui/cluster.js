@@ -1,5 +1,5 @@
 // @ts-check
-// The cluster at a glance: whether it is well, its members, and the last hour of this one.
+// Cluster view: overall health, the member list, and this member's metrics for the last hour.
 
 import { ask } from "./api.js";
 import { h } from "./dom.js";
@@ -24,14 +24,14 @@ export function cluster(page) {
 			const isOld = !recent || Date.now() - recent.taken > recents.STEP_MILLIS;
 			const [first, second] = await Promise.all([ask("rusd/overview"), isOld && ask("rusd/recent")]);
 			overview = first;
-			// While somebody reads a moment, it must not move away.
+			// Freeze the plots while the user inspects a sample.
 			if (second && chosen === null) recent = recents.recent(second);
 		},
 		draw: () => [
 			overview &&
 				h(
 					"div",
-					{ class: "panel glance" },
+					{ class: "panel overview" },
 					h("div", { role: "status" }, verdicts(overview).map(verdict)),
 					figures(overview, recent),
 				),
@@ -48,11 +48,11 @@ export function cluster(page) {
 	}
 }
 
-/** The worst is the head of the page. @param {Verdict} verdict @param {number} at */
+/** The most severe finding is the page heading. @param {Verdict} verdict @param {number} at */
 function verdict({ tone, text, advice, command, leads }, at) {
 	return h(
 		"div",
-		{ class: `verdict ${tone}` },
+		{ class: `finding ${tone}` },
 		at ? h("h2", {}, text) : heading(text),
 		advice && h("p", {}, advice, leads && " ", leads && h("a", { href: link(leads) }, "View usage by prefix")),
 		command && h("code", {}, command),
@@ -87,14 +87,14 @@ function members(overview) {
 	return table("Members", columns, all, { id: (member) => member.id });
 }
 
-/** Each member has a page of its own, with its clients and its last hour. @param {string} url */
+/** Links to a member's own web UI, which has its clients and metrics. @param {string} url */
 function address(url) {
-	// Members may name anything.
+	// Advertised URLs are untrusted.
 	return [/^https?:\/\//.test(url) ? h("a", { href: `${url}/ui` }, url) : url, " "];
 }
 
 /**
- * What is in use, and what isn't but still taken.
+ * Bars for the allocated size and the size in use.
  * @param {Member} member @param {number} largest
  */
 function bars(member, largest) {
@@ -107,7 +107,7 @@ function state(member, all) {
 	if (!member.answers) return h("span", { class: "state bad" }, "unreachable");
 	const behind = lag(member, all);
 	const tone = behind > BEHIND_MANY ? "warn" : "";
-	// Whoever asks while others write is nearly always a little behind.
+	// Under write load a small lag is normal.
 	return h("span", { class: `state ${tone}` }, behind > 10 ? `${some(behind, "entry", "entries")} behind` : "up to date");
 }
 

@@ -1,13 +1,13 @@
 // @ts-check
-// Finds the lines in which two texts differ: the fewest that must go and come (Myers: An O(ND)
-// Difference Algorithm). What lies between them is left out.
+// Line diff: the shortest edit script between two texts (Myers: An O(ND) Difference Algorithm).
+// Unchanged lines far from any change are elided.
 
-/** Texts that differ in more lines than this are shown one after the other. */
+/** Beyond this many edits, the old and new lines are shown one after the other. */
 const EDITS_MAX = 400;
-/** So many equal lines around a change help to find its place. */
+/** Number of context lines around a change. */
 const AROUND = 2;
 
-/** @param {string[]} old @param {string[]} now @returns {Change[]} nothing if they are equal */
+/** @param {string[]} old @param {string[]} now @returns {Change[]} empty if they are equal */
 export function difference(old, now) {
 	let begin = 0;
 	while (begin < old.length && begin < now.length && old[begin] === now[begin]) begin += 1;
@@ -28,7 +28,7 @@ function middle(old, now) {
 	/** @type {Change[]} */
 	const found = [];
 	let [x, y] = [old.length, now.length];
-	// Back from the end, along the furthest ways.
+	// Backtrack from the end along the furthest-reaching paths.
 	for (let edits = steps.length - 1; edits >= 0; edits -= 1) {
 		const reached = steps[edits];
 		const diagonal = x - y;
@@ -60,8 +60,8 @@ function at(reached, diagonal) {
 }
 
 /**
- * Returns how far each diagonal was reached before each number of edits; null if there are too
- * many.
+ * Returns the furthest point on each diagonal before each edit count, or null if there are too many
+ * edits.
  * @param {string[]} old @param {string[]} now
  */
 function walk(old, now) {
@@ -83,7 +83,7 @@ function walk(old, now) {
 	return null;
 }
 
-/** Leaves out equal lines that are far from all changes. @param {Change[]} changes */
+/** Elides unchanged lines that are far from every change. @param {Change[]} changes */
 function shortened(changes) {
 	const near = new Set();
 	changes.forEach(({ sign }, at) => {

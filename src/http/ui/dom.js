@@ -1,20 +1,19 @@
 // @ts-check
-// What the page shows is described anew after each change, and only the differences reach the
-// document. So focus, selection and half-typed words stay where they are.
+// Minimal virtual DOM: views are re-rendered after each change, and only the differences are
+// applied to the document. This preserves focus, selection and partly typed input.
 //
-// Texts become text nodes and attributes, never markup. Nothing here may use innerHTML.
+// To prevent XSS, strings become text nodes and attributes, never markup. Do not use innerHTML.
 
 const SVG = "http://www.w3.org/2000/svg";
-/** What people change themselves, so that the document knows better than its attributes. */
+/** State that the user changes. It must be set as a property, because attributes go stale. */
 const LIVE = new Set(["value", "checked", "open", "selected"]);
 
-/** The properties with which an element was drawn last. @type {WeakMap<Node, Props>} */
+/** The props with which each element was last rendered. @type {WeakMap<Node, Props>} */
 const drawn = new WeakMap();
 
 /**
- * Describes an element. Properties are attributes, but for those that begin with `on` (functions),
- * `style` (an object), `key` (finds the element again among its neighbours) and `made` (is called
- * once with the new element).
+ * Creates a virtual node. Props are attributes, except `on...` (event handlers), `style` (an
+ * object), `key` (identity among siblings) and `onCreate` (called once with the new element).
  * @param {string} tag @param {Props | null} [props] @param {...(Child | Child[])} children
  * @returns {Drawn}
  */
@@ -23,13 +22,13 @@ export function h(tag, props, ...children) {
 }
 
 /**
- * Makes the parent hold what the children describe.
+ * Reconciles the parent's DOM children with the virtual nodes.
  * @param {Element} parent @param {Child[]} children
  */
 export function draw(parent, children) {
 	const focused = document.activeElement;
 	fill(parent, children);
-	// A browser takes the focus from an element that gets another place.
+	// Browsers blur an element when it is moved.
 	if (focused instanceof HTMLElement && focused !== document.activeElement) {
 		if (parent.contains(focused)) focused.focus({ preventScroll: true });
 	}
@@ -42,7 +41,7 @@ function fill(parent, children) {
 	for (const node of [...parent.childNodes]) {
 		const key = drawn.get(node)?.key;
 		if (key === undefined) continue;
-		// Gone first, so that the others can stay where they are.
+		// Remove these first, so that the others need not move.
 		if (keys.has(key)) byKey.set(key, node);
 		else node.remove();
 	}
@@ -51,7 +50,7 @@ function fill(parent, children) {
 	for (const child of children) {
 		if (child === null || child === undefined || child === false) continue;
 		const wanted = typeof child === "object" ? byKey.get(child.props.key) : undefined;
-		// Should two have the same key, the second one is new.
+		// With duplicate keys, the second node is created anew.
 		if (wanted) byKey.delete(/** @type {Drawn} */ (child).props.key);
 		const old = wanted ?? next;
 		const node = old && fits(old, child) ? old : make(parent, child);
@@ -89,7 +88,7 @@ function update(node, { props, children }) {
 	const old = drawn.get(node) ?? {};
 	fill(node, children);
 	for (const name of new Set([...Object.keys(old), ...Object.keys(props)])) {
-		if (name !== "key" && name !== "made" && old[name] !== props[name]) set(node, name, props[name]);
+		if (name !== "key" && name !== "onCreate" && old[name] !== props[name]) set(node, name, props[name]);
 	}
 	drawn.set(node, props);
 }

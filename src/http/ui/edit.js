@@ -1,6 +1,6 @@
 // @ts-check
-// Changes a key, for whoever has signed in to a member that was started with `--rusd-ui-edit`.
-// Nothing is written that somebody else has changed since it was read.
+// Key editor, for signed-in users of a member started with `--rusd-ui-edit`. Writes are
+// compare-and-swap on the mod revision, so they never overwrite a concurrent change.
 
 import { ask, Refusal } from "./api.js";
 import { fromText, shown, toBase64, toText } from "./bytes.js";
@@ -8,33 +8,35 @@ import { h } from "./dom.js";
 import { button, focus, submitted } from "./parts.js";
 import { session } from "./session.js";
 
-/** A key that isn't there. etcd takes 0 for the revision of its last change, too. @type {State} */
+/** A missing key. etcd also compares its mod revision as 0. @type {State} */
 const NOTHING = { value: new Uint8Array(), create: "0", mod: "0", version: "0", lease: "0" };
 
-/** The codes of gRPC that refuse a write. After others, such as a timeout, it may still be made. */
+/**
+ * gRPC codes that mean a write was rejected. After others, such as a timeout, it may still apply.
+ */
 const CERTAIN = [3, 5, 7, 8, 9, 11, 16];
 
-/** Whether somebody may try to change keys here. @param {Page} page */
+/** Whether to offer editing. @param {Page} page */
 export function mayEdit(page) {
 	return page.about.edit && session() !== null;
 }
 
 /** @param {Page} page @param {Bytes} name */
 export function editor(page, name) {
-	/** What somebody is about to do. @type {"" | "put" | "delete"} */
+	/** The action awaiting confirmation. @type {"" | "put" | "delete"} */
 	let intent = "";
 	let problem = "";
 
 	return { buttons, form };
 
-	/** What can be done. @param {State | null} state null if there is no such key */
+	/** The available actions. @param {State | null} state null if there is no such key */
 	function buttons(state) {
 		if (!mayEdit(page) || intent) return null;
 		const change = editable(state ?? NOTHING) === null ? null : button(state ? "Edit" : "Create", () => intend("put"));
 		return h("div", { class: "buttons" }, change, state && button("Delete", () => intend("delete")));
 	}
 
-	/** What somebody is about to do. @param {State | null} found */
+	/** The confirmation form for the pending action. @param {State | null} found */
 	function form(found) {
 		if (!intent) return null;
 		const state = found ?? NOTHING;
@@ -66,7 +68,7 @@ export function editor(page, name) {
 
 	/** @param {string} yes @param {string} tone */
 	function answers(yes, tone) {
-		// Who only presses Enter deletes nothing.
+		// Focus Cancel, so that a stray Enter deletes nothing.
 		const no = button("Cancel", () => intend(""), { made: intent === "delete" && focus });
 		return h("div", { class: "buttons" }, h("button", { type: "submit", class: tone }, yes), no);
 	}
@@ -96,7 +98,7 @@ export function editor(page, name) {
 	}
 }
 
-/** Returns null if a browser's field would change the value by itself. @param {State} state */
+/** Returns the value as a string, or null if a textarea would alter it. @param {State} state */
 function editable({ value }) {
 	const text = toText(value);
 	return text?.includes("\r") ? null : text;

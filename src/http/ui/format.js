@@ -1,12 +1,12 @@
 // @ts-check
-// Figures as people read them.
+// Human-readable formatting of counts, sizes, rates and durations.
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 /**
- * The gateway sends 64 bits as text, and leaves out what is 0.
+ * The gateway encodes 64-bit integers as strings and omits zeros.
  * @param {string | number | undefined} value
  */
 export function number(value) {
@@ -33,7 +33,7 @@ export function size(value) {
 	return `${unit && value < 100 ? Number(value.toPrecision(3)) : Math.round(value)} ${UNITS[unit]}`;
 }
 
-/** @param {number} value how often in a second */
+/** @param {number} value events per second */
 export function rate(value) {
 	return `${brief(value)}/s`;
 }

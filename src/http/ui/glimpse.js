@@ -1,5 +1,5 @@
 // @ts-check
-// A line from a value, for lists.
+// One-line value previews for the key list.
 
 import { h } from "./dom.js";
 import { encryption, kindOf } from "./kubernetes.js";
@@ -7,13 +7,13 @@ import { encryption, kindOf } from "./kubernetes.js";
 const lenient = new TextDecoder();
 
 /**
- * Shows in one line what can be read of the first bytes, or of those around what was searched.
+ * Previews the printable part of a value's first bytes, or of the bytes around a search match.
  * @param {Bytes} bytes @param {string} key @param {boolean} isSearched
  */
 export function glimpse(bytes, key, isSearched) {
 	const kind = kindOf(bytes);
 	if (kind === "Secret" || key.includes("/secrets/")) return "Secret";
-	// Its name stands in the key already.
+	// The object's name is already in the key.
 	if (kind && !isSearched) return kind;
 	if (encryption(bytes)) return "encrypted by Kubernetes";
 	const text = lenient.decode(bytes).replace(/^k8s\0/, "");
@@ -21,7 +21,7 @@ export function glimpse(bytes, key, isSearched) {
 }
 
 /**
- * Marks where a text contains a part, whether its letters are large or small.
+ * Highlights the first case-insensitive match of `part`.
  * @param {string} text @param {string} part @param {number} from
  * @returns {Child[]}
  */

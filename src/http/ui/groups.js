@@ -1,18 +1,18 @@
 // @ts-check
-// The member tells of up to a thousand parts, some of them deep: `/registry/pods/shop/`. People
-// want to see first what is next: `pods/`, with its parts inside.
+// Prefix tree. The member returns a flat list of up to 1,000 prefixes, some of them deep
+// (`/registry/pods/shop/`). This groups them by the next path segment (`pods/`) for drill-down.
 
 import { same, shown, startsWith } from "./bytes.js";
 import { number } from "./format.js";
 
 const SLASH = 0x2f;
-/** Parts that hold less than this share of all are no larger than their names on the map. */
+/** Below this share of the total, a treemap tile is no larger than its label. */
 const MUCH = 0.03;
-/** Each of them is a question. */
+/** Each expanded prefix costs one request. */
 const HEAVY_MAX = 8;
 
 /**
- * @param {any} prefix a Prefix of the member @param {number} seconds in which its changes were made
+ * @param {any} prefix a Prefix message @param {number} seconds the window of its change count
  * @returns {Part}
  */
 export function part(prefix, seconds, name = prefix.name) {
@@ -29,8 +29,8 @@ export function part(prefix, seconds, name = prefix.name) {
 }
 
 /**
- * Puts together what begins alike up to the next slash.
- * @param {Bytes} prefix that all of them have @param {Part[]} parts in the order of their names
+ * Groups prefixes by their next path segment.
+ * @param {Bytes} prefix common to all parts @param {Part[]} parts sorted by name
  * @returns {Part[]}
  */
 export function grouped(prefix, parts) {
@@ -48,13 +48,13 @@ export function grouped(prefix, parts) {
 			groups.push({ ...part, name, isKey: part.isKey && isWhole, parts: isWhole ? [] : [part] });
 		}
 	}
-	// A group of one is that one.
+	// Collapse single-child groups.
 	return groups.map((group) => (group.parts.length === 1 ? group.parts[0] : group));
 }
 
 /**
- * Puts the parts of a group in its place, as long as it holds most of all: nobody learns much from
- * `/registry/`.
+ * Replaces a group with its children while it holds most of the total: a lone `/registry/` row is
+ * not informative.
  * @param {Part[]} groups @returns {Part[]}
  */
 export function spread(groups) {
@@ -66,26 +66,26 @@ export function spread(groups) {
 
 /** @param {Part} group @param {Part} part */
 function add(group, part) {
-	// The parts of a whole prefix and a key of the same name were told of one after the other.
+	// The group began as a single prefix, which becomes its first child.
 	if (!group.parts.length) group.parts.push({ ...group, parts: [] });
 	group.parts.push(part);
 	group.keys += part.keys;
 	group.bytes += part.bytes;
 	group.history += part.history;
 	group.changes += part.changes;
-	// Whoever watches the whole group was counted for each of its parts.
+	// A watcher of the whole group is counted in each child.
 	group.watchers = Math.max(group.watchers, part.watchers);
 }
 
 /**
- * Puts what is known of the inside of parts into them.
+ * Attaches separately fetched children to the leaves.
  * @param {Part[]} parts @param {Map<string, Part[]>} inside by their names @returns {Part[]}
  */
 export function filled(parts, inside) {
 	return parts.map((part) => ({ ...part, parts: part.parts.length ? filled(part.parts, inside) : (inside.get(shown(part.name)) ?? []) }));
 }
 
-/** Returns the parts that have none in them, and hold much of all. @param {Part[]} parts */
+/** Returns the leaves that hold a large share of the total. @param {Part[]} parts */
 export function heavy(parts) {
 	const all = parts.reduce((sum, { history }) => sum + history, 0);
 	return leaves(parts)
@@ -100,13 +100,13 @@ function leaves(parts) {
 }
 
 /**
- * Returns how many bytes all names begin with, up to a slash.
+ * Returns the length of the names' common prefix, up to a slash.
  * @param {Bytes} prefix @param {Part[]} parts
  */
 export function common(prefix, parts) {
 	const first = parts[0]?.name ?? prefix;
 	const last = parts.at(-1)?.name ?? prefix;
-	// In their order, what the first and the last have in common, all have.
+	// The names are sorted, so comparing the first and the last is enough.
 	for (let at = first.lastIndexOf(SLASH); at >= prefix.length; at = first.lastIndexOf(SLASH, at - 1)) {
 		if (parts.length > 1 && startsWith(last, first.subarray(0, at + 1))) return at + 1;
 		if (at === 0) break;

@@ -1,6 +1,6 @@
 // @ts-check
-// What a key was before: from its newest revision back to the one that created it, or to where the
-// last compaction has removed what was older.
+// Revision history of a key, with diffs: from the newest revision back to its creation or to the
+// last compaction.
 
 import { Refusal } from "./api.js";
 import { same } from "./bytes.js";
@@ -11,20 +11,20 @@ import { button, quiet, section } from "./parts.js";
 import { link } from "./route.js";
 import { look } from "./state.js";
 
-/** So many are read at once. */
+/** Number of revisions loaded at a time. */
 const STEP = 5;
-/** More lines of a difference are left out. */
+/** Longer diffs are truncated. */
 const LINES_MAX = 400;
 
 /** @param {Page} page @param {Bytes} name */
 export function history(page, name) {
 	/** The newest first. @type {State[]} */
 	let states = [];
-	/** Why there is nothing older. */
+	/** Why there are no older revisions. */
 	let end = "";
 	let isAsking = false;
 	/**
-	 * The differences that were drawn last, by the older texts.
+	 * Cache of the last rendered diffs, keyed by the older lines.
 	 * @type {Map<string[], { now: string[], changes: Change[] }>}
 	 */
 	let known = new Map();
@@ -88,7 +88,7 @@ export function history(page, name) {
 	}
 
 	/**
-	 * Compares what hasn't been compared yet.
+	 * Returns the diff, from the cache if possible.
 	 * @param {string[]} before @param {string[]} now @param {typeof known} old
 	 */
 	function compared(before, now, old) {
@@ -100,7 +100,7 @@ export function history(page, name) {
 }
 
 /**
- * Says why no line differs.
+ * Explains an empty diff.
  * @param {State} state @param {State} before @param {(value: Bytes) => Layout} read
  */
 function unseen(state, before, read) {

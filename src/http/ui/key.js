@@ -1,5 +1,5 @@
 // @ts-check
-// One key: its value, what else is known of it, and what it was before.
+// Key view: one key's value, metadata and revision history.
 
 import { ask } from "./api.js";
 import { shown, toText } from "./bytes.js";
@@ -13,19 +13,19 @@ import { link } from "./route.js";
 import { look } from "./state.js";
 import { text } from "./text.js";
 
-/** The lines of a secret that nobody has asked for. @type {string[]} */
+/** Stands in for the lines of a hidden secret. @type {string[]} */
 const NOTHING = [];
 
 /** @param {Page} page @param {Words} words @returns {View} */
 export function key(page, words) {
 	const name = words.name ?? new Uint8Array();
 	const revision = toText(words.revision ?? new Uint8Array()) ?? "";
-	/** What is shown; null if there is no such key. @type {State | null | undefined} */
+	/** The displayed revision; null if the key does not exist. @type {State | null | undefined} */
 	let state;
-	/** The revision that the key has by now. */
+	/** The key's current mod revision. */
 	let newest = "";
 	let lease = "";
-	/** How somebody wants to see the value. */
+	/** The display format that the user selected. */
 	let way = "";
 	let isUnveiled = false;
 	const past = history(page, name);
@@ -59,7 +59,7 @@ export function key(page, words) {
 		return way === "Hex" ? layouts.bytes(value) : way === "Text" ? layouts.plain(value) : known;
 	}
 
-	/** Says that the key isn't any more what is shown. */
+	/** A notice that the displayed revision is not the latest. */
 	function changed() {
 		if (state === undefined || newest === (state?.mod ?? "")) return null;
 		if (revision) return note("plain", `Showing revision ${revision}. `, h("a", { href: link("key", { name }) }, "Show latest"));
@@ -91,7 +91,7 @@ export function key(page, words) {
 		const { lines } = read(value);
 		const isText = toText(value) !== null;
 		const ways = [known.isLaidOut && "Formatted", isText && "Text", "Hex"].filter((way) => way !== false);
-		// Zeros and the like may be in a text, but then it is hardly meant to be one.
+		// NUL and other control characters are valid UTF-8, but suggest binary data.
 		const chosen = ways.includes(way) ? way : lines === layouts.bytes(value).lines ? "Hex" : ways[0];
 		const buttons = ways.map((one) => button(one, () => choose(one), { "aria-pressed": String(one === chosen) }));
 		const choices =
@@ -125,7 +125,7 @@ export function key(page, words) {
 	}
 }
 
-/** Says how long a lease still lives. @param {string} id */
+/** Describes a lease's remaining TTL. @param {string} id */
 async function left(id) {
 	const answer = await ask("lease/timetolive", { ID: id });
 	const seconds = number(answer.TTL);

@@ -1,6 +1,6 @@
 // @ts-check
-// Finds keys by how they begin, and by what is in their names and values. The member searches, and
-// tells what it finds at once; it ends when somebody has seen enough.
+// Keys view: search by prefix, key substring and value substring. The member runs the search and
+// streams the matches, up to a limit or until the user stops it.
 
 import { Away, file, Refusal, stream } from "./api.js";
 import { fromBase64, fromText, shown, toBase64, toText, typed } from "./bytes.js";
@@ -11,7 +11,7 @@ import { glimpse, marked } from "./glimpse.js";
 import { button, field, heading, submitted } from "./parts.js";
 import { link } from "./route.js";
 
-/** As many are shown before somebody asks for more. */
+/** Page size. */
 const LIMIT = 100;
 
 /**
@@ -25,7 +25,7 @@ export function keys(page, words) {
 	/** @type {Found[]} */
 	let found = [];
 	let searched = { keys: 0, bytes: 0 };
-	/** Where to go on; null before the first answer and at the end. @type {Bytes | null} */
+	/** Pagination cursor; null when the search is complete. @type {Bytes | null} */
 	let next = none;
 	/** @type {AbortController | null} */
 	let running = null;
@@ -35,9 +35,9 @@ export function keys(page, words) {
 	return {
 		title: prefix.length ? `Keys ${shown(prefix)}` : "Keys",
 		async ask() {
-			// The first search, and one that was broken off because the member went away.
+			// Start the first search, or retry one that a lost connection interrupted.
 			if (!hasBegun) search();
-			// So the page notices if the member goes away while nobody searches.
+			// Poll while idle, to detect an unreachable member.
 			else if (!running) await file("about.json");
 		},
 		draw: () => [
@@ -79,7 +79,7 @@ export function keys(page, words) {
 			}
 		} catch (error) {
 			if (!mine.signal.aborted) {
-				// It begins anew when the member is back, or when somebody has signed in.
+				// Retry after reconnecting or signing in.
 				hasBegun = !(error instanceof Away || (error instanceof Refusal && error.wantsUser));
 				page.fail(error);
 			}
@@ -132,7 +132,7 @@ export function keys(page, words) {
 	}
 }
 
-/** @param {any} found a Found of the member @returns {Found} */
+/** @param {any} found a Found message @returns {Found} */
 function read(found) {
 	return {
 		key: fromBase64(found.key),

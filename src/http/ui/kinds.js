@@ -1,14 +1,14 @@
 // @ts-check
-// Names of the fields that people look for in Kubernetes' objects, by their public numbers. Others
-// are shown by their numbers.
+// Partial protobuf schema of Kubernetes objects: names of the commonly used fields, by field
+// number. Other fields are shown by number.
 //
-// `11 labels {}` is a map, `2 containers Container[]` a list, and what has no type is text or a
-// number.
+// `11 labels {}` is a map, `2 containers Container[]` a list, and a field without a type is a
+// string or a number.
 
 const METADATA = "1 metadata ObjectMeta";
 const WORKLOAD = "1 replicas, 2 selector Selector, 3 template PodTemplate";
 const CONDITION = "1 type, 2 status, 3 lastSeen Time, 4 lastTransitionTime Time, 5 reason, 6 message";
-/** Kinds of which only this is named here. */
+/** Kinds for which only `metadata`, `spec` and `status` are named. */
 const PLAIN =
 	"CronJob HorizontalPodAutoscaler Ingress Job Namespace NetworkPolicy PersistentVolume PersistentVolumeClaim " +
 	"PodDisruptionBudget ReplicationController ResourceClaim ResourceQuota VolumeAttachment";
@@ -67,7 +67,7 @@ const MESSAGES = {
 	Taint: "1 key, 2 value, 3 effect",
 	Address: "1 type, 2 address",
 	Toleration: "1 key, 2 operator, 3 value, 4 effect, 5 tolerationSeconds",
-	// Whatever has no row of its own, like roles and classes.
+	// Fallback for other kinds, such as roles and classes.
 	Object: METADATA,
 };
 
@@ -77,13 +77,13 @@ const MESSAGES = {
 const read = new Map();
 
 /**
- * Returns what is known of a message, by the numbers of its fields.
+ * Returns a message's known fields, by field number.
  * @param {string} type @returns {Map<number, Known>}
  */
 export function fieldsOf(type) {
 	const known = read.get(type);
 	if (known) return known;
-	// The type comes from the store, and may be a word such as "constructor".
+	// The type comes from stored data, and may be a name such as "constructor".
 	const own = Object.hasOwn(MESSAGES, type) ? MESSAGES[type] : "";
 	const text = PLAIN.split(" ").includes(type) ? `${METADATA}, 2 spec, 3 status` : own;
 	const rows = text.split(", ").filter(Boolean);

@@ -1,7 +1,7 @@
 // @ts-check
-// Kubernetes keeps its objects as protobuf in an envelope that tells what they are: `k8s`, a zero,
-// and a message with the type, the object's own bytes and how these are encoded. Here they become
-// text like that of `kubectl get -o yaml`, with the numbers of fields that have no name here.
+// Decoder for Kubernetes' protobuf storage format: the magic `k8s\0`, then an envelope with the
+// type, the raw object and its content encoding. The output resembles `kubectl get -o yaml`, with
+// field numbers for unknown fields.
 
 import { hex, shown, startsWith, toText } from "./bytes.js";
 import { fieldsOf } from "./kinds.js";
@@ -10,15 +10,15 @@ import { fields } from "./protobuf.js";
 /** @typedef {{ version: string, kind: string, lines: string[] }} KubernetesObject */
 
 const MAGIC = Uint8Array.of(0x6b, 0x38, 0x73, 0);
-/** How the apiserver marks what it has encrypted: `k8s:enc:aescbc:v1:NAME:`. */
+/** The prefix of values encrypted at rest: `k8s:enc:aescbc:v1:NAME:`. */
 const ENCRYPTED = /^k8s:enc:([\w-]+):(?:v\d+:)?([^:]{0,100}):/;
 const DEPTH_MAX = 40;
 const LINES_MAX = 20_000;
-/** Bytes of which no text can be made are told of as far as this. */
+/** Binary fields are truncated to this many bytes. */
 const BYTES_MAX = 64;
 
 /**
- * Returns null if this isn't such an object.
+ * Returns null if the value is not a Kubernetes object.
  * @param {Bytes} value @returns {KubernetesObject | null}
  */
 export function object(value) {
@@ -33,7 +33,7 @@ export function object(value) {
 	return { version, kind, lines };
 }
 
-/** Returns the kind of an object of which only the first bytes are there. @param {Bytes} begin */
+/** Returns an object's kind, given only its first bytes. @param {Bytes} begin */
 export function kindOf(begin) {
 	// The first field of the envelope is its type.
 	if (!startsWith(begin, MAGIC) || begin[4] !== 0x0a) return null;
@@ -41,7 +41,7 @@ export function kindOf(begin) {
 	return envelope && typeOf(envelope).kind;
 }
 
-/** Says how a value is encrypted; null if it isn't. @param {Bytes} value */
+/** Returns a value's encryption provider and key name, or null. @param {Bytes} value */
 export function encryption(value) {
 	const found = ENCRYPTED.exec(shown(value.subarray(0, 200)));
 	return found && `${found[1]}${found[2] && `, key ${found[2]}`}`;
@@ -60,7 +60,7 @@ function part(message, number) {
 }
 
 /**
- * Writes the fields of a message, one below the other.
+ * Appends the fields of a message, one per line.
  * @param {string[]} lines @param {Field[]} message @param {string} type @param {number} depth
  */
 function write(lines, message, type, depth) {
@@ -106,7 +106,7 @@ function list(lines, label, values, type, depth) {
 		/** @type {string[]} */
 		const inner = [];
 		entry(inner, "", value, type, depth + 2);
-		// The first line of each begins with the dash.
+		// Each item's first line starts with a dash.
 		const first = inner.findIndex((line) => line !== "");
 		const dash = `${"  ".repeat(depth + 1)}-`;
 		const begin = inner[first]?.trimStart() ?? '""';
@@ -116,9 +116,9 @@ function list(lines, label, values, type, depth) {
 }
 
 /**
- * Writes one value behind its label, or below it if it has several lines.
+ * Appends a value after its label, or below it if it spans several lines.
  * @param {string[]} lines @param {string} label @param {Field["value"]} value @param {string} type
- * @param {number} depth of what is below
+ * @param {number} depth of nested lines
  */
 function entry(lines, label, value, type, depth) {
 	const short = typeof value === "bigint" ? numeral(value, type) : special(value, type);
@@ -135,7 +135,7 @@ function entry(lines, label, value, type, depth) {
 	} else if (text?.trimEnd().includes("\n")) {
 		const indent = "  ".repeat(depth);
 		lines.push(`${label} |`);
-		// As arguments of one call so many lines could be more than the stack holds.
+		// Spreading this many lines into one call could overflow the stack.
 		for (const line of text.trimEnd().split("\n")) lines.push(indent + seen(line));
 	} else {
 		const plain = text === null ? dump(bytes) : quoted(text.trimEnd());
@@ -149,11 +149,11 @@ function numeral(value, type) {
 }
 
 /**
- * What has a form of its own; an empty text if there is nothing.
+ * Formats well-known types. Returns an empty string for an empty field.
  * @param {Bytes} bytes @param {string} type
  */
 function special(bytes, type) {
-	// Kubernetes writes most texts even if they are empty.
+	// Kubernetes encodes most strings even if they are empty.
 	if (!bytes.length) return type === "{}" ? '""' : "";
 	const inner = type === "Time" || type === "IntOrString" ? fields(bytes) : null;
 	if (type === "Time" && inner) {
@@ -168,10 +168,10 @@ function special(bytes, type) {
 	return null;
 }
 
-/** Returns null if the bytes rather are a message. @param {Bytes} bytes */
+/** Returns null if the bytes look like a nested message. @param {Bytes} bytes */
 function readable(bytes) {
 	const text = toText(bytes);
-	// A message begins with the number of a field, which is a letter that no text begins with.
+	// A message starts with a field tag, which reads as a control character.
 	return text === null || /^[\n\t]|[^\P{Cc}\n\t\r]/u.test(text) ? null : text;
 }
 
@@ -180,7 +180,7 @@ function seen(line) {
 	return line.replace(/\p{Cf}|\r/gu, (letter) => `\\u{${letter.codePointAt(0)?.toString(16)}}`);
 }
 
-/** Quotes what would be read as something else. @param {string} text */
+/** Quotes strings that YAML would parse as something else. @param {string} text */
 function quoted(text) {
 	const isOther = /^$|^\s|^[-+]?[\d.]+$|^(true|false|null|yes|no)$|^[[{"'&*|>!%@`#]|: |\s#/.test(text);
 	return isOther ? JSON.stringify(text) : seen(text);

@@ -1,23 +1,26 @@
 // @ts-check
-// Finds out what a value is, and lays it out in lines that people can read and compare.
+// Value formatting: detects a value's format and pretty-prints it as lines for display and diffs.
 
 import { hex, toText } from "./bytes.js";
 import { encryption, object } from "./kubernetes.js";
 
-/** Deeper JSON is shown as it is, because its margins would take more than its text. */
+/** Deeper JSON is shown as is, because the indentation would outweigh the content. */
 const DEPTH_MAX = 100;
 const BYTES_A_LINE = 16;
-/** More bytes than this aren't shown. */
+/** Hex dumps are truncated to this size. */
 const BYTES_MAX = 64 * 1024;
 
-/** What the value is for, as far as that can be found out. */
+/** The value in its detected format. */
 export const layout = kept(recognized);
-/** The value as text, whatever it means. */
+/** The value as plain text. */
 export const plain = kept(written);
-/** Each byte, with the letters that are among them beside it. */
+/** A hex dump with an ASCII column. */
 export const bytes = kept(dumped);
 
-/** The page is drawn often, and a value is laid out once. @param {(value: Bytes) => Layout} make */
+/**
+ * Memoizes a formatter, because the page re-renders often.
+ * @param {(value: Bytes) => Layout} make
+ */
 function kept(make) {
 	/** @type {WeakMap<Bytes, Layout>} */
 	const known = new WeakMap();
@@ -38,7 +41,7 @@ function recognized(value) {
 	const cipher = encryption(value);
 	if (cipher) return { ...bytes(value), kind: `encrypted by Kubernetes (${cipher})` };
 	const text = toText(value);
-	// Other control letters don't stand in texts.
+	// Any other control character means binary data.
 	if (text === null || /[^\P{Cc}\n\r\t]/u.test(text)) return bytes(value);
 	const inner = json(text);
 	if (inner) return { kind: "JSON", lines: inner, isSecret: isSecret(inner), isLaidOut: true };
@@ -73,7 +76,7 @@ function split(text) {
 }
 
 /**
- * Breaks JSON into lines. It isn't read and written anew, for that would change large numbers.
+ * Pretty-prints JSON token by token. Re-serializing it would round large numbers.
  * @param {string} text @returns {string[] | null}
  */
 function json(text) {
@@ -112,7 +115,7 @@ function json(text) {
 }
 
 /**
- * Whether it is a secret of Kubernetes, which may be stored as JSON, too.
+ * Whether this is a Kubernetes Secret, which may also be stored as JSON.
  * @param {string[]} lines
  */
 function isSecret(lines) {

@@ -1,6 +1,5 @@
 // @ts-check
-// The page as a whole: which view the address names, when the member is asked, and what is told if
-// it refuses or doesn't answer.
+// Entry point of the web UI: routing, polling and error handling.
 
 import { Away, file, Refusal } from "./api.js";
 import { clients } from "./clients.js";
@@ -18,9 +17,9 @@ import { grants, signIn } from "./signin.js";
 /** @type {Record<string, (page: Page, words: Words) => View>} */
 const VIEWS = { cluster, prefixes, keys, key, clients };
 const TABS = { cluster: "Cluster", prefixes: "Prefixes", keys: "Keys", clients: "Clients" };
-/** The member is asked so often while somebody looks. */
+/** Polling interval while the tab is visible. */
 const PAUSE_MILLIS = 5000;
-/** And so often while it is away. */
+/** Polling interval while the member is unreachable. */
 const RETRY_MILLIS = 1000;
 
 const page = {
@@ -41,15 +40,15 @@ const page = {
 /** @type {View | null} */
 let view = null;
 let tab = "";
-/** Counts what was opened, so that a late answer doesn't replace a newer view. */
+/** Counts navigations, so that a late response cannot replace a newer view. */
 let turn = 0;
-/** The turn of the view. */
+/** The generation of the current view. */
 let opened = 0;
-/** What went wrong with the last question. @type {Child} */
+/** The error notice for the last request. @type {Child} */
 let problem = null;
-/** Whether a later answer doesn't mend it, because it was about something else. */
+/** Whether the error outlives a successful poll, because it came from another request. */
 let isLasting = false;
-/** Since when the member doesn't answer. @type {Date | null} */
+/** When the member became unreachable. @type {Date | null} */
 let away = null;
 let wantsUser = false;
 let timer = 0;
@@ -62,7 +61,7 @@ const entrance = signIn(redraw, async () => {
 	document.getElementById("title")?.focus();
 });
 
-/** Draws once, however much has changed until the browser shows it. */
+/** Schedules a render, at most one per animation frame. */
 function redraw() {
 	if (isDrawing) return;
 	isDrawing = true;
@@ -74,13 +73,13 @@ function redraw() {
 
 function show() {
 	draw(/** @type {Element} */ (document.getElementById("head")), head());
-	draw(/** @type {Element} */ (document.getElementById("away")), [
+	draw(/** @type {Element} */ (document.getElementById("unreachable")), [
 		away && `Member unreachable since ${clock(away)}. The data shown is stale. Reconnecting automatically.`,
 	]);
-	// Nobody should take the state of an hour ago for that of now.
+	// Stale data must not look current.
 	document.body.classList.toggle("stale", away !== null);
 	draw(/** @type {Element} */ (document.getElementById("main")), [
-		// A view never gets the fields and scrolled places of another one.
+		// The key keeps a view from inheriting another's inputs and scroll positions.
 		wantsUser ? entrance() : h("div", { key: opened }, problem, ...(view?.draw() ?? [])),
 	]);
 	document.title = `${wantsUser ? "Sign in" : (view?.title ?? "rusd")} – ${page.about.name}`;
@@ -100,7 +99,7 @@ function head() {
 	];
 }
 
-/** Opens what the address names. The former view stays until there is something to show. */
+/** Opens the view that the URL names. The previous view stays until the new one has data. */
 async function open() {
 	turn += 1;
 	const mine = turn;
@@ -127,7 +126,7 @@ async function open() {
 	document.getElementById("title")?.focus({ preventScroll: true });
 }
 
-/** Asks again now, and then every few seconds. */
+/** Polls now, and then every few seconds. */
 async function refresh() {
 	const asking = view;
 	if (!asking) return;
@@ -135,7 +134,7 @@ async function refresh() {
 	if (asking === view) settle(failure);
 }
 
-/** @param {View} view @returns {Promise<unknown>} what went wrong */
+/** @param {View} view @returns {Promise<unknown>} the error, if any */
 async function asked(view) {
 	try {
 		await Promise.all([page.about.version || introduce(), view.ask()]);
@@ -145,23 +144,20 @@ async function asked(view) {
 	}
 }
 
-/** Learns whose page this is, whatever becomes of other questions. */
+/** Loads the member's name and version, even if other requests fail. */
 async function introduce() {
 	page.about = await file("about.json");
 	redraw();
 }
 
-/**
- * Remembers how the last question ended, and asks the next one in time.
- * @param {unknown} failure
- */
+/** Records the outcome of the last poll and schedules the next. @param {unknown} failure */
 function settle(failure) {
 	if (failure) fail(failure);
 	else away = null;
 	if (!failure && !isLasting) problem = null;
 	redraw();
 	clearTimeout(timer);
-	// Who signs in isn't disturbed, and nobody sees what is hidden.
+	// Do not poll during sign-in or while the tab is hidden.
 	if (!document.hidden && !wantsUser) timer = window.setTimeout(refresh, away ? RETRY_MILLIS : PAUSE_MILLIS);
 }
 

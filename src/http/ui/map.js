@@ -1,5 +1,5 @@
 // @ts-check
-// The map of prefixes. Each box is a link; the shade tells how often its keys change.
+// Treemap of prefixes. Each tile is a link, and its shade shows the write rate.
 
 import { shown, startsWith } from "./bytes.js";
 import { h } from "./dom.js";
@@ -9,18 +9,18 @@ import { squarify } from "./treemap.js";
 
 /** @typedef {{ part: Part, box: Box, isFrame: boolean, above: Uint8Array }} Tile */
 
-/** Changes a second from which on a box has the next shade. */
+/** Thresholds of the shades, in writes per second. */
 const SHADES = [0.1, 1, 10, 100];
-/** The line with the name of a box that has others inside, in pixels. */
+/** Height of the header of a tile with children, in pixels. */
 const HEAD = 22;
-/** Boxes below this are only seen as a part of their surroundings. */
+/** Tiles with a shorter side are not drawn. */
 const SIDE_MIN = 3;
-/** More of them beside each other, the smallest, are left out in the same way. */
+/** Maximum number of sibling tiles. The smallest are dropped. */
 const BOXES_MAX = 250;
-/** Boxes from this size on show what is inside, and their names. */
+/** Minimum sizes for a tile to show its children, and its label. */
 const FRAME = { width: 90, height: 64 };
 const NAMED = { width: 60, height: 18 };
-/** About the width of a letter. */
+/** Approximate width of a character. */
 const LETTER = 7;
 /** @type {Record<string, [number, number]>} */
 const ARROWS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
@@ -43,10 +43,10 @@ export function map(redraw) {
 	 * @param {(value: number) => string} format @param {(part: Part) => string} address
 	 */
 	function draw(prefix, parts, by, format, address) {
-		// As much as is seen at once, below the heads.
+		// Fit the viewport below the headers.
 		const height = Math.round(Math.max(300, Math.min(window.innerHeight - 220, width * 1.2)));
 		const weight = (/** @type {Part} */ part) => part[by];
-		// What all names begin with tells nothing.
+		// Labels omit the common prefix.
 		const begin = parts[0]?.name.subarray(0, common(prefix, parts)) ?? prefix;
 		const found = width ? tiles(parts, weight, { x: 0, y: 0, width, height }, begin) : [];
 		const boxes = found.map((tile, at) => box(tile, format(weight(tile.part)), address(tile.part), at === 0));
@@ -107,7 +107,7 @@ function box({ part, box, isFrame, above }, value, href, isFirst) {
 	};
 	return h(
 		"a",
-		// Only one of them is in the order of the tabs, the others are reached by arrows.
+		// Roving tabindex: one tile is in the tab order, and arrow keys reach the others.
 		{
 			key: `${part.isKey}${name}`,
 			href,
@@ -128,7 +128,7 @@ function legend() {
 	return h("p", { class: "quiet shades" }, "Area shows size. Write rate: ", boxes);
 }
 
-/** Gives the focus to the nearest box in the direction of an arrow. @param {KeyboardEvent} event */
+/** Moves the focus to the nearest tile in the arrow's direction. @param {KeyboardEvent} event */
 function move(event) {
 	const direction = ARROWS[event.key];
 	const from = document.activeElement;

@@ -1,5 +1,5 @@
 // @ts-check
-// Pieces that several views show.
+// UI components shared by several views.
 
 import { shown } from "./bytes.js";
 import { h } from "./dom.js";
@@ -7,7 +7,7 @@ import { link } from "./route.js";
 
 const SLASH = 0x2f;
 
-/** The head of a view. It gets the focus when somebody comes here. @param {...Child} children */
+/** A view's heading. It receives the focus after navigation. @param {...Child} children */
 export function heading(...children) {
 	return h("h1", { id: "title", tabindex: -1 }, children);
 }
@@ -17,7 +17,7 @@ export function section(title, ...children) {
 	return h("section", { class: "panel" }, h("h2", {}, title), ...children);
 }
 
-/** What is good to know, but no news. @param {...(Child | Child[])} children */
+/** Secondary text. @param {...(Child | Child[])} children */
 export function quiet(...children) {
 	return h("p", { class: "quiet" }, ...children);
 }
@@ -28,7 +28,7 @@ export function button(text, onclick, props) {
 }
 
 /**
- * Figures with their names above them.
+ * Values with their labels above them.
  * @param {([string, string] | false | 0 | undefined)[]} rows
  */
 export function facts(rows) {
@@ -36,7 +36,7 @@ export function facts(rows) {
 	return h("dl", { class: "facts" }, pairs);
 }
 
-/** For `made`: who gets this wants to write or press it. @param {HTMLElement} element */
+/** For `onCreate`: focuses the new element. @param {HTMLElement} element */
 export function focus(element) {
 	// It isn't in the document yet.
 	requestAnimationFrame(() => {
@@ -45,21 +45,21 @@ export function focus(element) {
 	});
 }
 
-/** A line to write in. @param {string} label @param {string} name @param {Props} [props] */
+/** A labelled text input. @param {string} label @param {string} name @param {Props} [props] */
 export function field(label, name, props) {
 	const plain = { autocapitalize: "off", autocomplete: "off", spellcheck: "false" };
 	return h("label", {}, label, h("input", { name, ...plain, ...props }));
 }
 
 /**
- * Handles a form on this page, because it goes nowhere else.
+ * Returns a submit handler that processes the form client-side.
  * @param {(field: (name: string) => string) => void} handle
  */
 export function submitted(handle) {
 	return (/** @type {SubmitEvent} */ event) => {
 		event.preventDefault();
 		const data = new FormData(/** @type {HTMLFormElement} */ (event.target));
-		// A form sends other ends of lines than it was given.
+		// Forms normalize line endings to CRLF.
 		handle((name) => String(data.get(name) ?? "").replaceAll("\r\n", "\n"));
 	};
 }
@@ -70,8 +70,8 @@ export function note(tone, ...children) {
 }
 
 /**
- * The name of a prefix or key as the head of a view. Each part of it leads to what begins so.
- * @param {Bytes} name @param {string} [view] where they lead
+ * A key or prefix as a breadcrumb heading. Each segment links to its prefix.
+ * @param {Bytes} name @param {string} [view] the link target
  */
 export function path(name, view = "prefixes") {
 	const ends = [...name.keys()].filter((at) => name[at] === SLASH && at > 0 && at < name.length - 1);
@@ -87,7 +87,7 @@ export function path(name, view = "prefixes") {
 }
 
 /**
- * A choice of one among few, each of which has an address.
+ * A segmented control whose options are links.
  * @param {string} label @param {string} chosen
  * @param {Record<string, string>} names by their values
  * @param {(value: string) => string} address
@@ -100,7 +100,7 @@ export function choice(label, chosen, names, address) {
 }
 
 /**
- * A table whose heads sort it.
+ * A table with sortable columns.
  * @template Row
  * @param {string} label @param {Column<Row>[]} columns @param {Row[]} rows
  * @param {{ id: (row: Row) => string, order?: Order, sort?: (order: Order) => void, most?: number }} how

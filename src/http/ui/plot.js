@@ -1,16 +1,16 @@
 // @ts-check
-// Small plots of the last hour. All of them share their time, so one pointer reads all of them.
+// Time-series plots of the last hour. They share a time axis and a cursor.
 
 import { h } from "./dom.js";
 import { size } from "./format.js";
 
 const WIDTH = 360;
 const HEIGHT = 64;
-/** A gap between samples that is longer than this many steps is a pause of the member. */
+/** The line breaks where samples are more than this many steps apart: the member was paused. */
 const PAUSE_STEPS = 3;
 
 /**
- * @param {Plot} plot @param {Times} times @param {number | null} chosen the sample that is read
+ * @param {Plot} plot @param {Times} times @param {number | null} chosen the selected sample
  * @param {(chosen: number | null) => void} choose
  */
 export function figure(plot, times, chosen, choose) {
@@ -56,17 +56,17 @@ export function figure(plot, times, chosen, choose) {
 	);
 }
 
-/** Nobody needs to hear all the time that nothing failed. @param {Line} line */
+/** Hides the failure series while it is all zeros. @param {Line} line */
 function isWorthy({ tone, values }) {
 	return tone !== "red" || values.some(Boolean);
 }
 
-/** Leaves out where a line lies on the ground. @param {(number | null)[]} values */
+/** Drops the stretches where a series is zero. @param {(number | null)[]} values */
 function raised(values) {
 	return values.map((value, at) => (value || values[at - 1] || values[at + 1] ? value : null));
 }
 
-/** The upper end of a plot, a figure that is easy to say. @param {Plot} plot */
+/** The y-axis maximum, rounded up to a round number. @param {Plot} plot */
 function top({ lines, format }) {
 	const most = lines.reduce(
 		(most, { values }) => values.reduce((/** @type {number} */ most, value) => Math.max(most, value ?? 0), most),
@@ -76,7 +76,7 @@ function top({ lines, format }) {
 	const unit = format === size ? 1024 ** Math.floor(Math.log2(most) / 10) : 1;
 	const zeros = unit * 10 ** Math.floor(Math.log10(most / unit));
 	const end = zeros * ([1, 2, 5].find((digit) => digit * zeros >= most) ?? 10);
-	// A thousand of them is nearly one of the next.
+	// Round 1000 KiB up to 1 MiB, and so on.
 	return end === 1000 * unit && unit > 1 ? 1024 * unit : end;
 }
 
@@ -86,12 +86,12 @@ function x(times, at) {
 }
 
 /**
- * Draws a line, or what lies below it.
+ * Returns the SVG path of a line, or of the area below it.
  * @param {Times} times @param {(number | null)[]} values @param {number} most
  * @param {boolean} [isArea]
  */
 function path(times, values, most, isArea) {
-	/** What is known without a pause in between. @type {string[][]} */
+	/** Contiguous segments. @type {string[][]} */
 	const pieces = [];
 	values.forEach((value, at) => {
 		if (value === null) return;
@@ -104,7 +104,7 @@ function path(times, values, most, isArea) {
 	const foot = (/** @type {string} */ point) => `${point.split(" ")[0]} ${HEIGHT}`;
 	return pieces
 		.map((points) => {
-			// A single point is only seen with a length.
+			// A single point needs a length to be visible.
 			if (!isArea) return `M${points.join("L")}${points.length === 1 ? "h.8" : ""}`;
 			return `M${foot(points[0])}L${points.join("L")}L${foot(points[points.length - 1])}z`;
 		})
@@ -116,7 +116,7 @@ function isPause({ agos, span }, at) {
 	return at > 0 && agos[at - 1] - agos[at] > (PAUSE_STEPS * span) / WIDTH;
 }
 
-/** Shades when nobody led. @param {Times} times */
+/** Shades the periods without a leader. @param {Times} times */
 function lost(times) {
 	const width = WIDTH / (times.agos.length || 1);
 	const parts = times.leaderless.map((is, at) =>

@@ -1,5 +1,5 @@
 // @ts-check
-// Which keys take the space and the writes: a map in which area is size, and a table beside it.
+// Prefixes view: space and write rate by key prefix, as a treemap and a table.
 
 import { ask } from "./api.js";
 import { fromBase64, shown, toBase64, toText } from "./bytes.js";
@@ -14,7 +14,7 @@ import { link } from "./route.js";
 const NAMES = { bytes: "Size", history: "With history", keys: "Keys", changes: "Writes" };
 /** @type {Record<Measure, (value: number) => string>} */
 const FORMATS = { bytes: size, history: size, keys: brief, changes: rate };
-/** More rows are shown only to who asks. */
+/** Further rows are shown on request. */
 const ROWS_MAX = 100;
 
 /** @param {Page} page @param {Words} words @returns {View} */
@@ -30,7 +30,7 @@ export function prefixes(page, words) {
 	/** @type {Part[]} */
 	let parts = [];
 	/**
-	 * What is in the largest parts, by their names; those that were looked at last are the last.
+	 * Children of the largest prefixes, by name, least recently fetched first.
 	 * @type {Map<string, Part[]>}
 	 */
 	const inside = new Map();
@@ -57,9 +57,7 @@ export function prefixes(page, words) {
 		},
 	};
 
-	/**
-	 * Looks into the largest parts, first into all of them, and then into another one each time.
-	 */
+	/** Fetches the children of the largest prefixes: all at first, then one per poll. */
 	async function lookInside() {
 		const large = heavy(parts);
 		const order = [...inside.keys()];
@@ -67,7 +65,7 @@ export function prefixes(page, words) {
 		const oldest = large.toSorted((one, other) => order.indexOf(shown(one.name)) - order.indexOf(shown(other.name)));
 		for (const { name } of fresh.length ? fresh : oldest.slice(0, 1)) {
 			const found = await look(name).catch(() => null);
-			// The next question about all of them tells what is wrong.
+			// The next poll reports the error.
 			if (!found || isClosed) return;
 			inside.delete(shown(name));
 			inside.set(shown(name), found.parts);
@@ -123,7 +121,7 @@ export function prefixes(page, words) {
 	}
 }
 
-/** Asks what begins so. @param {Bytes} prefix */
+/** Fetches the statistics under a prefix. @param {Bytes} prefix */
 async function look(prefix) {
 	const answer = await ask("rusd/prefixes", { prefix: toBase64(prefix) });
 	const seconds = number(answer.lately_millis) / 1000;
@@ -144,7 +142,7 @@ function summary(whole, prefix) {
 }
 
 /**
- * What a name has beyond the prefix, with places where a line may end.
+ * A name without its prefix, with line-break opportunities.
  * @param {Bytes} name @param {Bytes} prefix
  */
 function labelled(name, prefix) {

@@ -1,6 +1,6 @@
 // @ts-check
-// Takes messages apart without knowing what they are: each field has a number and says how long it
-// is. What is inside must be guessed, or known from elsewhere (`kubernetes.js`).
+// Schemaless parser for the protobuf wire format. It yields field numbers and raw values, whose
+// types the caller must guess or know (`kubernetes.js`).
 
 const VARINT = 0;
 const FIXED64 = 1;
@@ -8,7 +8,10 @@ const BYTES = 2;
 const FIXED32 = 5;
 const VARINT_BYTES_MAX = 10;
 
-/** Returns null if the bytes are no message. @param {Bytes} bytes @returns {Field[] | null} */
+/**
+ * Returns null if the bytes are not a valid message.
+ * @param {Bytes} bytes @returns {Field[] | null}
+ */
 export function fields(bytes) {
 	/** @type {Field[]} */
 	const found = [];

@@ -1,15 +1,15 @@
 // @ts-check
-// The last hour of the member, as it remembers it: plots, and the same as a table.
+// The member's metrics for the last hour, as plots and as a table.
 
 import { h } from "./dom.js";
 import { brief, clock, duration, latency, number, rate, size } from "./format.js";
 import { quiet, table } from "./parts.js";
 import { figure } from "./plot.js";
 
-/** The member takes a sample so often. */
+/** The member's sampling interval. */
 export const STEP_MILLIS = 10_000;
 const HOUR = 3_600_000;
-/** Each row of the table stands for so long. */
+/** Time span of one table row. */
 const ROW_MILLIS = 300_000;
 
 /** @param {any} answer a RecentResponse @returns {Recent} */
@@ -18,7 +18,7 @@ export function recent(answer) {
 	/** @type {any[]} */
 	const samples = answer.samples ?? [];
 	const each = (/** @type {string} */ field, factor = 1) => samples.map((sample) => number(sample[field]) * factor);
-	// No call has no latency, which is more than a short one.
+	// An interval without requests has no latency, rather than a latency of zero.
 	const some = (/** @type {string} */ field) => samples.map((sample) => number(sample[field]) || null);
 	const perSecond = 1000 / step;
 	/**
@@ -51,7 +51,7 @@ export function recent(answer) {
 
 /**
  * @param {string} title @param {Recent} recent
- * @param {number | null} chosen the sample that is read
+ * @param {number | null} chosen the selected sample
  * @param {(chosen: number | null) => void} choose
  */
 export function draw(title, recent, chosen, choose) {
@@ -72,7 +72,7 @@ export function draw(title, recent, chosen, choose) {
 		oninput: slid,
 	});
 	return [
-		h("div", { class: "title" }, h("h2", {}, title), h("div", { class: "moment quiet" }, h("output", {}, told), slider)),
+		h("div", { class: "title" }, h("h2", {}, title), h("div", { class: "time-picker quiet" }, h("output", {}, told), slider)),
 		h(
 			"div",
 			{ class: "plots" },
@@ -82,7 +82,7 @@ export function draw(title, recent, chosen, choose) {
 	];
 }
 
-/** The means of every few minutes. @param {Recent} recent */
+/** Five-minute averages. @param {Recent} recent */
 function asTable({ plots, times, taken }) {
 	const rows = Array.from({ length: HOUR / ROW_MILLIS }, (_, row) => {
 		const places = [...times.agos.keys()].filter((at) => Math.floor(times.agos[at] / ROW_MILLIS) === row);

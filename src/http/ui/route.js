@@ -1,6 +1,6 @@
 // @ts-check
-// What somebody looks at stands in the address behind `#`, so that it can be sent to others:
-// `#key?name=/registry/pods/default/web`. Names and prefixes may be any bytes.
+// Hash routing: the view and its parameters are in the URL fragment, so links can be shared:
+// `#key?name=/registry/pods/default/web`. Names and prefixes may be arbitrary bytes.
 
 import { fromAddress, fromText, toAddress } from "./bytes.js";
 
@@ -17,7 +17,7 @@ export function read(fragment) {
 }
 
 /**
- * Returns the address of a view. What is empty is left out.
+ * Returns the URL of a view. Empty parameters are omitted.
  * @param {string} view @param {Record<string, Bytes | string | undefined>} [words]
  */
 export function link(view, words = {}) {

@@ -1,5 +1,6 @@
 // @ts-check
-// Who has signed in. The token belongs to this tab and is forgotten with it.
+// The signed-in user's session. The token is kept in `sessionStorage`, so it is dropped with the
+// tab.
 
 const KEY = "rusd-session";
 

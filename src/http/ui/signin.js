@@ -1,5 +1,5 @@
 // @ts-check
-// Signing in, as with any client of etcd, and what somebody may see after that.
+// Sign-in form, which uses etcd's Authenticate RPC, and the "permission denied" notice.
 
 import { ask } from "./api.js";
 import { fromBase64, same, shown } from "./bytes.js";
@@ -43,7 +43,10 @@ export function signIn(redraw, done) {
 		);
 }
 
-/** Tells somebody who was refused which keys they may read. @returns {Promise<Child>} */
+/**
+ * Returns a "permission denied" notice that lists the keys the user can read.
+ * @returns {Promise<Child>}
+ */
 export async function grants() {
 	const name = session()?.name;
 	const told = h("strong", {}, "Permission denied. ");
@@ -67,7 +70,7 @@ function place(from, to) {
 	return `${shown(from)} to ${shown(to)}`;
 }
 
-/** Where the keys end that begin with a prefix. @param {Bytes} prefix */
+/** Returns the range end of a prefix. @param {Bytes} prefix */
 function end(prefix) {
 	const last = prefix.findLastIndex((byte) => byte < 0xff);
 	return last < 0 ? Uint8Array.of(0) : Uint8Array.of(...prefix.subarray(0, last), prefix[last] + 1);

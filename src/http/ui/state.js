@@ -1,17 +1,17 @@
 // @ts-check
-// A key with its value at one revision.
+// Reads a key and its metadata at one revision.
 
 import { ask } from "./api.js";
 import { fromBase64, toBase64 } from "./bytes.js";
 
 /**
- * Reads what this member has, which needs no leader. Returns null if there is no such key.
+ * Serializable read, which needs no leader. Returns null if the key does not exist.
  * @param {Bytes} name @param {string} revision empty for the newest
  * @param {boolean} [isBrief] without the value
  * @returns {Promise<State | null>}
  */
 export async function look(name, revision, isBrief) {
-	// No key is empty. The gateway takes an empty one for a range of its own.
+	// The empty key never exists, and the gateway treats it specially.
 	if (!name.length) return null;
 	const which = { ...(revision && { revision }), ...(isBrief && { keys_only: true }) };
 	const answer = await ask("kv/range", { key: toBase64(name), serializable: true, ...which });

@@ -1,16 +1,16 @@
 // @ts-check
-// Lines of text, with the names in them a little stronger than what they name.
+// Text viewer with minimal syntax highlighting: field names are bold.
 
 import { h } from "./dom.js";
 import { count } from "./format.js";
 import { button } from "./parts.js";
 
-/** More lines are shown only to who asks: a browser takes long for them. */
+/** Further lines are shown on request, because they are slow to render. */
 const LINES_MAX = 2000;
-/** `name: value` in YAML, JSON and what we make of protobuf. */
+/** `name: value` in YAML, JSON and decoded protobuf. */
 const NAMED = /^(\s*(?:- )*)("(?:[^"\\]|\\.)*"|[^\s:"][^:"]{0,200}):(?=\s|$)(.*)$/s;
 
-/** The lines of which somebody wants to see all. @type {string[] | null} */
+/** The text that the user has expanded. @type {string[] | null} */
 let wanted = null;
 
 /** @param {{ redraw: () => void }} page @param {string[]} all */

@@ -1,6 +1,6 @@
 // @ts-check
-// Divides a rectangle so that area is size, with parts as square as can be (Bruls, Huizing and van
-// Wijk: Squarified Treemaps).
+// Treemap layout: divides a rectangle into near-square tiles with areas proportional to their
+// weights (Bruls, Huizing and van Wijk: Squarified Treemaps).
 
 /**
  * @template T @param {T[]} items the largest first @param {(item: T) => number} weight
@@ -32,7 +32,7 @@ export function squarify(items, weight, box) {
 	return found;
 }
 
-/** How far from a square the worst part of a row is. */
+/** The worst aspect ratio in a row. */
 /** @param {number} sum @param {number} first @param {number} last @param {number} side */
 function ratio(sum, first, last, side) {
 	const square = side * side;

@@ -1,50 +1,50 @@
 // biome-ignore-all lint/suspicious/noExplicitAny: attributes may be anything.
-// What the modules of the page hand to each other, for the checker only: no browser gets this file.
+// Types shared by the web UI's modules. For the type checker only: this file is not served.
 
 type Bytes = Uint8Array;
 
-// What the page shows (dom.js, parts.js)
+// Rendering (dom.js, components.js)
 
-/** Properties are attributes, but for some that `h` explains. */
+/** Attributes, and the special props that `h` documents. */
 type Props = Record<string, any>;
 type Drawn = { tag: string; props: Props; children: Child[] };
 type Child = Drawn | string | number | null | undefined | false;
 
-/** What a view may use of the page. */
+/** The application services available to a view. */
 interface Page {
 	about: { version: string; name: string; edit: boolean };
-	/** Call it after something has changed that nobody has asked the member for. */
+	/** Schedules a render after a local state change. */
 	redraw(): void;
-	/** Asks the member at once. */
+	/** Polls the member immediately. */
 	refresh(): void;
-	/** Tells of what went wrong beside `ask`. */
+	/** Reports an error that occurred outside `load`. */
 	fail(error: unknown): void;
 	go(address: string): void;
-	/** Opens the same view anew. */
+	/** Reopens the current view. */
 	reload(): void;
 }
 
 interface View {
 	title: string;
-	/** Is called at the beginning and every few seconds. */
+	/** Fetches the view's data. Called on opening and every few seconds. */
 	ask(): Promise<void>;
 	draw(): Child[];
 	close?(): void;
 }
 
-/** The words of an address, which may be any bytes. */
+/** URL parameters, which may be arbitrary bytes. */
 type Words = Record<string, Bytes>;
 type Route = { view: string; words: Words };
 
 interface Column<Row> {
 	name: string;
 	cell(row: Row): Child | Child[];
-	/** Sorts by this. Numbers begin with the largest. */
+	/** The sort key. Numbers sort in descending order first. */
 	by?(row: Row): number | string;
 	isNumber?: boolean;
-	/** Stands on one line. */
+	/** Never wraps. */
 	isShort?: boolean;
-	/** Is left out on narrow screens. */
+	/** Hidden on narrow screens. */
 	isWide?: boolean;
 }
 type Order = { by: string; isBackward: boolean };
@@ -64,25 +64,25 @@ interface Part extends Record<Measure, number> {
 	name: Bytes;
 	isKey: boolean;
 	watchers: number;
-	/** Of what it was put together. */
+	/** The children. */
 	parts: Part[];
 }
 type Box = { x: number; y: number; width: number; height: number };
 
-// Keys (state.js, layout.js, difference.js)
+// Keys (state.js, layout.js, diff.js)
 
-/** A key at one revision. Revisions and leases stay texts, because they may have 64 bits. */
+/** A key at one revision. Revisions and lease IDs stay strings, because they are 64-bit. */
 type State = { value: Bytes; create: string; mod: string; version: string; lease: string };
 interface Layout {
-	/** What it is, in words. */
+	/** A description of the detected format. */
 	kind: string;
 	lines: string[];
-	/** Whether it is shown only to who asks for it. */
+	/** Whether it is hidden until the user reveals it. */
 	isSecret: boolean;
-	/** Whether its text looks otherwise. */
+	/** Whether the lines differ from the raw text. */
 	isLaidOut: boolean;
 }
-/** `~` stands for lines that are left out. */
+/** `~` stands for elided lines. */
 type Change = { sign: " " | "+" | "-" | "~"; text: string };
 /** A field of a protobuf message. */
 type Field = { number: number; value: bigint | Bytes };
@@ -92,12 +92,12 @@ interface Verdict {
 	text: string;
 	advice?: string;
 	command?: string;
-	/** A view that helps. */
+	/** A view that helps to diagnose it. */
 	leads?: string;
 }
 
-// Answers of `rusd.inspect.Inspect`. The gateway sends 64 bits as text, and leaves out what is
-// empty.
+// Responses of `rusd.inspect.Inspect`. The gateway encodes 64-bit integers as strings and omits
+// empty fields.
 
 interface Overview {
 	member_id?: string;

@@ -1,14 +1,14 @@
 // @ts-check
-// Says in a sentence how the cluster is, and what to do if it isn't well.
+// Cluster health checks: each finding has a one-line summary and a remedy.
 
 import { count, number, size, some } from "./format.js";
 
-/** A member that lacks more entries than this is worth a word. */
+/** Warn about a member that lags by more entries than this. */
 export const BEHIND_MANY = 1000;
-/** From this part of the quota on somebody should look. */
+/** Warn from this fraction of the quota. */
 const NEARLY_FULL = 0.8;
 
-/** @param {Overview} overview @returns {Verdict[]} the worst first */
+/** @param {Overview} overview @returns {Verdict[]} most severe first */
 export function verdicts(overview) {
 	const members = overview.members ?? [];
 	const found = [...leaderless(overview), ...alarms(overview), ...absent(members), ...full(overview), ...behind(members)];
@@ -62,7 +62,7 @@ function absent(members) {
 function full(overview) {
 	const quota = number(overview.quota_bytes);
 	const largest = Math.max(0, ...(overview.members ?? []).map((member) => number(member.db_size)));
-	// An alarm says it already.
+	// The alarm already reports it.
 	const isTold = overview.alarms?.some((alarm) => alarm.startsWith("NOSPACE"));
 	if (!quota || largest < quota * NEARLY_FULL || isTold) return [];
 	const text = `Database at ${Math.floor((100 * largest) / quota)}% of quota: ${size(largest)} of ${size(quota)}`;
@@ -79,7 +79,7 @@ function behind(members) {
 	}));
 }
 
-/** How many entries a member lacks. @param {Member} member @param {Member[]} members */
+/** A member's lag, in applied entries. @param {Member} member @param {Member[]} members */
 export function lag(member, members) {
 	if (!member.answers) return 0;
 	return Math.max(0, ...members.map((other) => number(other.applied_index))) - number(member.applied_index);
