@@ -16,19 +16,19 @@ const FLAGS = [
 	"--disable-sync",
 ];
 /** Timeout for any browser action, allowing for a busy machine and a debug build. */
-const PATIENCE_MILLIS = 15_000;
+const TIMEOUT_MILLIS = 15_000;
 
 /** Finds the browser on PATH, unless CHROMIUM names it. */
-function program() {
-	const folders = (process.env.PATH ?? "").split(delimiter);
-	const paths = folders.flatMap((folder) => NAMES.map((name) => join(folder, name)));
-	const found = process.env.CHROMIUM ?? paths.find(isProgram);
+function findBrowser() {
+	const directories = (process.env.PATH ?? "").split(delimiter);
+	const paths = directories.flatMap((directory) => NAMES.map((name) => join(directory, name)));
+	const found = process.env.CHROMIUM ?? paths.find(isExecutable);
 	assert(found, "Chromium not found on PATH: install the package chromium, or name one in CHROMIUM");
 	return found;
 }
 
 /** @param {string} path */
-function isProgram(path) {
+function isExecutable(path) {
 	try {
 		accessSync(path, constants.X_OK);
 		return true;
@@ -39,18 +39,18 @@ function isProgram(path) {
 
 /** Starts a browser with an empty profile. The caller must close it. */
 export function start() {
-	return chromium.launch({ executablePath: program(), args: FLAGS });
+	return chromium.launch({ executablePath: findBrowser(), args: FLAGS });
 }
 
 /**
  * Opens the web UI in a fresh browser context.
- * @param {import("node:test").TestContext} test fails on page errors, dialogs and cross-origin requests
+ * @param {import("node:test").TestContext} test fails on page errors and foreign requests
  * @param {import("playwright-core").Browser} browser @param {string} url
  * @param {import("playwright-core").BrowserContextOptions} [options]
  */
 export async function open(test, browser, url, options) {
 	const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, reducedMotion: "reduce", ...options });
-	context.setDefaultTimeout(PATIENCE_MILLIS);
+	context.setDefaultTimeout(TIMEOUT_MILLIS);
 	const page = await context.newPage();
 	/** @type {string[]} */
 	const errors = [];
@@ -61,7 +61,8 @@ export async function open(test, browser, url, options) {
 	});
 	page.on("dialog", (dialog) => errors.push(`a dialog: ${dialog.message()}`));
 	page.on("request", (request) => {
-		if (!request.url().startsWith(new URL(url).origin) && !request.url().startsWith("data:")) errors.push(`cross-origin request: ${request.url()}`);
+		if (!request.url().startsWith(new URL(url).origin) && !request.url().startsWith("data:"))
+			errors.push(`cross-origin request: ${request.url()}`);
 	});
 	test.after(async () => {
 		await context.close();

@@ -16,9 +16,9 @@ const [alfa, bravo, charlie] = members;
 async function heading(page, name) {
 	const wanted = page.getByRole("heading", { name });
 	for (const end = Date.now() + 15_000; Date.now() < end && !(await wanted.isVisible()); ) {
-		const answer = page.waitForResponse("**/v3/rusd/overview");
+		const response = page.waitForResponse("**/v3/rusd/overview");
 		await page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
-		await (await answer).finished();
+		await (await response).finished();
 	}
 	await wanted.waitFor();
 }

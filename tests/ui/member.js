@@ -7,12 +7,12 @@ import { join } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
 import { serve } from "./serve.js";
 
-const PROGRAM = process.env.RUSD_BIN ?? new URL("../../target/debug/rusd", import.meta.url).pathname;
+const BINARY = process.env.RUSD_BIN ?? new URL("../../target/debug/rusd", import.meta.url).pathname;
 /** Each member takes the next three ports: client, peer and `serve.js`. */
 let port = Number(process.env.UI_PORT ?? 2900);
 /** Whether to test the UI files in the working tree instead of those embedded in the binary. */
 const isLive = process.env.UI_LIVE === "1";
-const PATIENCE_MILLIS = 30_000;
+const TIMEOUT_MILLIS = 30_000;
 
 /** Child processes to kill on exit. @type {Set<import("node:child_process").ChildProcess>} */
 const running = new Set();
@@ -68,7 +68,7 @@ export class Member {
 		if (isTaken) throw new Error(`${this.client} is already in use: choose other ports with UI_PORT`);
 		const log = openSync(this.log, "a");
 		// The kernel kills the member if this process dies without cleaning up.
-		const command = ["--pdeathsig", "KILL", PROGRAM, ...this.flags, `--initial-cluster=${all}`];
+		const command = ["--pdeathsig", "KILL", BINARY, ...this.flags, `--initial-cluster=${all}`];
 		const child = spawn("setpriv", command, { stdio: ["ignore", log, log] });
 		closeSync(log);
 		running.add(child);
@@ -110,10 +110,10 @@ export class Member {
 
 	/** @param {string} what @param {() => Promise<boolean>} holds */
 	async until(what, holds) {
-		const end = Date.now() + PATIENCE_MILLIS;
+		const end = Date.now() + TIMEOUT_MILLIS;
 		while (!(await holds().catch(() => false))) {
 			const isOver = Date.now() > end || this.process?.exitCode !== null;
-			if (isOver) throw new Error(`condition not met: ${what}. Log of ${PROGRAM}:\n${readFileSync(this.log, "utf8").slice(-4000)}`);
+			if (isOver) throw new Error(`condition not met: ${what}. Log of ${BINARY}:\n${readFileSync(this.log, "utf8").slice(-4000)}`);
 			await wait(50);
 		}
 	}

@@ -64,7 +64,7 @@ function map(field, pairs) {
  * @returns {Field}
  */
 export function metadata(namespace, name, labels = {}) {
-	const age = [...name].reduce((sum, letter) => (sum * 31 + letter.charCodeAt(0)) % 8_000_000, 7);
+	const age = [...name].reduce((sum, character) => (sum * 31 + character.charCodeAt(0)) % 8_000_000, 7);
 	return [
 		1,
 		[

@@ -8,7 +8,7 @@ import http from "node:http";
 import { extname } from "node:path";
 import { fileURLToPath } from "node:url";
 
-const FOLDER = new URL("../../src/http/ui/", import.meta.url);
+const UI_DIR = new URL("../../src/http/ui/", import.meta.url);
 /** @type {Record<string, string>} */
 const TYPES = { ".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8" };
 
@@ -24,7 +24,7 @@ export function serve(port, member) {
 
 /** @param {string} member @param {string} name @param {http.ServerResponse} response */
 async function file(member, name, response) {
-	const text = await readFile(new URL(name, FOLDER)).catch(() => null);
+	const text = await readFile(new URL(name, UI_DIR)).catch(() => null);
 	// Use the member's Content-Security-Policy.
 	const { headers } = await fetch(`${member}/ui`, { method: "HEAD" });
 	const policy = headers.get("content-security-policy") ?? "default-src 'none'";
@@ -38,9 +38,9 @@ async function file(member, name, response) {
  */
 async function pass(member, request, response) {
 	const { method, headers } = request;
-	const onward = http.request(new URL(request.url ?? "/", member), { method, headers }, (answer) => {
-		response.writeHead(answer.statusCode ?? 502, answer.headers);
-		answer.pipe(response);
+	const onward = http.request(new URL(request.url ?? "/", member), { method, headers }, (upstream) => {
+		response.writeHead(upstream.statusCode ?? 502, upstream.headers);
+		upstream.pipe(response);
 	});
 	onward.on("error", () => response.destroy());
 	// Propagate cancellation, so that a stopped search stops on the member.

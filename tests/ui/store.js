@@ -13,7 +13,7 @@ const AT_ONCE = 8;
 /** @param {string} text a number that is the same for the same text @param {number} digits */
 function hash(text, digits) {
 	let sum = 17n;
-	for (const letter of text) sum = (sum * 1_000_003n + BigInt(letter.charCodeAt(0))) % 0xffff_ffff_ffffn;
+	for (const character of text) sum = (sum * 1_000_003n + BigInt(character.charCodeAt(0))) % 0xffff_ffff_ffffn;
 	return sum.toString(32).padStart(digits, "x").slice(-digits);
 }
 

@@ -14,9 +14,9 @@ cpSync(new URL("../../src/http/ui", import.meta.url), dir, { recursive: true });
 writeFileSync(join(dir, "package.json"), '{"type":"module"}');
 
 /** @type {typeof import("../../src/http/ui/bytes.js")} */
-const { fromAddress, fromText, shown, toAddress, typed } = await import(join(dir, "bytes.js"));
-/** @type {typeof import("../../src/http/ui/difference.js")} */
-const { difference } = await import(join(dir, "difference.js"));
+const { percentDecode, fromText, escapeBytes, percentEncode, unescapeBytes } = await import(join(dir, "bytes.js"));
+/** @type {typeof import("../../src/http/ui/diff.js")} */
+const { diff } = await import(join(dir, "diff.js"));
 /** @type {typeof import("../../src/http/ui/layout.js")} */
 const { layout } = await import(join(dir, "layout.js"));
 /** @type {typeof import("../../src/http/ui/treemap.js")} */
@@ -37,9 +37,9 @@ test(`any key round-trips through escaping and URL encoding (SEED=${SEED})`, () 
 	const odd = [...Buffer.from("\\x41\\u{}%25/ä😀\n\u202e\u200b"), 0, 0xff, 0xc3, 0xed];
 	for (let round = 0; round < 2000; round += 1) {
 		const bytes = Uint8Array.from({ length: random(12) }, () => (random(2) ? odd[random(odd.length)] : random(256)));
-		assert.deepEqual(typed(shown(bytes)), bytes, `shown as ${shown(bytes)}`);
-		assert.deepEqual(fromAddress(toAddress(bytes)), bytes, `addressed by ${toAddress(bytes)}`);
-		assert.match(shown(bytes), /^[^\p{Cc}\p{Cf}]*$/u);
+		assert.deepEqual(unescapeBytes(escapeBytes(bytes)), bytes, `shown as ${escapeBytes(bytes)}`);
+		assert.deepEqual(percentDecode(percentEncode(bytes)), bytes, `addressed by ${percentEncode(bytes)}`);
+		assert.match(escapeBytes(bytes), /^[^\p{Cc}\p{Cf}]*$/u);
 	}
 });
 
@@ -47,7 +47,7 @@ test(`a diff transforms the old lines into the new ones (SEED=${SEED})`, () => {
 	for (let round = 0; round < 500; round += 1) {
 		const old = Array.from({ length: random(9) }, () => "abc"[random(3)]);
 		const now = old.filter(() => random(4)).flatMap((line) => (random(4) ? [line] : [line, "abc"[random(3)]]));
-		const changes = difference(old, now);
+		const changes = diff(old, now);
 		// Distant context is elided, so only the changes can be counted.
 		const amount = (/** @type {string} */ sign) => changes.filter((change) => change.sign === sign).length;
 		assert.equal(amount("+") - amount("-"), now.length - old.length, `${old} to ${now}`);
@@ -60,7 +60,7 @@ test(`a diff transforms the old lines into the new ones (SEED=${SEED})`, () => {
 
 test("diffs are minimal", () => {
 	const signs = (/** @type {string} */ old, /** @type {string} */ now) =>
-		difference([...old], [...now]).map(({ sign, text }) => sign.trim() + text);
+		diff([...old], [...now]).map(({ sign, text }) => sign.trim() + text);
 	assert.deepEqual(signs("abcdefgh", "abcXefgh"), ["~", "b", "c", "-d", "+X", "e", "f", "~"]);
 	assert.deepEqual(signs("abc", "abc"), []);
 	assert.deepEqual(signs("", "a"), ["+a"]);
@@ -107,7 +107,7 @@ test("prefixes are grouped by path segment", () => {
 	const parts = ["/a/b/1/", "/a/b/2/", "/a/c", "/a/d/", "x"].map((name) =>
 		part({ name: fromText(name), keys: 1, history_bytes: name.startsWith("/a/b") ? "100" : "1" }, 1),
 	);
-	const names = (/** @type {Part[]} */ all) => all.map(({ name, keys }) => `${shown(name)} ${keys}`);
+	const names = (/** @type {Part[]} */ all) => all.map(({ name, keys }) => `${escapeBytes(name)} ${keys}`);
 	const groups = grouped(fromText(""), parts);
 	assert.deepEqual(names(groups), ["/a/ 4", "x 1"]);
 	assert.deepEqual(names(spread(groups)), ["/a/b/1/ 1", "/a/b/2/ 1", "/a/c 1", "/a/d/ 1", "x 1"]);

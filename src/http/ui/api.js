@@ -4,22 +4,22 @@
 import { token } from "./session.js";
 
 /** A member that does not respond within this time counts as unreachable. */
-const PATIENCE_MILLIS = 15_000;
+const REQUEST_TIMEOUT_MILLIS = 15_000;
 /** gRPC status codes, as etcd uses them. */
 const CODES = { denied: 7, compacted: 11, unauthenticated: 16 };
 /** etcd's errors for an unauthenticated client. Only some have a status code of their own. */
-const STRANGERS = /user name is empty|invalid auth token|revision of auth store is old/;
+const AUTH_ERRORS = /user name is empty|invalid auth token|revision of auth store is old/;
 
 /** The member rejected the request. */
-export class Refusal extends Error {
+export class RpcError extends Error {
 	/** @param {number} code @param {string} message */
 	constructor(code, message) {
 		super(message.replace(/^etcdserver: /, ""));
 		this.code = code;
 	}
 	/** Whether the user must sign in first. */
-	get wantsUser() {
-		return this.code === CODES.unauthenticated || STRANGERS.test(this.message);
+	get needsSignIn() {
+		return this.code === CODES.unauthenticated || AUTH_ERRORS.test(this.message);
 	}
 	/** Whether the user lacks permission. */
 	get isDenied() {
@@ -32,7 +32,7 @@ export class Refusal extends Error {
 }
 
 /** The member is unreachable. */
-export class Away extends Error {}
+export class UnreachableError extends Error {}
 
 /**
  * Makes a unary RPC and returns its response.
@@ -40,11 +40,11 @@ export class Away extends Error {}
  * @param {object} [request] @param {AbortSignal} [signal]
  * @returns {Promise<any>}
  */
-export async function ask(path, request = {}, signal) {
-	const limits = [AbortSignal.timeout(PATIENCE_MILLIS), ...(signal ? [signal] : [])];
+export async function rpc(path, request = {}, signal) {
+	const limits = [AbortSignal.timeout(REQUEST_TIMEOUT_MILLIS), ...(signal ? [signal] : [])];
 	const response = await send(path, request, AbortSignal.any(limits), signal);
-	const answer = await guard(response.text(), signal);
-	return understood(response, answer);
+	const body = await guard(response.text(), signal);
+	return parseResponse(response, body);
 }
 
 /**
@@ -54,7 +54,7 @@ export async function ask(path, request = {}, signal) {
  */
 export async function* stream(path, request, signal) {
 	const response = await send(path, request, signal, signal);
-	if (!response.ok || !response.body) understood(response, await guard(response.text(), signal));
+	if (!response.ok || !response.body) parseResponse(response, await guard(response.text(), signal));
 	const reader = /** @type {ReadableStream<Bytes>} */ (response.body).getReader();
 	const decoder = new TextDecoder();
 	let rest = "";
@@ -64,7 +64,7 @@ export async function* stream(path, request, signal) {
 		rest = done ? "" : (lines.pop() ?? "");
 		for (const line of lines.filter((text) => text.trim())) {
 			const { result, error } = JSON.parse(line);
-			if (error) throw new Refusal(error.code ?? 0, error.message ?? "");
+			if (error) throw new RpcError(error.code ?? 0, error.message ?? "");
 			yield result ?? {};
 		}
 		if (done) return;
@@ -97,21 +97,21 @@ async function guard(work, signal) {
 		return await work;
 	} catch (error) {
 		if (signal?.aborted) throw error;
-		throw new Away("The member is unreachable.", { cause: error });
+		throw new UnreachableError("The member is unreachable.", { cause: error });
 	}
 }
 
 /** @param {Response} response @param {string} text @returns {any} */
-function understood(response, text) {
+function parseResponse(response, text) {
 	/** @type {any} */
-	let answer = null;
+	let body = null;
 	try {
-		answer = JSON.parse(text);
+		body = JSON.parse(text);
 	} catch {
 		// A proxy, or the member itself, may respond in plain text.
 	}
-	if (response.ok && answer) return answer;
-	if (!answer && response.status >= 502) throw new Away("A proxy cannot reach the member.");
-	const told = answer?.message ?? answer?.error?.message ?? text.trim().slice(0, 200);
-	throw new Refusal(answer?.code ?? answer?.error?.code ?? 0, told || `HTTP status ${response.status}.`);
+	if (response.ok && body) return body;
+	if (!body && response.status >= 502) throw new UnreachableError("A proxy cannot reach the member.");
+	const message = body?.message ?? body?.error?.message ?? text.trim().slice(0, 200);
+	throw new RpcError(body?.code ?? body?.error?.code ?? 0, message || `HTTP status ${response.status}.`);
 }

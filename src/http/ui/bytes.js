@@ -13,7 +13,7 @@ const ESCAPES = /\\(?:x([0-9a-fA-F]{2})|u\{([0-9a-fA-F]{1,6})\}|([\\nrt]))/g;
 
 /** @param {string | undefined} text @returns {Bytes} */
 export function fromBase64(text) {
-	return Uint8Array.from(atob(text ?? ""), (letter) => letter.charCodeAt(0));
+	return Uint8Array.from(atob(text ?? ""), (character) => character.charCodeAt(0));
 }
 
 /** @param {Bytes} bytes */
@@ -40,7 +40,7 @@ export function toText(bytes) {
 }
 
 /** Escapes bytes for display. `unescapeBytes` is the inverse. @param {Bytes} bytes */
-export function shown(bytes) {
+export function escapeBytes(bytes) {
 	let text = "";
 	for (const part of parts(bytes)) {
 		text += typeof part === "number" ? `\\x${hex(part)}` : part.replace(HIDDEN, escaped);
@@ -48,9 +48,9 @@ export function shown(bytes) {
 	return text;
 }
 
-/** @param {string} letter */
-function escaped(letter) {
-	return SHORT[letter] ?? `\\u{${letter.codePointAt(0)?.toString(16)}}`;
+/** @param {string} character */
+function escaped(character) {
+	return SHORT[character] ?? `\\u{${character.codePointAt(0)?.toString(16)}}`;
 }
 
 /**
@@ -66,29 +66,29 @@ function* parts(bytes) {
 	for (let at = 0; at < bytes.length; ) {
 		const first = bytes[at];
 		const length = first < 0x80 ? 1 : first < 0xe0 ? 2 : first < 0xf0 ? 3 : 4;
-		const letter = toText(bytes.subarray(at, at + length));
-		yield letter ?? first;
-		at += letter === null ? 1 : length;
+		const character = toText(bytes.subarray(at, at + length));
+		yield character ?? first;
+		at += character === null ? 1 : length;
 	}
 }
 
 /** Parses the escapes that `escapeBytes` writes. @param {string} text @returns {Bytes} */
-export function typed(text) {
+export function unescapeBytes(text) {
 	const parts = [];
 	let end = 0;
 	for (const found of text.matchAll(ESCAPES)) {
 		parts.push(fromText(text.slice(end, found.index)));
-		parts.push(meant(found));
+		parts.push(decodeEscape(found));
 		end = found.index + found[0].length;
 	}
 	return joined([...parts, fromText(text.slice(end))]);
 }
 
 /** @param {RegExpMatchArray} found @returns {Bytes} */
-function meant([whole, byte, letter]) {
+function decodeEscape([whole, byte, character]) {
 	if (byte) return Uint8Array.of(Number.parseInt(byte, 16));
-	if (letter) {
-		const point = Number.parseInt(letter, 16);
+	if (character) {
+		const point = Number.parseInt(character, 16);
 		return fromText(point <= 0x10ffff ? String.fromCodePoint(point) : whole);
 	}
 	const known = Object.entries(SHORT).find(([, short]) => short === whole);
@@ -107,18 +107,18 @@ export function joined(parts) {
 }
 
 /** @param {Bytes} bytes */
-export function toAddress(bytes) {
+export function percentEncode(bytes) {
 	let text = "";
 	for (const byte of bytes) {
-		const letter = String.fromCharCode(byte);
-		text += /[\w/.:@~,-]/.test(letter) ? letter : `%${hex(byte)}`;
+		const character = String.fromCharCode(byte);
+		text += /[\w/.:@~,-]/.test(character) ? character : `%${hex(byte)}`;
 	}
 	return text;
 }
 
 /** @param {string} text @returns {Bytes} */
-export function fromAddress(text) {
-	return typed(text.replaceAll("\\", "\\\\").replace(/%([0-9a-fA-F]{2})/g, "\\x$1"));
+export function percentDecode(text) {
+	return unescapeBytes(text.replaceAll("\\", "\\\\").replace(/%([0-9a-fA-F]{2})/g, "\\x$1"));
 }
 
 /** @param {number} byte */

@@ -1,11 +1,11 @@
 // @ts-check
 // Clients view: this member's per-client request rates, and its slow requests.
 
-import { ask } from "./api.js";
-import { fromBase64, shown } from "./bytes.js";
+import { rpc } from "./api.js";
+import { escapeBytes, fromBase64 } from "./bytes.js";
+import { heading, quiet, section, table } from "./components.js";
 import { h } from "./dom.js";
 import { brief, count, duration, number, rate, size } from "./format.js";
-import { heading, quiet, section, table } from "./parts.js";
 
 /** Cumulative counters. Rates come from the difference between two responses. */
 const COUNTERS = ["calls", "writes", "written_bytes", "sent_bytes"];
@@ -22,13 +22,13 @@ export function clients(page) {
 
 	return {
 		title: "Clients",
-		async ask() {
-			const answer = await ask("rusd/clients");
+		async load() {
+			const response = await rpc("rusd/clients");
 			const now = performance.now();
 			const old = new Map(rows.map((row) => [id(row), row]));
 			const seconds = taken && (now - taken) / 1000;
-			rows = (answer.clients ?? []).map((/** @type {any} */ client) => counted(client, old.get(id(client)), seconds));
-			slow = [...(answer.slow ?? [])].reverse();
+			rows = (response.clients ?? []).map((/** @type {any} */ client) => counted(client, old.get(id(client)), seconds));
+			slow = [...(response.slow ?? [])].reverse();
 			// Rates need two samples, so fetch the second one early.
 			if (!taken) timer = window.setTimeout(page.refresh, 1000);
 			taken = now;
@@ -80,7 +80,7 @@ function figure(name, field, format, isWide) {
 
 /** A client's most frequent requests, from a sample. @param {any} client @returns {string} */
 function asks(client) {
-	return (client.asks ?? []).map((/** @type {any} */ ask) => `${ask.method} ${shown(fromBase64(ask.prefix ?? ""))}*`).join(", ");
+	return (client.asks ?? []).map((/** @type {any} */ ask) => `${ask.method} ${escapeBytes(fromBase64(ask.prefix ?? ""))}*`).join(", ");
 }
 
 /** @type {Column<any>[]} */

@@ -1,13 +1,13 @@
 // @ts-check
 // Cluster view: overall health, the member list, and this member's metrics for the last hour.
 
-import { ask } from "./api.js";
+import { rpc } from "./api.js";
+import { facts, heading, section, table } from "./components.js";
 import { h } from "./dom.js";
-import { count, number, size, some } from "./format.js";
-import { facts, heading, section, table } from "./parts.js";
+import { count, number, plural, size } from "./format.js";
+import { findings, LAG_THRESHOLD, lag, name } from "./health.js";
 import * as recents from "./recent.js";
 import { link } from "./route.js";
-import { BEHIND_MANY, lag, name, verdicts } from "./verdict.js";
 
 /** @param {Page} page @returns {View} */
 export function cluster(page) {
@@ -20,9 +20,9 @@ export function cluster(page) {
 
 	return {
 		title: "Cluster",
-		async ask() {
+		async load() {
 			const isOld = !recent || Date.now() - recent.taken > recents.STEP_MILLIS;
-			const [first, second] = await Promise.all([ask("rusd/overview"), isOld && ask("rusd/recent")]);
+			const [first, second] = await Promise.all([rpc("rusd/overview"), isOld && rpc("rusd/recent")]);
 			overview = first;
 			// Freeze the plots while the user inspects a sample.
 			if (second && chosen === null) recent = recents.recent(second);
@@ -32,7 +32,7 @@ export function cluster(page) {
 				h(
 					"div",
 					{ class: "panel overview" },
-					h("div", { role: "status" }, verdicts(overview).map(verdict)),
+					h("div", { role: "status" }, findings(overview).map(finding)),
 					figures(overview, recent),
 				),
 			overview && section("Members", members(overview)),
@@ -48,13 +48,13 @@ export function cluster(page) {
 	}
 }
 
-/** The most severe finding is the page heading. @param {Verdict} verdict @param {number} at */
-function verdict({ tone, text, advice, command, leads }, at) {
+/** The most severe finding is the page heading. @param {Finding} finding @param {number} at */
+function finding({ tone, text, advice, command, relatedView }, at) {
 	return h(
 		"div",
 		{ class: `finding ${tone}` },
 		at ? h("h2", {}, text) : heading(text),
-		advice && h("p", {}, advice, leads && " ", leads && h("a", { href: link(leads) }, "View usage by prefix")),
+		advice && h("p", {}, advice, relatedView && " ", relatedView && h("a", { href: link(relatedView) }, "View usage by prefix")),
 		command && h("code", {}, command),
 	);
 }
@@ -106,15 +106,15 @@ function bars(member, largest) {
 function state(member, all) {
 	if (!member.answers) return h("span", { class: "state bad" }, "unreachable");
 	const behind = lag(member, all);
-	const tone = behind > BEHIND_MANY ? "warn" : "";
+	const tone = behind > LAG_THRESHOLD ? "warn" : "";
 	// Under write load a small lag is normal.
-	return h("span", { class: `state ${tone}` }, behind > 10 ? `${some(behind, "entry", "entries")} behind` : "up to date");
+	return h("span", { class: `state ${tone}` }, behind > 10 ? `${plural(behind, "entry", "entries")} behind` : "up to date");
 }
 
 /** @param {Overview} overview @param {Recent | null} recent */
 function figures(overview, recent) {
 	const own = (overview.members ?? []).find((member) => member.id === overview.member_id);
-	const keys = recent && recent.times.agos.length > 0 && recent.keys;
+	const keys = recent && recent.times.ages.length > 0 && recent.keys;
 	return facts([
 		typeof keys === "number" && ["Keys", count(keys)],
 		["Revision", count(number(overview.revision))],

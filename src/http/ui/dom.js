@@ -15,7 +15,7 @@ const drawn = new WeakMap();
  * Creates a virtual node. Props are attributes, except `on...` (event handlers), `style` (an
  * object), `key` (identity among siblings) and `onCreate` (called once with the new element).
  * @param {string} tag @param {Props | null} [props] @param {...(Child | Child[])} children
- * @returns {Drawn}
+ * @returns {VNode}
  */
 export function h(tag, props, ...children) {
 	return { tag, props: props ?? {}, children: children.flat() };
@@ -51,7 +51,7 @@ function fill(parent, children) {
 		if (child === null || child === undefined || child === false) continue;
 		const wanted = typeof child === "object" ? byKey.get(child.props.key) : undefined;
 		// With duplicate keys, the second node is created anew.
-		if (wanted) byKey.delete(/** @type {Drawn} */ (child).props.key);
+		if (wanted) byKey.delete(/** @type {VNode} */ (child).props.key);
 		const old = wanted ?? next;
 		const node = old && fits(old, child) ? old : make(parent, child);
 		if (node === next) next = node.nextSibling;
@@ -66,24 +66,24 @@ function fill(parent, children) {
 	}
 }
 
-/** @param {Node} node @param {Drawn | string | number} child */
+/** @param {Node} node @param {VNode | string | number} child */
 function fits(node, child) {
 	if (typeof child !== "object") return node.nodeType === Node.TEXT_NODE;
 	const props = drawn.get(node);
 	return props !== undefined && node.nodeName.toLowerCase() === child.tag.toLowerCase() && props.key === child.props.key;
 }
 
-/** @param {Element} parent @param {Drawn | string | number} child */
+/** @param {Element} parent @param {VNode | string | number} child */
 function make(parent, child) {
 	if (typeof child !== "object") return document.createTextNode("");
 	const isSvg = child.tag === "svg" || parent.namespaceURI === SVG;
 	const node = isSvg ? document.createElementNS(SVG, child.tag) : document.createElement(child.tag);
 	drawn.set(node, { key: child.props.key });
-	if (child.props.made) child.props.made(node);
+	if (child.props.onCreate) child.props.onCreate(node);
 	return node;
 }
 
-/** @param {Element} node @param {Drawn} child */
+/** @param {Element} node @param {VNode} child */
 function update(node, { props, children }) {
 	const old = drawn.get(node) ?? {};
 	fill(node, children);

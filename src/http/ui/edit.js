@@ -2,19 +2,19 @@
 // Key editor, for signed-in users of a member started with `--rusd-ui-edit`. Writes are
 // compare-and-swap on the mod revision, so they never overwrite a concurrent change.
 
-import { ask, Refusal } from "./api.js";
-import { fromText, shown, toBase64, toText } from "./bytes.js";
+import { RpcError, rpc } from "./api.js";
+import { escapeBytes, fromText, toBase64, toText } from "./bytes.js";
+import { button, focus, submitted } from "./components.js";
 import { h } from "./dom.js";
-import { button, focus, submitted } from "./parts.js";
 import { session } from "./session.js";
 
 /** A missing key. etcd also compares its mod revision as 0. @type {State} */
-const NOTHING = { value: new Uint8Array(), create: "0", mod: "0", version: "0", lease: "0" };
+const MISSING_KEY = { value: new Uint8Array(), create: "0", mod: "0", version: "0", lease: "0" };
 
 /**
  * gRPC codes that mean a write was rejected. After others, such as a timeout, it may still apply.
  */
-const CERTAIN = [3, 5, 7, 8, 9, 11, 16];
+const REJECTION_CODES = [3, 5, 7, 8, 9, 11, 16];
 
 /** Whether to offer editing. @param {Page} page */
 export function mayEdit(page) {
@@ -32,14 +32,14 @@ export function editor(page, name) {
 	/** The available actions. @param {State | null} state null if there is no such key */
 	function buttons(state) {
 		if (!mayEdit(page) || intent) return null;
-		const change = editable(state ?? NOTHING) === null ? null : button(state ? "Edit" : "Create", () => intend("put"));
+		const change = editable(state ?? MISSING_KEY) === null ? null : button(state ? "Edit" : "Create", () => intend("put"));
 		return h("div", { class: "buttons" }, change, state && button("Delete", () => intend("delete")));
 	}
 
 	/** The confirmation form for the pending action. @param {State | null} found */
 	function form(found) {
 		if (!intent) return null;
-		const state = found ?? NOTHING;
+		const state = found ?? MISSING_KEY;
 		return h(
 			"section",
 			{ class: "panel" },
@@ -54,22 +54,22 @@ export function editor(page, name) {
 			const request = { key: toBase64(name), value: toBase64(fromText(field("value"))), ignore_lease: state.lease !== "0" };
 			change(state, { request_put: request });
 		});
-		const area = h("textarea", { name: "value", rows: 16, spellcheck: "false", made: focus, value: editable(state) ?? "" });
-		const question = `Write this value to ${shown(name)}? This affects all clients of the cluster.`;
-		return h("form", { onsubmit: write }, h("label", {}, "New value", area), h("p", {}, question), answers("Save", "main"));
+		const area = h("textarea", { name: "value", rows: 16, spellcheck: "false", onCreate: focus, value: editable(state) ?? "" });
+		const prompt = `Write this value to ${escapeBytes(name)}? This affects all clients of the cluster.`;
+		return h("form", { onsubmit: write }, h("label", {}, "New value", area), h("p", {}, prompt), confirmButtons("Save", "main"));
 	}
 
 	/** @param {State} state */
 	function remove(state) {
 		const write = submitted(() => change(state, { request_delete_range: { key: toBase64(name) } }));
-		const question = `Delete ${shown(name)}? This affects all clients of the cluster.`;
-		return h("form", { onsubmit: write }, h("p", {}, question), answers("Delete key", "danger"));
+		const prompt = `Delete ${escapeBytes(name)}? This affects all clients of the cluster.`;
+		return h("form", { onsubmit: write }, h("p", {}, prompt), confirmButtons("Delete key", "danger"));
 	}
 
 	/** @param {string} yes @param {string} tone */
-	function answers(yes, tone) {
+	function confirmButtons(yes, tone) {
 		// Focus Cancel, so that a stray Enter deletes nothing.
-		const no = button("Cancel", () => intend(""), { made: intent === "delete" && focus });
+		const no = button("Cancel", () => intend(""), { onCreate: intent === "delete" && focus });
 		return h("div", { class: "buttons" }, h("button", { type: "submit", class: tone }, yes), no);
 	}
 
@@ -84,13 +84,13 @@ export function editor(page, name) {
 	async function change(state, operation) {
 		const compare = [{ key: toBase64(name), target: "MOD", result: "EQUAL", mod_revision: state.mod }];
 		try {
-			const { succeeded } = await ask("kv/txn", { compare, success: [operation] });
+			const { succeeded } = await rpc("kv/txn", { compare, success: [operation] });
 			if (succeeded) return page.reload();
 			problem = "Write conflict: the key was modified after it was read. Nothing was written. Reload the key first.";
 		} catch (error) {
 			const { message } = /** @type {Error} */ (error);
-			const isCertain = error instanceof Refusal && CERTAIN.includes(error.code);
-			problem = isCertain
+			const isRejected = error instanceof RpcError && REJECTION_CODES.includes(error.code);
+			problem = isRejected
 				? `Write rejected: ${message}`
 				: `Outcome unknown: the write may have been applied. Reload the key. (${message})`;
 		}

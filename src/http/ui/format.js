@@ -60,6 +60,6 @@ export function clock(date) {
 }
 
 /** @param {number} amount @param {string} one @param {string} [many] */
-export function some(amount, one, many = `${one}s`) {
+export function plural(amount, one, many = `${one}s`) {
 	return `${count(amount)} ${amount === 1 ? one : many}`;
 }

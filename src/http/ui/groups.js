@@ -2,12 +2,12 @@
 // Prefix tree. The member returns a flat list of up to 1,000 prefixes, some of them deep
 // (`/registry/pods/shop/`). This groups them by the next path segment (`pods/`) for drill-down.
 
-import { same, shown, startsWith } from "./bytes.js";
+import { escapeBytes, same, startsWith } from "./bytes.js";
 import { number } from "./format.js";
 
 const SLASH = 0x2f;
 /** Below this share of the total, a treemap tile is no larger than its label. */
-const MUCH = 0.03;
+const HEAVY_SHARE = 0.03;
 /** Each expanded prefix costs one request. */
 const HEAVY_MAX = 8;
 
@@ -82,14 +82,17 @@ function add(group, part) {
  * @param {Part[]} parts @param {Map<string, Part[]>} inside by their names @returns {Part[]}
  */
 export function filled(parts, inside) {
-	return parts.map((part) => ({ ...part, parts: part.parts.length ? filled(part.parts, inside) : (inside.get(shown(part.name)) ?? []) }));
+	return parts.map((part) => ({
+		...part,
+		parts: part.parts.length ? filled(part.parts, inside) : (inside.get(escapeBytes(part.name)) ?? []),
+	}));
 }
 
 /** Returns the leaves that hold a large share of the total. @param {Part[]} parts */
 export function heavy(parts) {
 	const all = parts.reduce((sum, { history }) => sum + history, 0);
 	return leaves(parts)
-		.filter(({ isKey, keys, history }) => !isKey && keys > 1 && history > all * MUCH)
+		.filter(({ isKey, keys, history }) => !isKey && keys > 1 && history > all * HEAVY_SHARE)
 		.sort((one, other) => other.history - one.history)
 		.slice(0, HEAVY_MAX);
 }

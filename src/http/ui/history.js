@@ -2,14 +2,14 @@
 // Revision history of a key, with diffs: from the newest revision back to its creation or to the
 // last compaction.
 
-import { Refusal } from "./api.js";
+import { RpcError } from "./api.js";
 import { same } from "./bytes.js";
-import { difference } from "./difference.js";
+import { button, quiet, section } from "./components.js";
+import { diff } from "./diff.js";
 import { h } from "./dom.js";
-import { count, size, some } from "./format.js";
-import { button, quiet, section } from "./parts.js";
+import { count, plural, size } from "./format.js";
 import { link } from "./route.js";
-import { look } from "./state.js";
+import { readKey } from "./state.js";
 
 /** Number of revisions loaded at a time. */
 const STEP = 5;
@@ -22,7 +22,7 @@ export function history(page, name) {
 	let states = [];
 	/** Why there are no older revisions. */
 	let end = "";
-	let isAsking = false;
+	let isLoading = false;
 	/**
 	 * Cache of the last rendered diffs, keyed by the older lines.
 	 * @type {Map<string[], { now: string[], changes: Change[] }>}
@@ -39,20 +39,20 @@ export function history(page, name) {
 	}
 
 	async function earlier() {
-		isAsking = true;
+		isLoading = true;
 		page.redraw();
 		try {
 			for (let step = 0; step < STEP && !end; step += 1) {
 				const last = /** @type {State} */ (states.at(-1));
-				const before = last.version !== "1" && (await look(name, String(BigInt(last.mod) - 1n)));
+				const before = last.version !== "1" && (await readKey(name, String(BigInt(last.mod) - 1n)));
 				if (before) states.push(before);
 				else end = "Key created.";
 			}
 		} catch (error) {
-			if (error instanceof Refusal && error.isCompacted) end = "Earlier revisions have been compacted.";
+			if (error instanceof RpcError && error.isCompacted) end = "Earlier revisions have been compacted.";
 			else page.fail(error);
 		}
-		isAsking = false;
+		isLoading = false;
 		page.redraw();
 	}
 
@@ -61,7 +61,7 @@ export function history(page, name) {
 		const old = known;
 		known = new Map();
 		const changes = states.map((state, at) => change(state, states[at + 1], read, old));
-		const more = !end && button(isAsking ? "Loading …" : "Load earlier revisions", earlier, { disabled: isAsking });
+		const more = !end && button(isLoading ? "Loading …" : "Load earlier revisions", earlier, { disabled: isLoading });
 		return section("History", h("ol", { class: "history" }, changes), more);
 	}
 
@@ -72,15 +72,15 @@ export function history(page, name) {
 	function change(state, before, read, old) {
 		const changes = before ? compared(read(before.value).lines, read(state.value).lines, old) : [];
 		const amount = (/** @type {string} */ wanted) => changes.filter(({ sign }) => sign === wanted).length;
-		const told = changes.length
-			? `${some(amount("+"), "line")} added, ${count(amount("-"))} removed`
-			: before && unseen(state, before, read);
+		const summary = changes.length
+			? `${plural(amount("+"), "line")} added, ${count(amount("-"))} removed`
+			: before && explainEmptyDiff(state, before, read);
 		const label = `Diff at revision ${state.mod}`;
 		return h(
 			"li",
 			{ key: state.mod },
 			h("h3", {}, h("a", { href: link("key", { name, revision: state.mod }) }, `Revision ${count(Number(state.mod))}`)),
-			quiet(`Version ${count(Number(state.version))} · ${size(state.value.length)} · `, told ?? (end || "…")),
+			quiet(`Version ${count(Number(state.version))} · ${size(state.value.length)} · `, summary ?? (end || "…")),
 			changes.length > 0 &&
 				h("pre", { class: "difference", tabindex: 0, role: "region", "aria-label": label }, changes.slice(0, LINES_MAX).map(line)),
 			changes.length > LINES_MAX && quiet(`${count(changes.length - LINES_MAX)} more lines`),
@@ -93,7 +93,7 @@ export function history(page, name) {
 	 */
 	function compared(before, now, old) {
 		const found = old.get(before);
-		const changes = found?.now === now ? found.changes : difference(before, now);
+		const changes = found?.now === now ? found.changes : diff(before, now);
 		known.set(before, { now, changes });
 		return changes;
 	}
@@ -103,7 +103,7 @@ export function history(page, name) {
  * Explains an empty diff.
  * @param {State} state @param {State} before @param {(value: Bytes) => Layout} read
  */
-function unseen(state, before, read) {
+function explainEmptyDiff(state, before, read) {
 	const { isSecret, lines } = read(state.value);
 	if (isSecret && !lines.length) return "secret: diff hidden until the value is revealed";
 	if (!same(state.value, before.value)) return "differs only in bytes not shown here";

@@ -1,46 +1,46 @@
 // @ts-check
 // Key view: one key's value, metadata and revision history.
 
-import { ask } from "./api.js";
-import { shown, toText } from "./bytes.js";
+import { rpc } from "./api.js";
+import { escapeBytes, toText } from "./bytes.js";
+import { button, facts, note, path, quiet } from "./components.js";
 import { h } from "./dom.js";
 import { editor } from "./edit.js";
 import { count, duration, number, size } from "./format.js";
 import { history } from "./history.js";
 import * as layouts from "./layout.js";
-import { button, facts, note, path, quiet } from "./parts.js";
 import { link } from "./route.js";
-import { look } from "./state.js";
+import { readKey } from "./state.js";
 import { text } from "./text.js";
 
 /** Stands in for the lines of a hidden secret. @type {string[]} */
 const NOTHING = [];
 
-/** @param {Page} page @param {Words} words @returns {View} */
-export function key(page, words) {
-	const name = words.name ?? new Uint8Array();
-	const revision = toText(words.revision ?? new Uint8Array()) ?? "";
+/** @param {Page} page @param {Params} params @returns {View} */
+export function key(page, params) {
+	const name = params.name ?? new Uint8Array();
+	const revision = toText(params.revision ?? new Uint8Array()) ?? "";
 	/** The displayed revision; null if the key does not exist. @type {State | null | undefined} */
 	let state;
 	/** The key's current mod revision. */
 	let newest = "";
 	let lease = "";
 	/** The display format that the user selected. */
-	let way = "";
-	let isUnveiled = false;
+	let displayMode = "";
+	let isRevealed = false;
 	const past = history(page, name);
 	const edit = editor(page, name);
 
 	return {
-		title: shown(name),
-		async ask() {
+		title: escapeBytes(name),
+		async load() {
 			if (state === undefined) {
-				state = await look(name, revision);
+				state = await readKey(name, revision);
 				past.begin(state);
 			}
-			const now = await look(name, "", true);
+			const now = await readKey(name, "", true);
 			newest = now?.mod ?? "";
-			lease = now?.mod === state?.mod && number(state?.lease) ? await left(state?.lease ?? "") : "";
+			lease = now?.mod === state?.mod && number(state?.lease) ? await describeTtl(state?.lease ?? "") : "";
 		},
 		draw: () => [
 			...path(name),
@@ -55,8 +55,8 @@ export function key(page, words) {
 	/** @param {Bytes} value @returns {Layout} */
 	function read(value) {
 		const known = layouts.layout(value);
-		if (isVeiled(known)) return { ...known, lines: NOTHING };
-		return way === "Hex" ? layouts.bytes(value) : way === "Text" ? layouts.plain(value) : known;
+		if (isHidden(known)) return { ...known, lines: NOTHING };
+		return displayMode === "Hex" ? layouts.bytes(value) : displayMode === "Text" ? layouts.plain(value) : known;
 	}
 
 	/** A notice that the displayed revision is not the latest. */
@@ -69,7 +69,7 @@ export function key(page, words) {
 
 	function missing() {
 		const when = revision ? `Key not found at revision ${revision}.` : "Key not found.";
-		const quoted = toText(name) === shown(name) && `'${shown(name).replaceAll("'", "'\\''")}'`;
+		const quoted = toText(name) === escapeBytes(name) && `'${escapeBytes(name).replaceAll("'", "'\\''")}'`;
 		const command = quoted && h("code", {}, `rusd history ${quoted}`);
 		return note("plain", h("strong", {}, when), " If it was deleted recently, this command shows when, and its last value:", command);
 	}
@@ -90,18 +90,18 @@ export function key(page, words) {
 		const known = layouts.layout(value);
 		const { lines } = read(value);
 		const isText = toText(value) !== null;
-		const ways = [known.isLaidOut && "Formatted", isText && "Text", "Hex"].filter((way) => way !== false);
+		const modes = [known.isFormatted && "Formatted", isText && "Text", "Hex"].filter((displayMode) => displayMode !== false);
 		// NUL and other control characters are valid UTF-8, but suggest binary data.
-		const chosen = ways.includes(way) ? way : lines === layouts.bytes(value).lines ? "Hex" : ways[0];
-		const buttons = ways.map((one) => button(one, () => choose(one), { "aria-pressed": String(one === chosen) }));
+		const chosen = modes.includes(displayMode) ? displayMode : lines === layouts.bytes(value).lines ? "Hex" : modes[0];
+		const buttons = modes.map((one) => button(one, () => choose(one), { "aria-pressed": String(one === chosen) }));
 		const choices =
-			ways.length > 1 && !isVeiled(known) && h("div", { class: "choice", role: "group", "aria-label": "Display format" }, buttons);
+			modes.length > 1 && !isHidden(known) && h("div", { class: "choice", role: "group", "aria-label": "Display format" }, buttons);
 		return h(
 			"section",
 			{ class: "panel" },
 			h("div", { class: "title" }, h("h2", {}, "Value ", h("span", { class: "quiet" }, known.kind)), choices),
-			isVeiled(known)
-				? note("plain", "Secret value hidden. ", button("Reveal", unveil))
+			isHidden(known)
+				? note("plain", "Secret value hidden. ", button("Reveal", reveal))
 				: value.length
 					? text(page, lines)
 					: quiet("Empty value."),
@@ -109,25 +109,25 @@ export function key(page, words) {
 	}
 
 	/** @param {Layout} known */
-	function isVeiled(known) {
-		return known.isSecret && !isUnveiled;
+	function isHidden(known) {
+		return known.isSecret && !isRevealed;
 	}
 
 	/** @param {string} next */
 	function choose(next) {
-		way = next;
+		displayMode = next;
 		page.redraw();
 	}
 
-	function unveil() {
-		isUnveiled = true;
+	function reveal() {
+		isRevealed = true;
 		page.redraw();
 	}
 }
 
 /** Describes a lease's remaining TTL. @param {string} id */
-async function left(id) {
-	const answer = await ask("lease/timetolive", { ID: id });
-	const seconds = number(answer.TTL);
+async function describeTtl(id) {
+	const response = await rpc("lease/timetolive", { ID: id });
+	const seconds = number(response.TTL);
 	return seconds < 0 ? "expired" : `expires in ${duration(seconds * 1000)} unless kept alive`;
 }

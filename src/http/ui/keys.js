@@ -2,13 +2,13 @@
 // Keys view: search by prefix, key substring and value substring. The member runs the search and
 // streams the matches, up to a limit or until the user stops it.
 
-import { Away, file, Refusal, stream } from "./api.js";
-import { fromBase64, fromText, shown, toBase64, toText, typed } from "./bytes.js";
+import { file, RpcError, stream, UnreachableError } from "./api.js";
+import { escapeBytes, fromBase64, fromText, toBase64, toText, unescapeBytes } from "./bytes.js";
+import { button, field, heading, submitted } from "./components.js";
 import { h } from "./dom.js";
 import { mayEdit } from "./edit.js";
-import { count, number, size, some } from "./format.js";
-import { glimpse, marked } from "./glimpse.js";
-import { button, field, heading, submitted } from "./parts.js";
+import { count, number, plural, size } from "./format.js";
+import { marked, preview } from "./preview.js";
 import { link } from "./route.js";
 
 /** Page size. */
@@ -18,10 +18,10 @@ const LIMIT = 100;
  * @typedef {{ key: Uint8Array, value: Uint8Array, bytes: number, revision: string, hasLease: boolean }} Found
  */
 
-/** @param {Page} page @param {Words} words @returns {View} */
-export function keys(page, words) {
+/** @param {Page} page @param {Params} params @returns {View} */
+export function keys(page, params) {
 	const none = new Uint8Array();
-	const { prefix = none, name = none, value = none } = words;
+	const { prefix = none, name = none, value = none } = params;
 	/** @type {Found[]} */
 	let found = [];
 	let searched = { keys: 0, bytes: 0 };
@@ -33,8 +33,8 @@ export function keys(page, words) {
 	let hasBegun = false;
 
 	return {
-		title: prefix.length ? `Keys ${shown(prefix)}` : "Keys",
-		async ask() {
+		title: prefix.length ? `Keys ${escapeBytes(prefix)}` : "Keys",
+		async load() {
 			// Start the first search, or retry one that a lost connection interrupted.
 			if (!hasBegun) search();
 			// Poll while idle, to detect an unreachable member.
@@ -70,17 +70,17 @@ export function keys(page, words) {
 		};
 		page.redraw();
 		try {
-			for await (const answer of stream("rusd/search", request, mine.signal)) {
-				found = [...found, ...(answer.found ?? []).map(read)];
-				searched = { keys: before.keys + number(answer.searched_keys), bytes: before.bytes + number(answer.searched_bytes) };
+			for await (const response of stream("rusd/search", request, mine.signal)) {
+				found = [...found, ...(response.found ?? []).map(read)];
+				searched = { keys: before.keys + number(response.searched_keys), bytes: before.bytes + number(response.searched_bytes) };
 				next = found.at(-1)?.key ?? next;
-				if (answer.done) next = answer.next ? fromBase64(answer.next) : null;
+				if (response.done) next = response.next ? fromBase64(response.next) : null;
 				page.redraw();
 			}
 		} catch (error) {
 			if (!mine.signal.aborted) {
 				// Retry after reconnecting or signing in.
-				hasBegun = !(error instanceof Away || (error instanceof Refusal && error.wantsUser));
+				hasBegun = !(error instanceof UnreachableError || (error instanceof RpcError && error.needsSignIn));
 				page.fail(error);
 			}
 		}
@@ -95,37 +95,43 @@ export function keys(page, words) {
 
 	function form() {
 		const submit = submitted((field) =>
-			page.go(link("keys", { prefix: typed(field("prefix")), name: typed(field("name")), value: fromText(field("value")) })),
+			page.go(
+				link("keys", {
+					prefix: unescapeBytes(field("prefix")),
+					name: unescapeBytes(field("name")),
+					value: fromText(field("value")),
+				}),
+			),
 		);
 		return h(
 			"form",
 			{ class: "search", role: "search", onsubmit: submit },
-			field("Prefix", "prefix", { value: shown(prefix), placeholder: "/registry/pods/" }),
-			field("Key contains", "name", { value: shown(name), placeholder: "web" }),
-			field("Value contains", "value", { value: toText(value) ?? shown(value), placeholder: "any text" }),
+			field("Prefix", "prefix", { value: escapeBytes(prefix), placeholder: "/registry/pods/" }),
+			field("Key contains", "name", { value: escapeBytes(name), placeholder: "web" }),
+			field("Value contains", "value", { value: toText(value) ?? escapeBytes(value), placeholder: "any text" }),
 			running ? button("Stop", stop, { key: "stop" }) : h("button", { key: "go", type: "submit", class: "main" }, "Search"),
 		);
 	}
 
 	function create() {
-		return h("p", {}, h("a", { href: link("key", { name: prefix }) }, `Create key ${shown(prefix)}`));
+		return h("p", {}, h("a", { href: link("key", { name: prefix }) }, `Create key ${escapeBytes(prefix)}`));
 	}
 
 	function progress() {
-		const looked = `${some(searched.keys, "key")} searched${searched.bytes ? `, ${size(searched.bytes)} of values read` : ""}`;
-		const told = `${count(found.length)} found · ${looked}`;
-		if (running) return `Searching … ${told}`;
-		if (!next) return found.length ? `${told}. Search complete.` : `No matches. ${looked}.`;
-		return isStopped ? `Stopped. ${told}.` : `${told}. More keys may match.`;
+		const looked = `${plural(searched.keys, "key")} searched${searched.bytes ? `, ${size(searched.bytes)} of values read` : ""}`;
+		const summary = `${count(found.length)} found · ${looked}`;
+		if (running) return `Searching … ${summary}`;
+		if (!next) return found.length ? `${summary}. Search complete.` : `No matches. ${looked}.`;
+		return isStopped ? `Stopped. ${summary}.` : `${summary}. More keys may match.`;
 	}
 
 	/** @param {Found} one */
 	function row({ key, value: text, bytes, revision, hasLease }) {
 		return h(
 			"li",
-			{ key: shown(key) },
-			h("a", { href: link("key", { name: key }) }, marked(shown(key), shown(name), shown(prefix).length)),
-			h("span", { class: "value" }, marked(glimpse(text, shown(key), value.length > 0), toText(value) ?? "", 0)),
+			{ key: escapeBytes(key) },
+			h("a", { href: link("key", { name: key }) }, marked(escapeBytes(key), escapeBytes(name), escapeBytes(prefix).length)),
+			h("span", { class: "value" }, marked(preview(text, escapeBytes(key), value.length > 0), toText(value) ?? "", 0)),
 			h("span", { class: "number quiet" }, size(bytes)),
 			h("span", { class: "number quiet" }, `${hasLease ? "leased, " : ""}revision ${count(Number(revision))}`),
 		);

@@ -3,7 +3,7 @@
 // type, the raw object and its content encoding. The output resembles `kubectl get -o yaml`, with
 // field numbers for unknown fields.
 
-import { hex, shown, startsWith, toText } from "./bytes.js";
+import { escapeBytes, hex, startsWith, toText } from "./bytes.js";
 import { fieldsOf } from "./kinds.js";
 import { fields } from "./protobuf.js";
 
@@ -43,14 +43,14 @@ export function kindOf(begin) {
 
 /** Returns a value's encryption provider and key name, or null. @param {Bytes} value */
 export function encryption(value) {
-	const found = ENCRYPTED.exec(shown(value.subarray(0, 200)));
+	const found = ENCRYPTED.exec(escapeBytes(value.subarray(0, 200)));
 	return found && `${found[1]}${found[2] && `, key ${found[2]}`}`;
 }
 
 /** @param {Field[]} envelope */
 function typeOf(envelope) {
 	const type = fields(part(envelope, 1) ?? new Uint8Array()) ?? [];
-	return { version: shown(part(type, 1) ?? new Uint8Array()), kind: shown(part(type, 2) ?? new Uint8Array()) };
+	return { version: escapeBytes(part(type, 1) ?? new Uint8Array()), kind: escapeBytes(part(type, 2) ?? new Uint8Array()) };
 }
 
 /** @param {Field[]} message @param {number} number @returns {Bytes | undefined} */
@@ -90,7 +90,7 @@ function pairs(lines, label, values, depth) {
 	lines.push(label);
 	for (const value of values) {
 		const pair = (value instanceof Uint8Array && fields(value)) || [];
-		const name = shown(part(pair, 1) ?? new Uint8Array());
+		const name = escapeBytes(part(pair, 1) ?? new Uint8Array());
 		entry(lines, `${"  ".repeat(depth + 1)}${name}:`, part(pair, 2) ?? new Uint8Array(), "{}", depth + 2);
 	}
 }
@@ -163,7 +163,7 @@ function special(bytes, type) {
 	}
 	if (type === "IntOrString" && inner) {
 		const text = part(inner, 3);
-		return text?.length ? shown(text) : String(inner.find(({ number }) => number === 2)?.value ?? 0);
+		return text?.length ? escapeBytes(text) : String(inner.find(({ number }) => number === 2)?.value ?? 0);
 	}
 	return null;
 }
@@ -177,7 +177,7 @@ function readable(bytes) {
 
 /** @param {string} line */
 function seen(line) {
-	return line.replace(/\p{Cf}|\r/gu, (letter) => `\\u{${letter.codePointAt(0)?.toString(16)}}`);
+	return line.replace(/\p{Cf}|\r/gu, (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`);
 }
 
 /** Quotes strings that YAML would parse as something else. @param {string} text */

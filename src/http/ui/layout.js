@@ -11,17 +11,17 @@ const BYTES_A_LINE = 16;
 const BYTES_MAX = 64 * 1024;
 
 /** The value in its detected format. */
-export const layout = kept(recognized);
+export const layout = memoize(detect);
 /** The value as plain text. */
-export const plain = kept(written);
+export const plain = memoize(written);
 /** A hex dump with an ASCII column. */
-export const bytes = kept(dumped);
+export const bytes = memoize(dumped);
 
 /**
  * Memoizes a formatter, because the page re-renders often.
  * @param {(value: Bytes) => Layout} make
  */
-function kept(make) {
+function memoize(make) {
 	/** @type {WeakMap<Bytes, Layout>} */
 	const known = new WeakMap();
 	return (/** @type {Bytes} */ value) => {
@@ -32,11 +32,11 @@ function kept(make) {
 }
 
 /** @param {Bytes} value @returns {Layout} */
-function recognized(value) {
+function detect(value) {
 	const thing = object(value);
 	if (thing) {
 		const kind = `Kubernetes ${thing.kind}, ${thing.version}`;
-		return { kind, lines: thing.lines, isSecret: thing.kind === "Secret", isLaidOut: true };
+		return { kind, lines: thing.lines, isSecret: thing.kind === "Secret", isFormatted: true };
 	}
 	const cipher = encryption(value);
 	if (cipher) return { ...bytes(value), kind: `encrypted by Kubernetes (${cipher})` };
@@ -44,14 +44,14 @@ function recognized(value) {
 	// Any other control character means binary data.
 	if (text === null || /[^\P{Cc}\n\r\t]/u.test(text)) return bytes(value);
 	const inner = json(text);
-	if (inner) return { kind: "JSON", lines: inner, isSecret: isSecret(inner), isLaidOut: true };
-	return { kind: isYaml(text) ? "YAML" : "text", lines: split(text), isSecret: false, isLaidOut: false };
+	if (inner) return { kind: "JSON", lines: inner, isSecret: isSecret(inner), isFormatted: true };
+	return { kind: isYaml(text) ? "YAML" : "text", lines: split(text), isSecret: false, isFormatted: false };
 }
 
 /** @param {Bytes} value @returns {Layout} */
 function written(value) {
 	const text = toText(value);
-	return text === null ? bytes(value) : { kind: "text", lines: split(text), isSecret: false, isLaidOut: false };
+	return text === null ? bytes(value) : { kind: "text", lines: split(text), isSecret: false, isFormatted: false };
 }
 
 /** @param {Bytes} value @returns {Layout} */
@@ -59,15 +59,15 @@ function dumped(value) {
 	const lines = [];
 	for (let at = 0; at < Math.min(value.length, BYTES_MAX); at += BYTES_A_LINE) {
 		const row = [...value.subarray(at, at + BYTES_A_LINE)];
-		const letters = row.map((byte) => (byte > 0x1f && byte < 0x7f ? String.fromCharCode(byte) : "·")).join("");
+		const characters = row.map((byte) => (byte > 0x1f && byte < 0x7f ? String.fromCharCode(byte) : "·")).join("");
 		const numbers = row
 			.map(hex)
 			.join(" ")
 			.padEnd(3 * BYTES_A_LINE - 1);
-		lines.push(`${at.toString(16).padStart(6, "0")}  ${numbers}  ${letters}`);
+		lines.push(`${at.toString(16).padStart(6, "0")}  ${numbers}  ${characters}`);
 	}
 	if (value.length > BYTES_MAX) lines.push(`... ${value.length - BYTES_MAX} more bytes`);
-	return { kind: "binary", lines, isSecret: false, isLaidOut: false };
+	return { kind: "binary", lines, isSecret: false, isFormatted: false };
 }
 
 /** @param {string} text */

@@ -1,24 +1,24 @@
 // @ts-check
 // Entry point of the web UI: routing, polling and error handling.
 
-import { Away, file, Refusal } from "./api.js";
+import { file, RpcError, UnreachableError } from "./api.js";
 import { clients } from "./clients.js";
 import { cluster } from "./cluster.js";
+import { button, note } from "./components.js";
 import { draw, h } from "./dom.js";
 import { clock } from "./format.js";
 import { key } from "./key.js";
 import { keys } from "./keys.js";
-import { button, note } from "./parts.js";
 import { prefixes } from "./prefixes.js";
 import { link, read } from "./route.js";
-import { remember, session } from "./session.js";
+import { saveSession, session } from "./session.js";
 import { grants, signIn } from "./signin.js";
 
-/** @type {Record<string, (page: Page, words: Words) => View>} */
+/** @type {Record<string, (page: Page, params: Params) => View>} */
 const VIEWS = { cluster, prefixes, keys, key, clients };
 const TABS = { cluster: "Cluster", prefixes: "Prefixes", keys: "Keys", clients: "Clients" };
 /** Polling interval while the tab is visible. */
-const PAUSE_MILLIS = 5000;
+const POLL_INTERVAL_MILLIS = 5000;
 /** Polling interval while the member is unreachable. */
 const RETRY_MILLIS = 1000;
 
@@ -27,7 +27,7 @@ const page = {
 	redraw,
 	refresh: () => void refresh(),
 	fail: (/** @type {unknown} */ error) => {
-		isLasting = !(error instanceof Away);
+		isSticky = !(error instanceof UnreachableError);
 		fail(error);
 	},
 	go: (/** @type {string} */ address) => {
@@ -41,21 +41,21 @@ const page = {
 let view = null;
 let tab = "";
 /** Counts navigations, so that a late response cannot replace a newer view. */
-let turn = 0;
+let generation = 0;
 /** The generation of the current view. */
 let opened = 0;
 /** The error notice for the last request. @type {Child} */
 let problem = null;
 /** Whether the error outlives a successful poll, because it came from another request. */
-let isLasting = false;
+let isSticky = false;
 /** When the member became unreachable. @type {Date | null} */
-let away = null;
-let wantsUser = false;
+let unreachableSince = null;
+let needsSignIn = false;
 let timer = 0;
 let isDrawing = false;
 
-const entrance = signIn(redraw, async () => {
-	wantsUser = false;
+const signInForm = signIn(redraw, async () => {
+	needsSignIn = false;
 	await refresh();
 	show();
 	document.getElementById("title")?.focus();
@@ -74,42 +74,42 @@ function redraw() {
 function show() {
 	draw(/** @type {Element} */ (document.getElementById("head")), head());
 	draw(/** @type {Element} */ (document.getElementById("unreachable")), [
-		away && `Member unreachable since ${clock(away)}. The data shown is stale. Reconnecting automatically.`,
+		unreachableSince && `Member unreachable since ${clock(unreachableSince)}. The data shown is stale. Reconnecting automatically.`,
 	]);
 	// Stale data must not look current.
-	document.body.classList.toggle("stale", away !== null);
+	document.body.classList.toggle("stale", unreachableSince !== null);
 	draw(/** @type {Element} */ (document.getElementById("main")), [
 		// The key keeps a view from inheriting another's inputs and scroll positions.
-		wantsUser ? entrance() : h("div", { key: opened }, problem, ...(view?.draw() ?? [])),
+		needsSignIn ? signInForm() : h("div", { key: opened }, problem, ...(view?.draw() ?? [])),
 	]);
-	document.title = `${wantsUser ? "Sign in" : (view?.title ?? "rusd")} – ${page.about.name}`;
+	document.title = `${needsSignIn ? "Sign in" : (view?.title ?? "rusd")} – ${page.about.name}`;
 }
 
 function head() {
 	const links = Object.entries(TABS).map(([name, text]) => h("a", { href: link(name), "aria-current": name === tab && "page" }, text));
 	const user = session()?.name;
-	const leave = () => {
-		remember(null);
+	const signOut = () => {
+		saveSession(null);
 		open();
 	};
 	return [
 		h("a", { class: "brand", href: link("cluster"), title: `rusd ${page.about.version}` }, h("b", {}, "rusd"), " ", page.about.name),
 		h("nav", { "aria-label": "Views" }, links),
-		user && h("span", { class: "user" }, user, " ", button("Sign out", leave)),
+		user && h("span", { class: "user" }, user, " ", button("Sign out", signOut)),
 	];
 }
 
 /** Opens the view that the URL names. The previous view stays until the new one has data. */
 async function open() {
-	turn += 1;
-	const mine = turn;
+	generation += 1;
+	const mine = generation;
 	clearTimeout(timer);
 	const route = read(location.hash);
 	const name = Object.hasOwn(VIEWS, route.view) ? route.view : "cluster";
-	const next = VIEWS[name](page, route.words);
+	const next = VIEWS[name](page, route.params);
 	document.body.setAttribute("aria-busy", "true");
-	const failure = await asked(next);
-	if (mine !== turn) {
+	const failure = await loadView(next);
+	if (mine !== generation) {
 		next.close?.();
 		return;
 	}
@@ -118,7 +118,7 @@ async function open() {
 	view?.close?.();
 	[view, opened] = [next, mine];
 	tab = name === "key" ? "keys" : name;
-	[problem, isLasting, wantsUser] = [null, false, false];
+	[problem, isSticky, needsSignIn] = [null, false, false];
 	settle(failure);
 	show();
 	if (isFirst) return;
@@ -128,16 +128,16 @@ async function open() {
 
 /** Polls now, and then every few seconds. */
 async function refresh() {
-	const asking = view;
-	if (!asking) return;
-	const failure = await asked(asking);
-	if (asking === view) settle(failure);
+	const polled = view;
+	if (!polled) return;
+	const failure = await loadView(polled);
+	if (polled === view) settle(failure);
 }
 
 /** @param {View} view @returns {Promise<unknown>} the error, if any */
-async function asked(view) {
+async function loadView(view) {
 	try {
-		await Promise.all([page.about.version || introduce(), view.ask()]);
+		await Promise.all([page.about.version || loadAbout(), view.load()]);
 		return null;
 	} catch (error) {
 		return error;
@@ -145,7 +145,7 @@ async function asked(view) {
 }
 
 /** Loads the member's name and version, even if other requests fail. */
-async function introduce() {
+async function loadAbout() {
 	page.about = await file("about.json");
 	redraw();
 }
@@ -153,42 +153,42 @@ async function introduce() {
 /** Records the outcome of the last poll and schedules the next. @param {unknown} failure */
 function settle(failure) {
 	if (failure) fail(failure);
-	else away = null;
-	if (!failure && !isLasting) problem = null;
+	else unreachableSince = null;
+	if (!failure && !isSticky) problem = null;
 	redraw();
 	clearTimeout(timer);
 	// Do not poll during sign-in or while the tab is hidden.
-	if (!document.hidden && !wantsUser) timer = window.setTimeout(refresh, away ? RETRY_MILLIS : PAUSE_MILLIS);
+	if (!document.hidden && !needsSignIn) timer = window.setTimeout(refresh, unreachableSince ? RETRY_MILLIS : POLL_INTERVAL_MILLIS);
 }
 
 /** @param {unknown} error */
 function fail(error) {
-	if (error instanceof Away) {
-		away ??= new Date();
-	} else if (error instanceof Refusal && error.wantsUser) {
-		remember(null);
-		wantsUser = true;
-	} else if (error instanceof Refusal && error.isDenied) {
-		away = null;
-		const mine = turn;
-		const told = (/** @type {Child} */ text) => mine === turn && tell(text);
-		grants().then(told, () => told(note("warn", "Permission denied.")));
+	if (error instanceof UnreachableError) {
+		unreachableSince ??= new Date();
+	} else if (error instanceof RpcError && error.needsSignIn) {
+		saveSession(null);
+		needsSignIn = true;
+	} else if (error instanceof RpcError && error.isDenied) {
+		unreachableSince = null;
+		const mine = generation;
+		const report = (/** @type {Child} */ text) => mine === generation && showProblem(text);
+		grants().then(report, () => report(note("warn", "Permission denied.")));
 	} else {
-		away = null;
-		tell(note("bad", h("strong", {}, "Request failed: "), error instanceof Error ? error.message : String(error)));
+		unreachableSince = null;
+		showProblem(note("bad", h("strong", {}, "Request failed: "), error instanceof Error ? error.message : String(error)));
 	}
 	redraw();
 }
 
 /** @param {Child} text */
-function tell(text) {
+function showProblem(text) {
 	problem = text;
 	redraw();
 }
 
 document.addEventListener("visibilitychange", () => {
 	clearTimeout(timer);
-	if (!document.hidden && !wantsUser) refresh();
+	if (!document.hidden && !needsSignIn) refresh();
 });
 window.addEventListener("hashchange", open);
 open();

@@ -1,7 +1,7 @@
 // @ts-check
 // Treemap of prefixes. Each tile is a link, and its shade shows the write rate.
 
-import { shown, startsWith } from "./bytes.js";
+import { escapeBytes, startsWith } from "./bytes.js";
 import { h } from "./dom.js";
 import { brief } from "./format.js";
 import { common, grouped } from "./groups.js";
@@ -21,7 +21,7 @@ const BOXES_MAX = 250;
 const FRAME = { width: 90, height: 64 };
 const NAMED = { width: 60, height: 18 };
 /** Approximate width of a character. */
-const LETTER = 7;
+const CHARACTER_WIDTH = 7;
 /** @type {Record<string, [number, number]>} */
 const ARROWS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
 
@@ -61,7 +61,7 @@ export function map(redraw) {
 					role: "group",
 					"aria-label": "Treemap of prefixes. Arrow keys move between tiles, Enter opens one.",
 					style: { height: `${height}px` },
-					made: (/** @type {Element} */ element) => observer.observe(element),
+					onCreate: (/** @type {Element} */ element) => observer.observe(element),
 					onkeydown: move,
 				},
 				boxes.length || !width ? boxes : h("p", { class: "quiet" }, empty),
@@ -92,13 +92,13 @@ function tiles(parts, weight, box, above) {
 
 /** @param {Tile} tile @param {string} value @param {string} href @param {boolean} isFirst */
 function box({ part, box, isFrame, above }, value, href, isFirst) {
-	const name = shown(part.name);
-	const own = startsWith(part.name, above) ? shown(part.name.subarray(above.length)) : name;
-	const width = (/** @type {string} */ text) => 12 + text.length * LETTER;
+	const name = escapeBytes(part.name);
+	const own = startsWith(part.name, above) ? escapeBytes(part.name.subarray(above.length)) : name;
+	const width = (/** @type {string} */ text) => 12 + text.length * CHARACTER_WIDTH;
 	const isNamed = box.height >= NAMED.height && box.width >= Math.min(width(own), NAMED.width);
 	const isValued = isFrame ? box.width > width(own + value) + 6 : box.height >= 2 * NAMED.height && box.width >= width(value);
 	const shade = SHADES.filter((least) => part.changes >= least).length;
-	const told = `${name}: ${value}${part.changes ? `, ${brief(part.changes)} writes/s` : ""}`;
+	const label = `${name}: ${value}${part.changes ? `, ${brief(part.changes)} writes/s` : ""}`;
 	const style = {
 		left: `${box.x}px`,
 		top: `${box.y}px`,
@@ -113,8 +113,8 @@ function box({ part, box, isFrame, above }, value, href, isFirst) {
 			href,
 			style,
 			class: isFrame ? "frame" : `shade${shade}${isNamed ? "" : " bare"}`,
-			title: told,
-			"aria-label": told,
+			title: label,
+			"aria-label": label,
 			tabindex: isFirst ? 0 : -1,
 		},
 		isNamed && h("b", {}, own),

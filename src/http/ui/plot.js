@@ -7,16 +7,16 @@ import { size } from "./format.js";
 const WIDTH = 360;
 const HEIGHT = 64;
 /** The line breaks where samples are more than this many steps apart: the member was paused. */
-const PAUSE_STEPS = 3;
+const GAP_STEPS = 3;
 
 /**
  * @param {Plot} plot @param {Times} times @param {number | null} chosen the selected sample
  * @param {(chosen: number | null) => void} choose
  */
 export function figure(plot, times, chosen, choose) {
-	const at = chosen ?? times.agos.length - 1;
+	const at = chosen ?? times.ages.length - 1;
 	const most = top(plot);
-	const legend = plot.lines.filter(isWorthy).map(({ name, tone, values }) => {
+	const legend = plot.lines.filter(isVisible).map(({ name, tone, values }) => {
 		const value = values[at];
 		const text = value === null || value === undefined ? "no data" : plot.format(value);
 		const shade = tone === "red" && !value ? "" : tone;
@@ -38,7 +38,7 @@ export function figure(plot, times, chosen, choose) {
 		h("path", { class: "base", d: `M0 ${HEIGHT - 0.5}H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}` }),
 		h("path", { class: "below", d: path(times, plot.lines[0].values, most, true) }),
 		plot.lines
-			.filter(isWorthy)
+			.filter(isVisible)
 			.map(({ tone, values }) => h("path", { class: tone, d: path(times, tone === "red" ? raised(values) : values, most) })),
 		cross && h("path", { class: "cross", d: `M${cross} 0V${HEIGHT}` }),
 	);
@@ -57,7 +57,7 @@ export function figure(plot, times, chosen, choose) {
 }
 
 /** Hides the failure series while it is all zeros. @param {Line} line */
-function isWorthy({ tone, values }) {
+function isVisible({ tone, values }) {
 	return tone !== "red" || values.some(Boolean);
 }
 
@@ -82,7 +82,7 @@ function top({ lines, format }) {
 
 /** @param {Times} times @param {number} at */
 function x(times, at) {
-	return WIDTH * (1 - times.agos[at] / times.span);
+	return WIDTH * (1 - times.ages[at] / times.span);
 }
 
 /**
@@ -97,7 +97,7 @@ function path(times, values, most, isArea) {
 		if (value === null) return;
 		const y = HEIGHT - 1 - (value / most) * (HEIGHT - 3);
 		const point = `${x(times, at).toFixed(1)} ${y.toFixed(1)}`;
-		const goesOn = at > 0 && values[at - 1] !== null && !isPause(times, at);
+		const goesOn = at > 0 && values[at - 1] !== null && !isGap(times, at);
 		if (goesOn) pieces.at(-1)?.push(point);
 		else pieces.push([point]);
 	});
@@ -112,13 +112,13 @@ function path(times, values, most, isArea) {
 }
 
 /** @param {Times} times @param {number} at */
-function isPause({ agos, span }, at) {
-	return at > 0 && agos[at - 1] - agos[at] > (PAUSE_STEPS * span) / WIDTH;
+function isGap({ ages, span }, at) {
+	return at > 0 && ages[at - 1] - ages[at] > (GAP_STEPS * span) / WIDTH;
 }
 
 /** Shades the periods without a leader. @param {Times} times */
 function lost(times) {
-	const width = WIDTH / (times.agos.length || 1);
+	const width = WIDTH / (times.ages.length || 1);
 	const parts = times.leaderless.map((is, at) =>
 		is ? `M${(x(times, at) - width).toFixed(1)} 0h${width.toFixed(1)}V${HEIGHT}h-${width.toFixed(1)}z` : "",
 	);
@@ -126,12 +126,12 @@ function lost(times) {
 }
 
 /** @param {PointerEvent} event @param {Times} times */
-function nearest(event, { agos, span }) {
+function nearest(event, { ages, span }) {
 	const box = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
 	const ago = span * (1 - (event.clientX - box.left) / box.width);
 	let best = 0;
-	agos.forEach((other, at) => {
-		if (Math.abs(other - ago) < Math.abs(agos[best] - ago)) best = at;
+	ages.forEach((other, at) => {
+		if (Math.abs(other - ago) < Math.abs(ages[best] - ago)) best = at;
 	});
-	return agos.length ? best : null;
+	return ages.length ? best : null;
 }

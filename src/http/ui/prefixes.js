@@ -1,13 +1,13 @@
 // @ts-check
 // Prefixes view: space and write rate by key prefix, as a treemap and a table.
 
-import { ask } from "./api.js";
-import { fromBase64, shown, toBase64, toText } from "./bytes.js";
+import { rpc } from "./api.js";
+import { escapeBytes, fromBase64, toBase64, toText } from "./bytes.js";
+import { button, choice, heading, path, quiet, table } from "./components.js";
 import { h } from "./dom.js";
-import { brief, count, number, rate, size, some } from "./format.js";
+import { brief, count, number, plural, rate, size } from "./format.js";
 import { filled, grouped, heavy, part, spread } from "./groups.js";
 import { map } from "./map.js";
-import { button, choice, heading, path, quiet, table } from "./parts.js";
 import { link } from "./route.js";
 
 /** @type {Record<Measure, string>} */
@@ -17,10 +17,10 @@ const FORMATS = { bytes: size, history: size, keys: brief, changes: rate };
 /** Further rows are shown on request. */
 const ROWS_MAX = 100;
 
-/** @param {Page} page @param {Words} words @returns {View} */
-export function prefixes(page, words) {
-	const prefix = words.prefix ?? new Uint8Array();
-	const named = toText(words.by ?? new Uint8Array()) ?? "";
+/** @param {Page} page @param {Params} params @returns {View} */
+export function prefixes(page, params) {
+	const prefix = params.prefix ?? new Uint8Array();
+	const named = toText(params.by ?? new Uint8Array()) ?? "";
 	const by = Object.hasOwn(NAMES, named) ? /** @type {Measure} */ (named) : "bytes";
 	let order = { by: NAMES[by], isBackward: false };
 	let most = ROWS_MAX;
@@ -39,12 +39,12 @@ export function prefixes(page, words) {
 		part.isKey ? link("key", { name: part.name }) : link("prefixes", { prefix: part.name, by: by === "bytes" ? "" : by });
 
 	return {
-		title: prefix.length ? shown(prefix) : "Prefixes",
-		async ask() {
-			const found = await look(prefix);
+		title: prefix.length ? escapeBytes(prefix) : "Prefixes",
+		async load() {
+			const found = await fetchPrefixes(prefix);
 			whole = found.whole;
 			parts = grouped(prefix, found.parts);
-			lookInside();
+			fetchChildren();
 		},
 		draw: () => [
 			...(prefix.length ? path(prefix) : [heading("All keys")]),
@@ -58,17 +58,17 @@ export function prefixes(page, words) {
 	};
 
 	/** Fetches the children of the largest prefixes: all at first, then one per poll. */
-	async function lookInside() {
+	async function fetchChildren() {
 		const large = heavy(parts);
 		const order = [...inside.keys()];
-		const fresh = large.filter(({ name }) => !inside.has(shown(name)));
-		const oldest = large.toSorted((one, other) => order.indexOf(shown(one.name)) - order.indexOf(shown(other.name)));
+		const fresh = large.filter(({ name }) => !inside.has(escapeBytes(name)));
+		const oldest = large.toSorted((one, other) => order.indexOf(escapeBytes(one.name)) - order.indexOf(escapeBytes(other.name)));
 		for (const { name } of fresh.length ? fresh : oldest.slice(0, 1)) {
-			const found = await look(name).catch(() => null);
+			const found = await fetchPrefixes(name).catch(() => null);
 			// The next poll reports the error.
 			if (!found || isClosed) return;
-			inside.delete(shown(name));
-			inside.set(shown(name), found.parts);
+			inside.delete(escapeBytes(name));
+			inside.set(escapeBytes(name), found.parts);
 			page.redraw();
 		}
 	}
@@ -100,14 +100,18 @@ export function prefixes(page, words) {
 		};
 		/** @type {Column<Part>[]} */
 		const columns = [
-			{ name: "Name", cell: (part) => h("a", { href: address(part) }, labelled(part.name, prefix)), by: (part) => shown(part.name) },
+			{
+				name: "Name",
+				cell: (part) => h("a", { href: address(part) }, labelled(part.name, prefix)),
+				by: (part) => escapeBytes(part.name),
+			},
 		];
 		for (const measure of /** @type {Measure[]} */ (Object.keys(NAMES))) {
 			const cell = (/** @type {Part} */ part) => (part[measure] ? FORMATS[measure](part[measure]) : "–");
 			const isWide = measure !== by && measure !== "keys";
 			columns.push({ name: NAMES[measure], cell, by: (part) => part[measure], isNumber: true, isWide });
 		}
-		const id = (/** @type {Part} */ part) => `${part.isKey}${shown(part.name)}`;
+		const id = (/** @type {Part} */ part) => `${part.isKey}${escapeBytes(part.name)}`;
 		return table("Usage by prefix", columns, rows, { id, order, sort, most });
 	}
 
@@ -122,21 +126,21 @@ export function prefixes(page, words) {
 }
 
 /** Fetches the statistics under a prefix. @param {Bytes} prefix */
-async function look(prefix) {
-	const answer = await ask("rusd/prefixes", { prefix: toBase64(prefix) });
-	const seconds = number(answer.lately_millis) / 1000;
+async function fetchPrefixes(prefix) {
+	const response = await rpc("rusd/prefixes", { prefix: toBase64(prefix) });
+	const seconds = number(response.lately_millis) / 1000;
 	const read = (/** @type {any} */ one) => part({ ...one, name: fromBase64(one.name) }, seconds);
-	return { whole: read(answer.whole ?? {}), parts: /** @type {Part[]} */ ((answer.parts ?? []).map(read)) };
+	return { whole: read(response.whole ?? {}), parts: /** @type {Part[]} */ ((response.parts ?? []).map(read)) };
 }
 
 /** @param {Part} whole @param {Bytes} prefix */
 function summary(whole, prefix) {
 	const figures = [
-		some(whole.keys, "key"),
+		plural(whole.keys, "key"),
 		size(whole.bytes),
 		`${size(whole.history)} with history`,
 		`${brief(whole.changes)} writes/s`,
-		some(whole.watchers, "watcher"),
+		plural(whole.watchers, "watcher"),
 	];
 	return quiet(figures.join(" · "), " · ", h("a", { href: link("keys", { prefix }) }, "Browse keys"));
 }
@@ -146,6 +150,6 @@ function summary(whole, prefix) {
  * @param {Bytes} name @param {Bytes} prefix
  */
 function labelled(name, prefix) {
-	const text = shown(name.subarray(name.length > prefix.length ? prefix.length : 0));
+	const text = escapeBytes(name.subarray(name.length > prefix.length ? prefix.length : 0));
 	return text.split(/(?<=\/)/).flatMap((part) => [part, h("wbr")]);
 }

@@ -1,9 +1,9 @@
 // @ts-check
 // The member's metrics for the last hour, as plots and as a table.
 
+import { quiet, table } from "./components.js";
 import { h } from "./dom.js";
 import { brief, clock, duration, latency, number, rate, size } from "./format.js";
-import { quiet, table } from "./parts.js";
 import { figure } from "./plot.js";
 
 /** The member's sampling interval. */
@@ -12,14 +12,14 @@ const HOUR = 3_600_000;
 /** Time span of one table row. */
 const ROW_MILLIS = 300_000;
 
-/** @param {any} answer a RecentResponse @returns {Recent} */
-export function recent(answer) {
-	const step = number(answer.step_millis) || STEP_MILLIS;
+/** @param {any} response a RecentResponse @returns {Recent} */
+export function recent(response) {
+	const step = number(response.step_millis) || STEP_MILLIS;
 	/** @type {any[]} */
-	const samples = answer.samples ?? [];
+	const samples = response.samples ?? [];
 	const each = (/** @type {string} */ field, factor = 1) => samples.map((sample) => number(sample[field]) * factor);
 	// An interval without requests has no latency, rather than a latency of zero.
-	const some = (/** @type {string} */ field) => samples.map((sample) => number(sample[field]) || null);
+	const optional = (/** @type {string} */ field) => samples.map((sample) => number(sample[field]) || null);
 	const perSecond = 1000 / step;
 	/**
 	 * @type {(title: string, format: (value: number) => string, ...lines: [string, (number | null)[]][]) => Plot}
@@ -37,15 +37,15 @@ export function recent(answer) {
 			["writes", each("writes", perSecond)],
 			["failed", each("failed", perSecond)],
 		),
-		plot("Read latency", latency, ["p99", some("read_micros_p99")], ["p50", some("read_micros_p50")]),
-		plot("Write latency", latency, ["p99", some("write_micros_p99")], ["p50", some("write_micros_p50")]),
-		plot("Disk sync latency", latency, ["p99", some("sync_micros_p99")]),
+		plot("Read latency", latency, ["p99", optional("read_micros_p99")], ["p50", optional("read_micros_p50")]),
+		plot("Write latency", latency, ["p99", optional("write_micros_p99")], ["p50", optional("write_micros_p50")]),
+		plot("Disk sync latency", latency, ["p99", optional("sync_micros_p99")]),
 		plot("DB size", size, ["total", each("db_size")], ["in use", each("db_in_use")]),
 		plot("Memory (RSS)", size, ["", each("resident_bytes")]),
 		plot("CPU", (value) => `${brief(value)}%`, ["", each("cpu_micros", perSecond / 10_000)]),
 		plot("Watchers", brief, ["", each("watchers")]),
 	];
-	const times = { agos: each("ago_millis"), span: HOUR, leaderless: samples.map((sample) => !sample.had_leader) };
+	const times = { ages: each("ago_millis"), span: HOUR, leaderless: samples.map((sample) => !sample.had_leader) };
 	return { plots, times, taken: Date.now(), keys: number(samples.at(-1)?.keys) };
 }
 
@@ -56,11 +56,11 @@ export function recent(answer) {
  */
 export function draw(title, recent, chosen, choose) {
 	const { plots, times, taken } = recent;
-	const last = times.agos.length - 1;
+	const last = times.ages.length - 1;
 	if (last < 0)
 		return [h("h2", {}, title), quiet("No data yet: the member has just started. The first sample arrives in a few seconds.")];
 	const at = chosen ?? last;
-	const told = chosen === null ? "now" : `${clock(new Date(taken - times.agos[at]))}, ${duration(times.agos[at])} ago`;
+	const label = chosen === null ? "now" : `${clock(new Date(taken - times.ages[at]))}, ${duration(times.ages[at])} ago`;
 	const slid = (/** @type {any} */ event) => choose(Number(event.target.value) === last ? null : Number(event.target.value));
 	const slider = h("input", {
 		type: "range",
@@ -68,11 +68,11 @@ export function draw(title, recent, chosen, choose) {
 		max: last,
 		value: String(at),
 		"aria-label": "Selected time",
-		"aria-valuetext": told,
+		"aria-valuetext": label,
 		oninput: slid,
 	});
 	return [
-		h("div", { class: "title" }, h("h2", {}, title), h("div", { class: "time-picker quiet" }, h("output", {}, told), slider)),
+		h("div", { class: "title" }, h("h2", {}, title), h("div", { class: "time-picker quiet" }, h("output", {}, label), slider)),
 		h(
 			"div",
 			{ class: "plots" },
@@ -85,7 +85,7 @@ export function draw(title, recent, chosen, choose) {
 /** Five-minute averages. @param {Recent} recent */
 function asTable({ plots, times, taken }) {
 	const rows = Array.from({ length: HOUR / ROW_MILLIS }, (_, row) => {
-		const places = [...times.agos.keys()].filter((at) => Math.floor(times.agos[at] / ROW_MILLIS) === row);
+		const places = [...times.ages.keys()].filter((at) => Math.floor(times.ages[at] / ROW_MILLIS) === row);
 		return { until: taken - row * ROW_MILLIS, places };
 	}).filter(({ places }) => places.length);
 	/** @type {Column<typeof rows[0]>[]} */

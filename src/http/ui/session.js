@@ -16,7 +16,7 @@ export function token() {
 }
 
 /** @param {Session | null} session */
-export function remember(session) {
+export function saveSession(session) {
 	if (session) sessionStorage.setItem(KEY, JSON.stringify(session));
 	else sessionStorage.removeItem(KEY);
 }

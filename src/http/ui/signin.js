@@ -1,24 +1,24 @@
 // @ts-check
 // Sign-in form, which uses etcd's Authenticate RPC, and the "permission denied" notice.
 
-import { ask } from "./api.js";
-import { fromBase64, same, shown } from "./bytes.js";
+import { rpc } from "./api.js";
+import { escapeBytes, fromBase64, same } from "./bytes.js";
+import { field, focus, heading, note, quiet, submitted } from "./components.js";
 import { h } from "./dom.js";
-import { field, focus, heading, note, quiet, submitted } from "./parts.js";
 import { link } from "./route.js";
-import { remember, session } from "./session.js";
+import { saveSession, session } from "./session.js";
 
 /** @param {() => void} redraw @param {() => void} done */
 export function signIn(redraw, done) {
 	let problem = "";
-	let isAsking = false;
+	let isLoading = false;
 	const submit = submitted(async (field) => {
 		const name = field("name");
-		isAsking = true;
+		isLoading = true;
 		redraw();
 		try {
-			const { token } = await ask("auth/authenticate", { name, password: field("password") });
-			remember({ name, token });
+			const { token } = await rpc("auth/authenticate", { name, password: field("password") });
+			saveSession({ name, token });
 			problem = "";
 			done();
 		} catch (error) {
@@ -26,7 +26,7 @@ export function signIn(redraw, done) {
 			const isWrong = message.includes("invalid user ID or password");
 			problem = isWrong ? "Invalid username or password." : `Sign-in failed: ${message}`;
 		}
-		isAsking = false;
+		isLoading = false;
 		redraw();
 	});
 
@@ -36,10 +36,10 @@ export function signIn(redraw, done) {
 			{ key: "sign-in", class: "panel sign-in", onsubmit: submit },
 			heading("Sign in"),
 			quiet("Authentication is enabled. Use the same credentials as for etcdctl."),
-			field("Username", "name", { required: true, autocomplete: "username", made: focus }),
+			field("Username", "name", { required: true, autocomplete: "username", onCreate: focus }),
 			field("Password", "password", { type: "password", autocomplete: "current-password" }),
 			problem && h("p", { class: "bad", role: "alert" }, problem),
-			h("button", { type: "submit", class: "main", disabled: isAsking }, "Sign in"),
+			h("button", { type: "submit", class: "main", disabled: isLoading }, "Sign in"),
 		);
 }
 
@@ -49,15 +49,15 @@ export function signIn(redraw, done) {
  */
 export async function grants() {
 	const name = session()?.name;
-	const told = h("strong", {}, "Permission denied. ");
-	if (!name) return note("warn", told, "Ask for a role that grants access.");
-	const { roles = [] } = await ask("auth/user/get", { name });
-	const answers = await Promise.all(roles.map((/** @type {string} */ role) => ask("auth/role/get", { role })));
-	const rights = answers.flatMap((answer) => answer.perm ?? []).filter((right) => right.permType !== "WRITE");
+	const title = h("strong", {}, "Permission denied. ");
+	if (!name) return note("warn", title, "Ask for a role that grants access.");
+	const { roles = [] } = await rpc("auth/user/get", { name });
+	const responses = await Promise.all(roles.map((/** @type {string} */ role) => rpc("auth/role/get", { role })));
+	const rights = responses.flatMap((response) => response.perm ?? []).filter((right) => right.permType !== "WRITE");
 	const links = rights.map((right) => h("li", {}, place(fromBase64(right.key), fromBase64(right.range_end))));
 	return note(
 		"warn",
-		told,
+		title,
 		links.length ? `${name} can read:` : `${name} has no read permissions.`,
 		links.length > 0 && h("ul", {}, links),
 	);
@@ -65,9 +65,9 @@ export async function grants() {
 
 /** @param {Bytes} from @param {Bytes} to */
 function place(from, to) {
-	if (!to.length) return h("a", { href: link("key", { name: from }) }, shown(from));
-	if (same(to, end(from))) return h("a", { href: link("keys", { prefix: from }) }, `${shown(from)}…`);
-	return `${shown(from)} to ${shown(to)}`;
+	if (!to.length) return h("a", { href: link("key", { name: from }) }, escapeBytes(from));
+	if (same(to, end(from))) return h("a", { href: link("keys", { prefix: from }) }, `${escapeBytes(from)}…`);
+	return `${escapeBytes(from)} to ${escapeBytes(to)}`;
 }
 
 /** Returns the range end of a prefix. @param {Bytes} prefix */

@@ -1,7 +1,7 @@
 // @ts-check
 // Reads a key and its metadata at one revision.
 
-import { ask } from "./api.js";
+import { rpc } from "./api.js";
 import { fromBase64, toBase64 } from "./bytes.js";
 
 /**
@@ -10,12 +10,12 @@ import { fromBase64, toBase64 } from "./bytes.js";
  * @param {boolean} [isBrief] without the value
  * @returns {Promise<State | null>}
  */
-export async function look(name, revision, isBrief) {
+export async function readKey(name, revision, isBrief) {
 	// The empty key never exists, and the gateway treats it specially.
 	if (!name.length) return null;
 	const which = { ...(revision && { revision }), ...(isBrief && { keys_only: true }) };
-	const answer = await ask("kv/range", { key: toBase64(name), serializable: true, ...which });
-	const found = answer.kvs?.[0];
+	const response = await rpc("kv/range", { key: toBase64(name), serializable: true, ...which });
+	const found = response.kvs?.[0];
 	if (!found) return null;
 	const { create_revision: create = "0", mod_revision: mod = "0", version = "0", lease = "0" } = found;
 	return { value: fromBase64(found.value), create, mod, version, lease };

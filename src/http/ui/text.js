@@ -1,9 +1,9 @@
 // @ts-check
 // Text viewer with minimal syntax highlighting: field names are bold.
 
+import { button } from "./components.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
-import { button } from "./parts.js";
 
 /** Further lines are shown on request, because they are slow to render. */
 const LINES_MAX = 2000;

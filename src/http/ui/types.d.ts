@@ -7,8 +7,8 @@ type Bytes = Uint8Array;
 
 /** Attributes, and the special props that `h` documents. */
 type Props = Record<string, any>;
-type Drawn = { tag: string; props: Props; children: Child[] };
-type Child = Drawn | string | number | null | undefined | false;
+type VNode = { tag: string; props: Props; children: Child[] };
+type Child = VNode | string | number | null | undefined | false;
 
 /** The application services available to a view. */
 interface Page {
@@ -27,14 +27,14 @@ interface Page {
 interface View {
 	title: string;
 	/** Fetches the view's data. Called on opening and every few seconds. */
-	ask(): Promise<void>;
+	load(): Promise<void>;
 	draw(): Child[];
 	close?(): void;
 }
 
 /** URL parameters, which may be arbitrary bytes. */
-type Words = Record<string, Bytes>;
-type Route = { view: string; words: Words };
+type Params = Record<string, Bytes>;
+type Route = { view: string; params: Params };
 
 interface Column<Row> {
 	name: string;
@@ -54,7 +54,7 @@ type Order = { by: string; isBackward: boolean };
 type Line = { name: string; tone: string; values: (number | null)[] };
 type Plot = { title: string; format(value: number): string; lines: Line[] };
 /** In milliseconds, the oldest first. */
-type Times = { agos: number[]; span: number; leaderless: boolean[] };
+type Times = { ages: number[]; span: number; leaderless: boolean[] };
 type Recent = { plots: Plot[]; times: Times; taken: number; keys: number };
 
 // Prefixes (groups.js, map.js, treemap.js)
@@ -80,20 +80,20 @@ interface Layout {
 	/** Whether it is hidden until the user reveals it. */
 	isSecret: boolean;
 	/** Whether the lines differ from the raw text. */
-	isLaidOut: boolean;
+	isFormatted: boolean;
 }
 /** `~` stands for elided lines. */
 type Change = { sign: " " | "+" | "-" | "~"; text: string };
 /** A field of a protobuf message. */
 type Field = { number: number; value: bigint | Bytes };
 
-interface Verdict {
+interface Finding {
 	tone: "good" | "warn" | "bad";
 	text: string;
 	advice?: string;
 	command?: string;
 	/** A view that helps to diagnose it. */
-	leads?: string;
+	relatedView?: string;
 }
 
 // Responses of `rusd.inspect.Inspect`. The gateway encodes 64-bit integers as strings and omits

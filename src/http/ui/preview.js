@@ -10,7 +10,7 @@ const lenient = new TextDecoder();
  * Previews the printable part of a value's first bytes, or of the bytes around a search match.
  * @param {Bytes} bytes @param {string} key @param {boolean} isSearched
  */
-export function glimpse(bytes, key, isSearched) {
+export function preview(bytes, key, isSearched) {
 	const kind = kindOf(bytes);
 	if (kind === "Secret" || key.includes("/secrets/")) return "Secret";
 	// The object's name is already in the key.
@@ -26,7 +26,7 @@ export function glimpse(bytes, key, isSearched) {
  * @returns {Child[]}
  */
 export function marked(text, part, from) {
-	const lower = (/** @type {string} */ text) => text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+	const lower = (/** @type {string} */ text) => text.replace(/[A-Z]/g, (character) => character.toLowerCase());
 	const at = part ? lower(text).indexOf(lower(part), from) : -1;
 	if (at < 0) return [text];
 	const end = at + part.length;

@@ -1,7 +1,7 @@
 // @ts-check
 // UI components shared by several views.
 
-import { shown } from "./bytes.js";
+import { escapeBytes } from "./bytes.js";
 import { h } from "./dom.js";
 import { link } from "./route.js";
 
@@ -77,7 +77,7 @@ export function path(name, view = "prefixes") {
 	const ends = [...name.keys()].filter((at) => name[at] === SLASH && at > 0 && at < name.length - 1);
 	const parts = [0, ...ends.map((at) => at + 1)].map((begin, at, all) => {
 		const end = all[at + 1] ?? name.length;
-		const text = [shown(name.subarray(begin, end)), h("wbr")];
+		const text = [escapeBytes(name.subarray(begin, end)), h("wbr")];
 		return end === name.length ? h("span", {}, text) : h("a", { href: link(view, { prefix: name.subarray(0, end) }) }, text);
 	});
 	return [

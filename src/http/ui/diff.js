@@ -5,10 +5,10 @@
 /** Beyond this many edits, the old and new lines are shown one after the other. */
 const EDITS_MAX = 400;
 /** Number of context lines around a change. */
-const AROUND = 2;
+const CONTEXT_LINES = 2;
 
 /** @param {string[]} old @param {string[]} now @returns {Change[]} empty if they are equal */
-export function difference(old, now) {
+export function diff(old, now) {
 	let begin = 0;
 	while (begin < old.length && begin < now.length && old[begin] === now[begin]) begin += 1;
 	let end = 0;
@@ -87,7 +87,7 @@ function walk(old, now) {
 function shortened(changes) {
 	const near = new Set();
 	changes.forEach(({ sign }, at) => {
-		for (let place = at - AROUND; sign !== " " && place <= at + AROUND; place += 1) near.add(place);
+		for (let place = at - CONTEXT_LINES; sign !== " " && place <= at + CONTEXT_LINES; place += 1) near.add(place);
 	});
 	return changes.flatMap((change, at) => {
 		if (near.has(at)) return [change];
