@@ -1,9 +1,9 @@
-//! Reads the requests of a stream before they are wanted.
+//! Read-ahead for request streams.
 //!
-//! Clients send many at once: a keep-alive for each of ten thousand leases, or thousands of
-//! watches. Requests that nobody has read lie in the connection, which counts small ones and ends
-//! with all its streams if there are too many. So as soon as more than one is there, a task reads
-//! them, whatever the answers wait for: a quorum, a lease that ends, or a client that doesn't read.
+//! Clients send bursts: a keep-alive for each of 10,000 leases, or thousands of watch requests.
+//! Unread requests stay in the HTTP/2 connection, which counts small frames and closes, with all
+//! its streams, if there are too many. So once more than one request is pending, a task buffers
+//! them, even while the responses wait for a quorum, a lease expiry or a slow client.
 
 use crate::allowance;
 use futures::FutureExt;
@@ -12,12 +12,11 @@ use std::sync::{Arc, LazyLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
-/// How many bytes of requests each stream may always read ahead, so that one that is slow doesn't
-/// hold up the others.
+/// Read-ahead budget of each stream, so that a slow stream cannot starve the others.
 const OWN_BYTES: u32 = 64 << 10;
-/// All streams together may read ahead one part in so many of the memory that this process may use.
+/// The budget shared by all streams is the process's memory limit divided by this.
 const SHARED_PART: u64 = 64;
-/// The least that all streams together may read ahead, however small the machine is.
+/// Minimum size of the shared budget.
 const SHARED_BYTES_MIN: u64 = 16 << 20;
 
 static SHARED: LazyLock<(Arc<Semaphore>, u32)> = LazyLock::new(|| {
@@ -26,25 +25,24 @@ static SHARED: LazyLock<(Arc<Semaphore>, u32)> = LazyLock::new(|| {
     (Arc::new(Semaphore::new(bytes as usize)), bytes)
 });
 
-/// The requests of a stream, in their order.
+/// Yields the requests of a stream in order.
 pub struct Requests<T>(Source<T>);
 
 enum Source<T> {
-    /// They are read when they are wanted. That is enough for most streams, and costs neither a
-    /// task nor a queue.
+    /// Read on demand. This is enough for most streams, and needs no task or queue.
     Stream(Streaming<T>),
-    /// A task reads them ahead.
+    /// Read ahead by a task.
     Ahead(mpsc::UnboundedReceiver<Read<T>>),
 }
 
 struct Read<T> {
     request: Result<T, Status>,
-    /// The memory that the request is counted for until it is wanted.
+    /// The budget that the request holds until it is consumed.
     _reserved: Option<OwnedSemaphorePermit>,
 }
 
 impl<T: Message + Default + 'static> Requests<T> {
-    /// The requests of a stream that has just begun.
+    /// Wraps a new stream.
     pub fn new(stream: Streaming<T>) -> Self {
         Self(Source::Stream(stream))
     }
@@ -63,7 +61,7 @@ impl<T: Message + Default + 'static> Requests<T> {
         Ok(request)
     }
 
-    /// Returns another request, if one is there already.
+    /// Returns the next request if one is already buffered.
     pub fn next_now(&mut self) -> Option<Result<T, Status>> {
         match &mut self.0 {
             Source::Stream(_) => None,
@@ -71,8 +69,7 @@ impl<T: Message + Default + 'static> Requests<T> {
         }
     }
 
-    /// Must be called before anything is waited for that may take longer than a moment: from now on
-    /// a task reads the requests.
+    /// Starts the read-ahead task. Must be called before any potentially long wait.
     pub fn read_ahead(&mut self) {
         self.read_ahead_from(None);
     }
@@ -88,9 +85,8 @@ impl<T: Message + Default + 'static> Requests<T> {
     }
 }
 
-/// Reads until the stream ends, or nobody wants the requests any more. The queue can't grow without
-/// bounds, because each request must be counted first: while too much is read ahead, the client is
-/// held up.
+/// Reads until the stream ends or the receiver is dropped. Each request first acquires budget,
+/// which bounds the queue and applies backpressure to the client.
 async fn read<T: Message + Default + 'static>(mut stream: Streaming<T>, queue: mpsc::UnboundedSender<Read<T>>) {
     let own = Arc::new(Semaphore::new(OWN_BYTES as usize));
     let all = async {

@@ -1,24 +1,23 @@
-//! Answers on their way out, bounded in bytes together. Whatever isn't sent yet lies in
-//! memory until its client has taken it, so without a bound a few clients that don't read
-//! would take all memory.
+//! Memory budget for responses in flight. A response stays in memory until its client has read it,
+//! so without a bound a few stalled clients could exhaust memory.
 //!
 //! ```text
-//! reserve memory -> read, encode -> hand it out in pieces, as the client takes them -> free it
-//!      | all is reserved: who keeps an answer too long loses it; else wait, and in the end refuse
+//! reserve memory -> read, encode -> send in chunks as the client reads -> release
+//!      | budget exhausted: evict slow clients; otherwise wait, then reject
 //! ```
 //!
-//! How much memory answers may take depends on what this process may use. It has three shares, so
-//! that nobody waits behind larger answers:
+//! The budget scales with the process's memory limit. It has three pools, to avoid head-of-line
+//! blocking behind larger responses:
 //!
-//! | answer | share | what of it lies in memory |
+//! | response | share of memory | held in memory |
 //! |---|---|---|
-//! | less than [`COUNTED_BYTES`] | not counted | all |
-//! | small | a sixteenth | all |
-//! | in pieces, of any size | an eighth | a few pieces: it is read as it is sent |
-//! | large, put together first | an eighth | all |
+//! | under [`COUNTED_BYTES`] | not counted | all of it |
+//! | small | 1/16 | all of it |
+//! | chunked, any size | 1/8 | a few chunks: it is read as it is sent |
+//! | large, fully buffered | 1/8 | all of it |
 //!
-//! A large answer that is beyond its whole share waits until it is alone, and one that is beyond
-//! half of all memory is refused.
+//! A response larger than its pool waits until it has the pool to itself. One larger than half of
+//! all memory is rejected.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,92 +26,92 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// Answers smaller than this aren't worth the count.
+/// Smaller responses are not counted.
 pub const COUNTED_BYTES: usize = 16 << 10;
-/// An answer that has this many bytes is large. No single value is, unless `--max-request-bytes`
-/// was raised.
+/// Threshold for a large response. No single value reaches it unless `--max-request-bytes` was
+/// raised.
 pub const LARGE_BYTES: usize = 2 << 20;
-/// A share is no smaller than this, so that a few answers fit into it on any machine.
+/// Minimum pool size, so that a few responses fit on any machine.
 const SHARE_BYTES_MIN: u64 = 16 << 20;
-/// A share is no larger than this, however much memory there is.
+/// Maximum pool size.
 const SHARE_BYTES_MAX: u64 = 256 << 20;
-/// How many bytes are handed out at once. They are a copy, so that what is being sent doesn't keep
-/// the whole answer in memory.
+/// Bytes sent at a time. Chunks are copies, so that one in transit does not keep the whole response
+/// alive.
 const PIECE_BYTES: usize = 64 << 10;
-/// A client that takes nothing for this long loses its answer to somebody who waits.
+/// A client that reads nothing for this long is evicted if another request is waiting.
 const STUCK: Duration = Duration::from_secs(5);
-/// A client that takes fewer bytes than this in a second, on average, loses its answer, too.
+/// So is a client whose average read rate is below this.
 const PACE_BYTES: f64 = 65_536.0;
-/// A client that would need more seconds than this for a large answer loses it, too.
+/// So is a client that would need longer than this for a large response.
 const PATIENCE_SECS: f64 = 30.0;
-/// How often somebody who waits looks for such clients.
+/// How often a waiting request checks for slow clients.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// How much of an answer lies in memory.
+/// How much of a response is held in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// All of it does, be it small or large.
+    /// The whole response, small or large.
     Whole,
-    /// Only a few pieces do, because it is read while it is sent.
+    /// Only a few chunks, because it is read while it is sent.
     Pieces,
 }
 
-/// The memory for all answers of a member.
+/// The memory budget for all responses of a member.
 pub struct AnswerMemory {
     small: Share,
     pieces: Share,
     large: Share,
-    /// The most that a single answer may reserve.
+    /// Maximum size of one reservation.
     bytes_max: u64,
 }
 
-/// A part of that memory, for answers of one kind.
+/// The part of the budget for one class of responses.
 struct Share {
     kib: usize,
     free: Arc<Semaphore>,
     held: Mutex<Vec<Weak<Reserved>>>,
 }
 
-/// An answer that is counted, with the memory that is reserved for it.
+/// The memory reserved for one response.
 pub struct Reserved {
     state: Mutex<State>,
     taken: CancellationToken,
 }
 
 struct State {
-    /// It is `None` once the memory was taken away.
+    /// `None` after eviction.
     permit: Option<OwnedSemaphorePermit>,
-    /// How many bytes were reserved.
+    /// Reserved bytes.
     bytes: usize,
     rest: Bytes,
-    /// Since when something has been there for the client to take.
+    /// Since when data has been waiting for the client to read it.
     offered: Option<Instant>,
-    /// How long the client took in all for what it has.
+    /// Total time spent waiting for the client.
     took: Duration,
     went: usize,
 }
 
-/// Others have held all memory for too long, or the answer is larger than any may be.
+/// The budget stayed exhausted until the timeout, or the response exceeds the maximum size.
 #[derive(Debug)]
 pub struct Full;
 
-/// The client was too slow for an answer whose memory others needed.
+/// A slow client's response was evicted because other requests needed its memory.
 #[derive(Debug, thiserror::Error)]
-#[error("the client was too slow for its answer while others waited for room")]
+#[error("response evicted: the client was too slow while other requests waited for memory")]
 pub struct Lost;
 
 impl AnswerMemory {
-    /// Creates the memory for a process that may use so many bytes.
+    /// Creates the budget for a process with the given memory limit.
     pub fn new(memory_bytes: u64) -> Arc<Self> {
         let share = |part: u64| Share::of((memory_bytes / part).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX));
         Arc::new(Self { small: share(16), pieces: share(8), large: share(8), bytes_max: (memory_bytes / 2).max(2 * SHARE_BYTES_MIN) })
     }
 
-    /// Reserves memory for an answer of about so many bytes. One that is larger than its whole
-    /// share waits until it is alone.
+    /// Reserves memory for a response of about `bytes`. One that is larger than its pool waits
+    /// until it has the pool to itself.
     ///
     /// # Errors
-    /// No memory was free for as long as `patience`, or the answer is larger than any may be.
+    /// No memory became free within `timeout`, or the response exceeds the maximum size.
     pub async fn reserve(&self, extent: Extent, bytes: usize, patience: Duration) -> Result<Arc<Reserved>, Full> {
         let share = match extent {
             Extent::Pieces => &self.pieces,
@@ -159,7 +158,7 @@ impl Share {
     }
 
     fn take_from_the_slow(&self) {
-        // They are dropped outside of the lock, because that may free much.
+        // Drop them outside the lock, because that may free a lot of memory.
         let held: Vec<_> = self.held.lock().iter().filter_map(Weak::upgrade).collect();
         for answer in held {
             let mut state = answer.state.lock();
@@ -175,14 +174,14 @@ impl Share {
 }
 
 impl State {
-    /// Whether the client is too slow. Time in which the member had nothing for it doesn't count.
+    /// Whether the client is too slow. Time without pending data does not count.
     fn is_slow(&self, now: Instant) -> bool {
         let waits = self.offered.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let pace = PACE_BYTES.max(self.bytes as f64 / PATIENCE_SECS);
         waits >= STUCK || (self.took + waits).as_secs_f64() >= STUCK.as_secs_f64() + self.went as f64 / pace
     }
 
-    /// Notes that the client has taken what there was.
+    /// Records that the client has read the pending data.
     fn went(&mut self, bytes: usize) {
         self.took += self.offered.take().map_or(Duration::ZERO, |since| since.elapsed());
         self.went += bytes;
@@ -190,27 +189,27 @@ impl State {
 }
 
 impl Reserved {
-    /// Notes that something is there for the client to take.
+    /// Records that data is waiting for the client.
     pub fn offers(&self) {
         self.state.lock().offered.get_or_insert_with(Instant::now);
     }
 
-    /// Notes that the client has taken so many bytes.
+    /// Records that the client has read `bytes`.
     pub fn went(&self, bytes: usize) {
         self.state.lock().went(bytes);
     }
 
-    /// Whether the memory was taken away.
+    /// Whether the reservation was evicted.
     pub fn is_lost(&self) -> bool {
         self.taken.is_cancelled()
     }
 
-    /// Resolves when the memory is taken away.
+    /// Resolves on eviction.
     pub async fn taken(&self) {
         self.taken.cancelled().await;
     }
 
-    /// Takes the encoded answer, which is then handed out in pieces.
+    /// Stores the encoded response, to be sent in chunks.
     pub fn put(&self, answer: Bytes) {
         let mut state = self.state.lock();
         if state.permit.is_some() {
@@ -218,17 +217,17 @@ impl Reserved {
         }
     }
 
-    /// Returns what the client may have next; `None` at the end of the answer.
+    /// Returns the next chunk, or `None` at the end of the response.
     ///
     /// # Errors
-    /// The memory was taken away, because the client was too slow.
+    /// The reservation was evicted because the client was too slow.
     pub fn next_piece(&self) -> Result<Option<Bytes>, Lost> {
         let mut state = self.state.lock();
         if state.permit.is_none() {
             return Err(Lost);
         }
         let size = state.rest.len().min(PIECE_BYTES);
-        // What fits into one piece is handed out as it is.
+        // A response that fits in one chunk needs no copy.
         let whole = state.went == 0 && size == state.rest.len();
         state.went(size);
         let piece = state.rest.split_to(size);
@@ -244,7 +243,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Reserves memory of an `AnswerMemory` whose shares have 16 MiB each.
+    /// Reserves from a `ResponseBudget` whose pools have 16 MiB each.
     async fn reserve(memory: &AnswerMemory, bytes: usize, patience: Duration) -> Result<Arc<Reserved>, Full> {
         memory.reserve(Extent::Whole, bytes, patience).await
     }
@@ -256,7 +255,7 @@ mod tests {
         let answer: Bytes = (0..=255u8).cycle().take(LARGE_BYTES + 7).collect();
         large.put(answer.clone());
         let mut whole = Vec::new();
-        while let Some(piece) = large.next_piece().expect("nobody waits") {
+        while let Some(piece) = large.next_piece().expect("no other request is waiting") {
             whole.extend(piece);
         }
         assert!(answer == whole);
@@ -273,7 +272,7 @@ mod tests {
         assert!(reserve(&memory, LARGE_BYTES - 1, Duration::ZERO).await.is_ok(), "small ones don't wait for large ones");
         assert!(memory.reserve(Extent::Pieces, MIB, Duration::ZERO).await.is_ok());
         assert!(first.next_piece().is_ok(), "it was in time");
-        let second = reserve(&memory, 16 * MIB, STUCK * 10).await.expect("what the first one had");
+        let second = reserve(&memory, 16 * MIB, STUCK * 10).await.expect("the first reservation is evicted");
         assert!(first.next_piece().is_err());
         drop(second);
         assert!(reserve(&memory, 16 * MIB, Duration::from_secs(5)).await.is_ok());
@@ -292,11 +291,11 @@ mod tests {
         };
         let slow = |state: State, secs| state.is_slow(begin + Duration::from_secs(secs));
         assert!(!slow(state(MIB, 0, 0), 4));
-        assert!(slow(state(MIB, 0, 0), 5), "it took nothing");
-        assert!(!slow(state(MIB, 60, 8 * MIB), 1), "a slow line, but a steady one");
+        assert!(slow(state(MIB, 0, 0), 5), "the client read nothing");
+        assert!(!slow(state(MIB, 60, 8 * MIB), 1), "a slow but steady link");
         assert!(slow(state(MIB, 60, MIB), 1));
-        assert!(slow(state(200 * MIB, 60, 8 * MIB), 1), "others wait for much more");
+        assert!(slow(state(200 * MIB, 60, 8 * MIB), 1), "a larger reservation needs a higher rate");
         assert!(!slow(state(200 * MIB, 25, 190 * MIB), 1));
-        assert!(!slow(State { offered: None, ..state(MIB, 4, 0) }, 100), "it has nothing to take");
+        assert!(!slow(State { offered: None, ..state(MIB, 4, 0) }, 100), "no data is pending");
     }
 }

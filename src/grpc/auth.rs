@@ -1,8 +1,7 @@
-//! The Auth service: users, roles, and logging in.
+//! The Auth service: users, roles and authentication.
 //!
-//! Changes go through the log, and whoever applies them decides whether their sender may make them.
-//! What is only read is read after a round of the quorum, as with etcd, where these calls go
-//! through the log, too.
+//! Changes go through the Raft log and are authorized when they are applied. Reads are
+//! linearizable, to match etcd, which sends them through the log as well.
 
 use super::{Api, unpack};
 use crate::access::Credentials;
@@ -21,7 +20,7 @@ use rusd_storage::{AuthRejection, Rejection};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// How many characters of a name are logged, because whoever tries passwords can send names of any
+/// Logged user names are truncated, because a password-guessing client can send names of any
 /// length.
 const SHOWN_MAX: usize = 100;
 
@@ -32,10 +31,10 @@ fn rejected(rejection: AuthRejection) -> Error {
 }
 
 impl Api {
-    /// Makes a change, and returns the header, which is all that the answer has.
+    /// Proposes a change and returns the header, which is the response's only field.
     async fn change(&self, command: Command, credentials: &Credentials) -> Result<Option<pb::ResponseHeader>, Status> {
-        // A member that is behind may know a token that was revoked, and the log
-        // doesn't know tokens.
+        // A lagging member may still accept a revoked token, and tokens are not checked at apply
+        // time.
         if self.server.state.is_auth_enabled() {
             self.server.read.linearizable().await?;
         }
@@ -43,8 +42,7 @@ impl Api {
         Ok(self.header(applied.revision()))
     }
 
-    /// Returns users and roles as they are now, for the role `root` and for whomever `or` lets see
-    /// them.
+    /// Returns the current users and roles, if the caller has the `root` role or `or` allows it.
     async fn auth_for(&self, credentials: &Credentials, or: impl FnOnce(&AuthView, &Principal) -> bool) -> Result<Arc<AuthView>, Status> {
         self.server.read.linearizable().await?;
         let who = self.access.principal(credentials).await?;
@@ -55,8 +53,8 @@ impl Api {
         }
     }
 
-    /// Returns a token for a user with this password. Users or roles may change while the password
-    /// is compared. Then it is compared again, because the change may concern it.
+    /// Verifies the password and issues a token. Retries if users or roles change during the check,
+    /// because the change may affect this user.
     async fn log_in(&self, name: String, password: String) -> Result<(i64, String), Error> {
         loop {
             let auth = self.server.state.auth();
@@ -84,7 +82,7 @@ impl Api {
     }
 }
 
-/// Logs a refused login, so that somebody who tries passwords is noticed.
+/// Logs a failed login, so that password guessing is noticed.
 fn refused(user: &str, error: Error) -> Error {
     let user: String = user.chars().take(SHOWN_MAX).collect();
     tracing::warn!(user, %error, "invalid authentication was requested");
@@ -103,7 +101,7 @@ impl Auth for Api {
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
-    /// Everybody may ask this, but a bad token is refused.
+    /// Needs no permission, but an invalid token is rejected.
     async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
         self.server.read.linearizable().await?;
         self.access.principal(&unpack(request).0).await?;
@@ -112,8 +110,7 @@ impl Auth for Api {
         Ok(Response::new(pb::AuthStatusResponse { header: self.header(0), enabled, auth_revision }))
     }
 
-    /// A token that comes with this request isn't checked: it is an old one, which the client wants
-    /// to replace.
+    /// Ignores the request's token: it is the old one that the client wants to replace.
     async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Answer<pb::AuthenticateResponse> {
         let caller = request.extensions().get::<Arc<Caller>>().cloned();
         let pb::AuthenticateRequest { name, password } = request.into_inner();
@@ -127,7 +124,7 @@ impl Auth for Api {
 
     async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
         let (credentials, pb::AuthUserAddRequest { name, password, options, .. }) = unpack(request);
-        // Hashing is much work, so it is only done for somebody who may add users.
+        // Hashing is expensive, so authorize first.
         self.auth_for(&credentials, |_, _| false).await?;
         let no_password = options.is_some_and(|options| options.no_password);
         let password_hash = if no_password { Vec::new() } else { self.access.passwords.hash(password).await? };
@@ -154,8 +151,8 @@ impl Auth for Api {
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
-    /// With an empty password the client sends a hash that it has made itself. If that is empty,
-    /// too, the user can't log in any more.
+    /// With an empty password the client supplies its own hash. If that is empty too, the user can
+    /// no longer log in.
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
@@ -223,7 +220,7 @@ impl Auth for Api {
         let grant = command::RoleGrantPermission { name, permission };
         self.server.read.linearizable().await?;
         let (as_ever, as_etcd) = (Command::RoleGrantPermission(grant.clone()), Command::RoleAddPermission(grant.clone()));
-        // All members must do the same with this entry, and older ones don't know etcd's rule yet.
+        // All members must apply this entry identically, and older releases lack etcd's rule.
         let by_etcds_rule = self.server.state.auth().depends_on_rule(&grant) && self.server.propose.is_known(&as_etcd);
         let header = self.change(if by_etcds_rule { as_etcd } else { as_ever }, &credentials).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))

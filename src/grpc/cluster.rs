@@ -1,4 +1,4 @@
-//! The Cluster service. As in etcd, its headers have no revision.
+//! The Cluster service: membership changes. As in etcd, its response headers have no revision.
 
 use super::{Api, unpack};
 use crate::pb::etcdserverpb as pb;

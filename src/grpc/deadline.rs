@@ -1,26 +1,26 @@
-//! How long a caller waits for its answer: `grpc-timeout`.
+//! Request deadlines: parses the `grpc-timeout` header.
 
 use http::{HeaderMap, HeaderValue};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Reads when the caller no longer wants an answer, such as from `Grpc-Timeout: 5S`.
+/// Returns the request's deadline, for example from `Grpc-Timeout: 5S`.
 ///
 /// # Errors
-/// The header can't be understood.
+/// The header is malformed.
 pub fn of(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
     let Some(text) = headers.get("grpc-timeout").map(HeaderValue::as_bytes).filter(|text| !text.is_empty()) else { return Ok(None) };
     let text = String::from_utf8_lossy(text);
     match duration(&text) {
         Some(Duration::ZERO) => Ok(None),
-        // A deadline that is too far away for the clock counts as none.
+        // A deadline that overflows the clock counts as none.
         Some(duration) => Ok(Instant::now().checked_add(duration)),
         None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
     }
 }
 
-/// Reads digits and a unit. A negative duration is over at once.
+/// Parses digits and a unit. A negative duration expires immediately.
 fn duration(text: &str) -> Option<Duration> {
     let nanos = match text.chars().last()? {
         'H' => 3_600_000_000_000,

@@ -1,4 +1,5 @@
-//! The Election service: the oldest key of `name/` leads, and says what it proclaims.
+//! The Election service: leader election for clients. The oldest key under `name/` is the leader,
+//! and its value is the leader's proclamation.
 
 use super::Api;
 use super::recipe::{self, Recipe, Waiting, delete, first_created, get, inner, member_key, prefix, put};
@@ -17,11 +18,11 @@ fn not_leader() -> Status {
 
 fn leader_required(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
-    // The client inside an etcd would get this refusal.
+    // etcd's in-process client would get this error.
     if leader.key.is_empty() { Err(Status::unknown("etcdserver: key is not provided")) } else { Ok(leader) }
 }
 
-/// Sets the value of a key that leads, or waits to.
+/// Sets the value of the leader's or a candidate's key.
 async fn set(recipe: &Recipe, key: &Bytes, created: i64, lease: i64, value: Bytes) -> Result<i64, Status> {
     let done = recipe.if_created(key, created, vec![put(key, value, lease)], Vec::new()).await.map_err(inner)?;
     if done.succeeded { Ok(done.revision) } else { Err(not_leader()) }
@@ -88,11 +89,11 @@ impl pb::election_server::Election for Api {
     }
 }
 
-/// Follows who leads: each leader, and each of its proclamations.
+/// Streams each new leader and each of its proclamations.
 struct Observer {
     recipe: Recipe,
     prefix: Bytes,
-    /// Watches the key that leads.
+    /// Watches the leader's key.
     leading: Option<WatchStream>,
     ready: VecDeque<(i64, KeyValue)>,
 }
@@ -119,7 +120,7 @@ impl Observer {
         }
     }
 
-    /// Finds the oldest key, waiting for one if there is none, and begins to watch it.
+    /// Finds the oldest key, waiting for one if there is none, and starts watching it.
     async fn find_leader(&mut self) -> Result<(), Status> {
         let found = self.recipe.read(&first_created(&self.prefix)).await.map_err(inner)?;
         let (revision, kv) = match found.kvs.into_iter().next() {
@@ -136,8 +137,8 @@ impl Observer {
         loop {
             let response = recipe::next(&mut watch).await?;
             if let Some(event) = response.events().iter().find(|event| !event.record.tombstone) {
-                // The event's own revision counts, not that of the response: what follows in the
-                // response must be seen again by the watch of the key.
+                // Use the event's revision, not the response's: the watch on the key must see the
+                // later events of this response again.
                 return Ok((event.revision(), event.record.kv.clone()));
             }
         }

@@ -1,4 +1,4 @@
-//! Response headers. Which of them name a revision is etcd's choice for each service.
+//! Response headers. Whether a header carries a revision follows etcd, service by service.
 
 use super::Api;
 use crate::pb::etcdserverpb::ResponseHeader;
@@ -10,7 +10,7 @@ impl Api {
         self.header_exactly(revision)
     }
 
-    /// A header whose revision may be 0: the Cluster service says nothing of revisions.
+    /// A header whose revision may be 0, as in the Cluster service.
     pub fn header_exactly(&self, revision: i64) -> Option<ResponseHeader> {
         let identity = &self.server.identity;
         Some(ResponseHeader {
@@ -22,7 +22,7 @@ impl Api {
         })
     }
 
-    /// A header where etcd sends one only since 3.8.
+    /// A header for responses that have one only since etcd 3.8.
     pub fn later_header(&self, revision: i64) -> Option<ResponseHeader> {
         if self.for_later { self.header(revision) } else { None }
     }

@@ -1,5 +1,5 @@
-//! gRPC's health check: whoever gets an answer is served. With the feature gate
-//! `StopGRPCServiceOnDefrag` clients are asked to go elsewhere while this member defragments.
+//! The gRPC health checking service. It reports SERVING, except during defragmentation with the
+//! feature gate `StopGRPCServiceOnDefrag`, so that clients fail over to other members.
 
 use super::Api;
 use crate::pb::health as pb;
@@ -13,22 +13,22 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
-/// How many defragmentations keep clients away.
+/// Counts the defragmentations that make the member report NOT_SERVING.
 #[derive(Default)]
 pub struct Absence(watch::Sender<usize>);
 
-/// Keeps clients away until it is dropped.
+/// The member reports NOT_SERVING until this is dropped.
 pub struct Away<'a>(&'a Absence);
 
 impl Absence {
-    /// Asks clients to go elsewhere.
+    /// Reports NOT_SERVING until the guard is dropped.
     pub fn begin(&self) -> Away<'_> {
         self.0.send_modify(|count| *count += 1);
         self.tell();
         Away(self)
     }
 
-    /// Logs the status in etcd's words.
+    /// Logs the status with etcd's message.
     fn tell(&self) {
         tracing::info!(service = "", status = status(*self.0.borrow()).as_str_name(), "grpc service status changed");
     }
@@ -65,7 +65,8 @@ impl Health for Api {
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::HealthCheckResponse, Status>> + Send>>;
 
-    /// Tells the status now, and each change of it, until the client or the member goes.
+    /// Streams the current status and each change, until the client disconnects or the member
+    /// stops.
     async fn watch(&self, request: Request<pb::HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         if !request.into_inner().service.is_empty() {
             return Ok(Response::new(Box::pin(once(ready(Ok(answer(ServingStatus::ServiceUnknown)))).chain(pending()))));

@@ -1,5 +1,5 @@
-//! The service Inspect, which only rusd has: what a member is full of, and busy with. `rusd top`
-//! asks it, and the page at `/ui`. Searches are in `search.rs`.
+//! The Inspect service, a rusd extension: space usage, client activity and recent metrics, for
+//! `rusd top` and the web UI. Key search is in `search.rs`.
 
 use super::recipe::beginning_with;
 use super::{Api, reading, search, unpack};
@@ -21,8 +21,7 @@ use tonic::{Request, Response, Status};
 impl Inspect for Api {
     async fn prefixes(&self, request: Request<pb::PrefixesRequest>) -> Result<Response<pb::PrefixesResponse>, Status> {
         let (credentials, pb::PrefixesRequest { prefix }) = unpack(request);
-        // The same question as by somebody who wants to read all of these keys. So nobody learns
-        // how many there are of what is hidden.
+        // Require read permission for the whole prefix, so that counts of hidden keys do not leak.
         let (key, end) = beginning_with(&prefix);
         let permit = self.access.read(&credentials, |permissions| permissions.may_read(&key, &end)).await?;
         let (server, hub) = (self.server.clone(), self.hub.clone());
@@ -42,7 +41,7 @@ impl Inspect for Api {
         let ask = |Ask { method, prefix, may_write }| pb::Ask { method: method.into(), prefix: prefix.into(), may_write };
         let callers = &self.metrics.callers;
         let mut watchers: HashMap<*const Client, u64> = HashMap::new();
-        // They are held until their addresses were compared, so that no other client gets one.
+        // Hold the clients until their pointers have been compared, so that no address is reused.
         let watching = self.hub.watching();
         for (client, count) in &watching {
             *watchers.entry(Arc::as_ptr(client)).or_default() += *count as u64;
@@ -121,7 +120,7 @@ fn describe_alarm(alarm: &AlarmMember, members: &[MemberRecord]) -> String {
     let kind = alarm_name(alarm.r#type);
     match members.iter().find(|member| member.id == alarm.member_id) {
         Some(member) if !member.name.is_empty() => format!("{kind} of member {}", member.name),
-        // Histories differ, and nobody knows which one is right.
+        // The members' data differs, and it is unknown which member is right.
         None if alarm.member_id == 0 => kind.into(),
         _ => format!("{kind} of member {:x}", alarm.member_id),
     }

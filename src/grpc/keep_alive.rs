@@ -1,5 +1,5 @@
-//! A stream of keep-alives. Requests that come together are renewed together, and answered
-//! in their order.
+//! The lease keep-alive stream. Requests that arrive together are renewed as a batch, and responses
+//! keep the request order.
 
 use super::ahead::Requests;
 use super::transport::{self, Reading};
@@ -15,23 +15,23 @@ use std::pin::Pin;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How many leases are renewed together at most, so that the answer for the first one doesn't wait
-/// for any number of others.
+/// Maximum batch size, which bounds the latency of the first response.
 const TOGETHER_MAX: usize = 1024;
 
-/// The answers of a stream.
+/// The response stream.
 pub type KeepAlives = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
-/// Answers a stream of keep-alives until the client ends it, or something fails.
+/// Serves a keep-alive stream until the client closes it or an error occurs.
 pub async fn keep_alive(api: &Api, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAlives>, Status> {
     let branch = steps::branch(&request);
     let (credentials, requests) = unpack(request);
     let (asked, answers) = Default::default();
     let mut session = Session { api: api.clone(), credentials, requests: Requests::new(requests), asked, failed: None, answers, branch };
-    // The headers leave with the first answer, as with etcd. That saves a packet for a stream of a
-    // single keep-alive.
+    // As in etcd, the headers are sent with the first response. That saves a packet for a single
+    // keep-alive.
     let first = session.next().await?;
-    // The transport drives this stream, so a client that doesn't read its answers gets no new ones.
+    // Backpressure: the transport polls this stream, so a client that does not read gets no new
+    // responses.
     let answers = futures::stream::unfold((first, Some(session)), |(first, session)| async move {
         let mut session = session?;
         if let Some(first) = first {
@@ -50,16 +50,16 @@ struct Session {
     api: Api,
     credentials: Credentials,
     requests: Requests<pb::LeaseKeepAliveRequest>,
-    /// The leases whose keep-alives aren't answered yet.
+    /// Leases whose keep-alives await a response.
     asked: VecDeque<i64>,
-    /// The error that ends the stream once they are answered.
+    /// The error that ends the stream after the pending responses.
     failed: Option<Status>,
     answers: Answers,
-    /// What the steps of the keep-alives branch off; `None` if the stream isn't traced.
+    /// Parent of the keep-alive spans; `None` if the stream is not traced.
     branch: Option<Branch>,
 }
 
-/// Answers for the first of the leases that were asked for.
+/// Renewal results for the first of the pending leases.
 #[derive(Default)]
 struct Answers {
     header: Option<pb::ResponseHeader>,
@@ -68,15 +68,15 @@ struct Answers {
 }
 
 impl Answers {
-    /// Returns the next TTL. A client counts it from when it is told, so what is told must have
-    /// been renewed just now.
+    /// Returns the next TTL, unless it is stale: a client counts the TTL from receipt, so the
+    /// renewal must be recent.
     fn next(&mut self) -> Option<i64> {
         self.ttls.pop_front().filter(|_| self.renewed.is_some_and(|renewed| renewed.elapsed() <= FRESH))
     }
 }
 
 impl Session {
-    /// Returns the next answer. Each request gets one, in their order.
+    /// Returns the next response. Each request gets one, in order.
     async fn next(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
         if self.asked.is_empty() {
             let request = match self.failed.take() {
@@ -104,8 +104,8 @@ impl Session {
         nonsense.inspect(|_| self.api.metrics.unreadable_stream("lease-keepalive")).unwrap_or(status)
     }
 
-    /// Renews the leases that were asked for, together with those that are asked for by now. The
-    /// first one at least has an answer then.
+    /// Renews the pending leases and any newly buffered ones. At least the first has a result
+    /// afterwards.
     async fn renew(&mut self) -> Result<(), Status> {
         while self.asked.len() < TOGETHER_MAX && self.failed.is_none() {
             match self.requests.next_now() {
@@ -116,8 +116,8 @@ impl Session {
         }
         let ids = self.permitted().await?;
         let _steps: Vec<_> = self.branch.iter().flat_map(|branch| ids.iter().map(|id| steps::lease_renew(Some(branch), *id))).collect();
-        // As in etcd, the header is filled before the leases are renewed: it must not name a
-        // revision at which a lease had already ended.
+        // As in etcd, fill the header before renewing: it must not name a revision at which the
+        // lease had already expired.
         self.answers.header = self.api.header(0);
         let leader = &self.api.leader_leases;
         let at_once = if let [id] = ids[..] { leader.renew_at_once(id) } else { None };
@@ -125,8 +125,8 @@ impl Session {
             Some(ttl) => VecDeque::from([ttl]),
             None => {
                 self.requests.read_ahead();
-                // A lease whose time is over has no answer until it is gone. Those behind it must
-                // wait for that, but they are renewed all the same.
+                // An expired lease gets no response until it is revoked. Later responses wait for
+                // that, but their leases are still renewed.
                 leader.renew(ids, Until::First).await?.into_iter().map_while(|ttl| ttl).collect()
             }
         };
@@ -134,15 +134,15 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the leases that were asked for, up to the first one that this client may not renew:
-    /// whoever can't end a lease can't prolong it either. This member checks it, because the leader
-    /// doesn't know who asks here.
+    /// Returns the pending leases up to the first that this client may not renew. Renewing needs
+    /// the same permission as revoking. The check is local, because the leader does not know the
+    /// user.
     async fn permitted(&self) -> Result<Vec<i64>, Status> {
         let (api, mut ids) = (&self.api, Vec::with_capacity(self.asked.len()));
         for id in &self.asked {
             match api.access.leases(&self.credentials, |may| api.server.state.may_write_lease(may, *id)).await {
                 Ok(_) => ids.push(*id),
-                // The leases before this one are answered first.
+                // Respond for the earlier leases first.
                 Err(_) if !ids.is_empty() => break,
                 Err(error) => return Err(error.into()),
             }

@@ -1,7 +1,6 @@
 //! The KV service: ranges, puts, deletions, txns and compactions.
 
-// Every call allocates and copies its future, with all that it might ever wait for. `clippy.toml`
-// says how large that may be.
+// Every RPC allocates and copies its whole future. `clippy.toml` sets the size limit.
 #![warn(clippy::large_futures)]
 
 use super::answer_memory::{LARGE_BYTES, Reserved};
@@ -22,29 +21,28 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
-/// A txn with more operations than this takes milliseconds at each step, so other requests must not
-/// wait behind it on the same thread.
+/// A txn with more operations takes milliseconds per step, so it must not block other requests on
+/// its thread.
 const OPERATIONS_MANY: usize = 1000;
 
-/// A physical compaction waits this long, at most, for the watch hub to read what it would erase.
-/// The hub needs but a moment, unless something is wrong with it.
+/// How long a physical compaction waits for the watch dispatcher to read the events that it would
+/// erase. A healthy dispatcher needs far less.
 const HUB_WAIT: Duration = Duration::from_secs(5);
-/// How often a physical compaction looks whether the hub has read that.
+/// How often a physical compaction polls the watch dispatcher.
 const HUB_LOOK: Duration = Duration::from_millis(1);
 
-/// How many bytes of old values a txn may write again (`ignore_value`). This is checked before the
-/// txn is proposed, because in the log it must mean the same to all members, whatever memory they
-/// have.
+/// Maximum bytes of existing values that a txn may rewrite (`ignore_value`). It is checked before
+/// proposing, because applying an entry must not depend on a member's memory.
 static REWRITTEN_MAX: LazyLock<usize> = LazyLock::new(|| (allowance::memory_bytes() / 16).clamp(16 << 20, 256 << 20) as usize);
 
 #[tonic::async_trait]
 impl Kv for Api {
-    /// Puts every answer together. Ranges that come over gRPC go through `range.rs` instead, which
-    /// sends large answers while they are read.
+    /// Always buffers the whole response. Ranges over gRPC go through `range.rs` instead, which
+    /// streams large responses as they are read.
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         match self.find(request, false).await? {
             RangeAnswer::Whole(response) => Ok(response),
-            RangeAnswer::InPieces(_) => Err(Status::internal("pieces that nobody asked for")),
+            RangeAnswer::InPieces(_) => Err(Status::internal("unexpected chunked response")),
         }
     }
 
@@ -103,8 +101,7 @@ impl Kv for Api {
         self.access.must_be_root(&credentials).await?;
         let answer = self.propose(Command::Compact(Compact { revision: request.revision }), &credentials).await;
         if request.physical {
-            // Even if this compaction was refused, an earlier one may still be running, and that is
-            // waited for.
+            // Wait even if this compaction was rejected: an earlier one may still be running.
             self.compact_physically().await?;
         }
         answer?;
@@ -112,12 +109,12 @@ impl Kv for Api {
     }
 }
 
-/// Returns about how many bytes these keys take in an answer.
+/// Estimates the size of these keys in a response.
 fn weight_of(kvs: &[KeyValue]) -> usize {
     kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 32).sum()
 }
 
-/// Whether a txn has more operations than [`OPERATIONS_MANY`].
+/// Whether a txn has more operations than [`LARGE_TXN_OPS`].
 fn has_many(txn: &pb::TxnRequest) -> bool {
     fn count(txn: &pb::TxnRequest, counted: usize) -> usize {
         let operations = txn.success.iter().chain(&txn.failure);
@@ -131,8 +128,8 @@ fn has_many(txn: &pb::TxnRequest) -> bool {
 }
 
 impl Api {
-    /// Proposes a command after reserving memory for its answer. If there is none, the command is
-    /// refused, and nothing was written.
+    /// Reserves memory for a command's response, then proposes it. If none is available, the
+    /// command is rejected and nothing is written.
     async fn propose_reserving(
         &self,
         command: Command,
@@ -141,8 +138,8 @@ impl Api {
         let who = self.access.principal(credentials).await?;
         match self.server.state.outlook(who.name(), who.auth_revision(), &command) {
             Outlook::Good => {}
-            // Whoever will be refused must not cost a walk through the index, nor learn how large
-            // is what they may not see.
+            // A request that will be rejected must not cost an index scan, nor leak the size of
+            // data that its user cannot read.
             Outlook::Bad => return Ok((self.server.propose.submit(command, &who).await?, None)),
             Outlook::Forbidden(rejection) => return Err(Error::from(Rejection::from(rejection)).into()),
         }
@@ -180,7 +177,7 @@ impl Api {
         match response {
             command::Response::Txn { revision, succeeded, responses } => {
                 let convert = || responses.into_iter().map(crate::pb::txn_op).collect();
-                // Only an answer that is counted may have many keys.
+                // Only a response with a reservation can have many keys.
                 let responses = if reserved.is_some() { aside(convert) } else { convert() };
                 Ok(holding(pb::TxnResponse { header: self.header(revision), succeeded, responses }, reserved))
             }
@@ -188,7 +185,7 @@ impl Api {
         }
     }
 
-    /// Answers a range, a large one in pieces if the caller can send those.
+    /// Serves a range. A large response is chunked if the caller allows it.
     pub(super) async fn find(&self, request: Request<pb::RangeRequest>, in_pieces: bool) -> Result<RangeAnswer, Status> {
         let _step = steps::range(&request);
         let (credentials, request) = unpack(request);
@@ -219,8 +216,8 @@ impl Api {
         Ok(RangeAnswer::Whole(holding(pb::RangeResponse { header: self.header(result.revision), ..result.into() }, reserved)))
     }
 
-    /// Makes sure that the local state is fresh enough for a read, and not proven to be wrong. A
-    /// learner serves none that must be linearizable.
+    /// Waits until the local state is fresh enough for a read. Fails if it is known to be corrupt,
+    /// or for a linearizable read on a learner.
     pub(super) async fn catch_up(&self, serializable: bool) -> Result<(), Status> {
         if self.server.own_history.is_wrong() {
             return Err(Error::from(Rejection::Corrupt).into());
@@ -234,14 +231,14 @@ impl Api {
         Ok(self.server.read.linearizable().await?)
     }
 
-    /// Waits until what compaction hides is gone from this member.
+    /// Waits until the compacted revisions are physically removed from this member.
     pub(super) async fn compact_physically(&self) -> Result<(), Status> {
         let (store, batch) = (self.server.state.store(), self.server.config.compaction_batch_limit);
         blocking(move || {
             let began = Instant::now();
             loop {
                 while store.compact_some(batch)? {}
-                // What the hub hasn't read yet can't be erased.
+                // Events that the watch dispatcher has not read yet cannot be erased.
                 if !store.waits_for_hub() || began.elapsed() > HUB_WAIT {
                     return Ok(());
                 }
@@ -252,15 +249,15 @@ impl Api {
     }
 }
 
-/// A txn that only reads, and so needs no log entry.
+/// A read-only txn, which needs no log entry.
 #[derive(Debug, PartialEq, Eq)]
 struct Reads {
     /// Whether all its ranges are serializable. That is also true of a txn without operations.
     serializable: bool,
 }
 
-/// Says how a txn reads if it only reads. Returns `None` if any operation of either branch is
-/// something else than a range, such as a nested txn.
+/// Classifies a read-only txn. Returns `None` if either branch has an operation other than a range,
+/// such as a nested txn.
 fn reads_only(request: &pb::TxnRequest) -> Option<Reads> {
     let mut serializable = true;
     for op in request.success.iter().chain(&request.failure) {

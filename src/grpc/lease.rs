@@ -1,7 +1,7 @@
-//! The Lease service. What needs the leader's clock goes through `Api::leader_leases`, the rest
-//! through the log or this member's state.
+//! The Lease service. Operations that need the leader's clock go through `Api::leader_leases`; the
+//! rest use the Raft log or local state.
 
-// These calls are as frequent as those of `kv.rs`, which says why their futures must be small.
+// These RPCs are as frequent as those in `kv.rs`, which explains why their futures must be small.
 #![warn(clippy::large_futures)]
 
 use super::keep_alive::{KeepAlives, keep_alive};
@@ -17,8 +17,7 @@ use rusd_storage::command::{LeaseGrant, LeaseRevoke, Response as Applied, propos
 use rusd_storage::raft::aside;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Grants a lease through the log. The id 0 asks for a random one, and if that is in use, another
-/// one is tried.
+/// Grants a lease through the log. ID 0 requests a random ID, which is retried on collision.
 pub async fn grant(server: &Server, id: i64, ttl_secs: i64, who: &Principal) -> Result<(i64, i64, i64), Error> {
     if ttl_secs > TTL_MAX_SECS {
         return Err(Rejection::LeaseTtlTooLarge.into());
@@ -90,7 +89,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let state = &self.server.state;
         let permit = self.access.leases(&unpack(request).0, |may| aside(|| state.may_read_leases(may))).await?;
-        // There may be a million leases, and other requests must not wait for that.
+        // There may be a million leases, which must not block other requests.
         let leases = aside(|| {
             let sorted = self.leases.by_remaining();
             let ids = sorted.unwrap_or_else(|| self.server.state.leases().iter().map(|lease| lease.id).collect());

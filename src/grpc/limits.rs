@@ -1,5 +1,5 @@
-//! The service Limits, which only rusd has: what clients may use of the cluster. `rusd limit` asks
-//! it.
+//! The Limits service, a rusd extension: manages per-prefix quotas, write rate limits and
+//! concurrency limits. `rusd limit` is its client.
 
 use super::{Api, reading, unpack};
 use crate::access::Credentials;
@@ -50,32 +50,32 @@ impl Api {
     ) -> Result<(), Status> {
         self.access.must_be_root(credentials).await?;
         if limits.is_empty() {
-            return Err(Status::invalid_argument("no limit is given"));
+            return Err(Status::invalid_argument("no limit specified"));
         }
         let limits = limits.into_iter().map(meant).collect::<Result<_, _>>().map_err(Status::invalid_argument)?;
         match self.propose(Command::ChangeLimits(change(limits)), credentials).await {
             Err(Error::NotCapable) => {
-                Err(Status::failed_precondition("a member is of an older release that knows no limits; update it first"))
+                Err(Status::failed_precondition("a member runs an older release without support for limits; upgrade it first"))
             }
             changed => Ok(changed.map(drop)?),
         }
     }
 }
 
-/// What a client means, as the state has it.
+/// Validates a limit and converts it to its stored form.
 fn meant(limit: pb::Limit) -> Result<Limit, &'static str> {
     let kind = limit.kind();
     let name = match kind {
-        Kind::None => return Err("a limit of an unknown kind"),
-        Kind::Size | Kind::Writes if !limit.name.is_empty() => return Err("a limit for keys has a prefix, and no name"),
-        Kind::User | Kind::Client if !limit.prefix.is_empty() => return Err("a limit for calls has a name, and no prefix"),
+        Kind::None => return Err("unknown limit kind"),
+        Kind::Size | Kind::Writes if !limit.name.is_empty() => return Err("a size or write limit takes a prefix, not a name"),
+        Kind::User | Kind::Client if !limit.prefix.is_empty() => return Err("a user or client limit takes a name, not a prefix"),
         Kind::Size | Kind::Writes => limit.prefix,
-        Kind::User if limit.name.is_empty() => return Err("the name of a user is missing"),
+        Kind::User if limit.name.is_empty() => return Err("missing user name"),
         Kind::User => limit.name.into(),
-        // As clients are told apart, whatever way they come.
+        // Canonicalize as for connections, so that IPv4-mapped addresses match.
         Kind::Client => match limit.name.parse::<IpAddr>() {
             Ok(address) => address.to_canonical().to_string().into(),
-            Err(_) => return Err("a client is named by its IP address"),
+            Err(_) => return Err("a client limit requires an IP address"),
         },
     };
     Ok(Limit { kind: limit.kind, name, most: limit.most })

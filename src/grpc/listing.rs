@@ -1,13 +1,13 @@
-//! Ranges that aren't at hand: large ones, those on disk, those that take a search.
+//! The slow path for ranges: large ones, those that read from disk, and sorted or filtered ones.
 //!
-//! A large one in key order goes out while it is being read. gRPC puts the length of a message
-//! before it, so it is measured first, which takes a walk over the index in memory. Then it is
-//! read, encoded and sent piece by piece: a LIST of any size takes a few pieces of memory, and its
-//! first bytes leave at once. Protobuf messages put one after the other are one message, so each
-//! piece is a `RangeResponse` of its own.
+//! A large range in key order is streamed as it is read. gRPC prefixes a message with its length,
+//! so a scan of the in-memory index measures it first. It is then read, encoded and sent in chunks:
+//! a LIST of any size needs only a few chunks of memory, and its first bytes are sent immediately.
+//! Concatenated protobuf messages merge into one, so each chunk is encoded as its own
+//! `RangeResponse`.
 //!
-//! What is sorted or filtered must be read whole first. It waits until there is memory for all of
-//! it, and then goes out in pieces, too, so that it is never there twice.
+//! A sorted or filtered range must be read in full first. It waits for enough memory, and is then
+//! also sent in chunks, so that it is never held twice.
 
 use super::answer_memory::{Extent, LARGE_BYTES, Reserved};
 use super::{Api, holding, reading, weight};
@@ -24,45 +24,44 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::{Response, Status};
 
-/// How many pieces are encoded ahead of the client, so that reading and sending go on at the same
-/// time.
+/// Chunks encoded ahead of the client, so that reading and sending overlap.
 const PIECES_AHEAD: usize = 2;
-/// A piece that has this many bytes takes no more keys.
+/// Target size of a chunk.
 const PIECE_BYTES: usize = 256 << 10;
-/// How long a client may take for a whole answer, and again for every [`PACE_BYTES`] of it. A
-/// slower client loses the answer, because that holds back compaction. The time that this member
-/// needs to read doesn't count.
+/// Time that a client gets to read a response, plus as much again for every
+/// [`BYTES_PER_SEND_TIMEOUT`]. A slower client's response is aborted, because it holds back
+/// compaction. The member's own read time does not count.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// With [`PATIENCE`], a client must take about a megabyte a second.
+/// With [`SEND_TIMEOUT`], this requires a client to read about 1 MiB/s.
 const PACE_BYTES: u32 = 64 << 20;
-/// How much of one answer lies in memory: two pieces that are being sent, those ahead, and one that
-/// is made of what was read from disk.
+/// Memory held per response: two chunks in transit, those encoded ahead, and one being built from
+/// data read from disk.
 const HELD_BYTES: usize = (PIECES_AHEAD + 3) * PIECE_BYTES + PIECE_BYTES_MIN;
-/// An answer with a limit is put together first, unless it is larger than this. Then what is likely
-/// to be the next page is read with it (`mvcc/pages.rs`).
+/// A paginated response up to this size is buffered, so that the likely next page is read ahead
+/// with it (`mvcc/pages.rs`).
 const PAGE_BYTES: usize = 16 << 20;
-/// A gRPC message begins with a flag, which says that it isn't compressed, and its length.
+/// A gRPC message starts with a compression flag (0 here) and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// The pieces of one answer.
+/// Receives the chunks of one response.
 pub struct Pieces {
     pieces: mpsc::Receiver<Bytes>,
     left: u64,
 }
 
-/// The answer to a range.
+/// The response to a range request.
 pub enum RangeAnswer {
-    /// A whole message.
+    /// A fully buffered message.
     Whole(Response<pb::RangeResponse>),
     /// A message that is sent while it is read.
     InPieces(Pieces),
 }
 
 impl Pieces {
-    /// The next piece; `None` when all were given.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
-    /// The rest can't be read, or the client was too slow.
+    /// The rest cannot be read, or the client was too slow.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         self.pieces.poll_recv(cx).map(|piece| match piece {
             Some(piece) if piece.len() as u64 <= self.left => {
@@ -75,12 +74,12 @@ impl Pieces {
     }
 }
 
-/// How large an answer is.
+/// The size of a response.
 #[derive(Clone, Copy, Debug, Default)]
 struct Size {
     keys: i64,
     bytes: usize,
-    /// The longest key with its value: a piece may be longer by that much.
+    /// The largest key-value pair. A chunk may exceed its target by this much.
     longest: usize,
 }
 
@@ -91,7 +90,7 @@ impl Size {
     }
 
     fn is_large(&self) -> bool {
-        // A client can't read a message beyond that, which the usual way tells it.
+        // A client cannot read a larger message; the buffered path returns that error.
         (LARGE_BYTES..i32::MAX as usize - LARGE_BYTES).contains(&self.bytes)
     }
 }
@@ -99,12 +98,12 @@ impl Size {
 /// Where keys come from.
 enum Source {
     Store(Listing),
-    /// Keys that were read before, because they had to be sorted or filtered.
+    /// Keys already read for sorting or filtering.
     Memory(std::vec::IntoIter<KeyValue>),
 }
 
 impl Source {
-    /// Returns the keys of the next piece; none at the end.
+    /// Returns the keys of the next chunk; empty at the end.
     fn next(&mut self) -> Result<Vec<KeyValue>, crate::server::Error> {
         let Self::Memory(kvs) = self else {
             let Self::Store(listing) = self else { return Ok(Vec::new()) };
@@ -121,15 +120,15 @@ impl Source {
     }
 }
 
-/// What a response says beside its keys.
+/// A response's fields other than its keys.
 struct Frame {
     revision: i64,
     count: i64,
     more: bool,
 }
 
-/// Answers a range that takes time, because it is large, on disk, or must be searched for. Without
-/// `in_pieces` a large answer is put together, too.
+/// Serves a range that is large, on disk, sorted or filtered. Without `allow_chunked` a large
+/// response is buffered too.
 pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeAnswer, Status> {
     let store = api.server.state.store();
     if range.count_only {
@@ -158,7 +157,7 @@ pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeAnswe
         let listing = weighed.listing(&wanted, &mut |shape| size.add(&shape))?;
         Ok((Some(listing), size))
     };
-    // A single key is weighed here, so that only the read itself goes to another thread.
+    // Measure a single key inline, so that only the read goes to another thread.
     let alone = range.range_end.is_empty().then(|| store.weight(&range, usize::MAX));
     let (listing, size) = match alone {
         Some(bytes) => (None, Size { keys: 1, bytes, longest: bytes }),
@@ -171,7 +170,7 @@ pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeAnswe
             return Ok(RangeAnswer::InPieces(send_in_pieces(api, Source::Store(listing), size, &frame, reserved)));
         }
         if size.bytes > i32::MAX as usize {
-            // These are grpc-go's words, as with etcd.
+            // grpc-go's message, as in etcd.
             let refusal = format!("grpc: trying to send message larger than max ({} vs. {})", size.bytes, i32::MAX);
             return Err(Status::resource_exhausted(refusal));
         }
@@ -194,29 +193,29 @@ pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeAnswe
     })
 }
 
-/// Sends keys as the client takes them.
+/// Sends keys as fast as the client reads them.
 fn send_in_pieces(api: &Api, source: Source, size: Size, frame: &Frame, reserved: Arc<Reserved>) -> Pieces {
     let head = pb::RangeResponse { header: api.header(frame.revision), ..Default::default() };
     let tail = pb::RangeResponse { more: frame.more, count: frame.count, ..Default::default() };
-    let length = u32::try_from(head.encoded_len() + size.bytes + tail.encoded_len()).expect("it was looked at");
+    let length = u32::try_from(head.encoded_len() + size.bytes + tail.encoded_len()).expect("checked above");
     let mut first = BytesMut::with_capacity(PREFIX_BYTES + head.encoded_len());
     first.put_u8(0);
     first.put_u32(length);
-    head.encode(&mut first).expect("there is room");
+    head.encode(&mut first).expect("the buffer has capacity");
     let (first, last) = (first.freeze(), tail.encode_to_vec().into());
     let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
     let patience = PATIENCE * (1 + length / PACE_BYTES);
     tokio::spawn(async move {
         tokio::select! {
             () = send(source, (first, last), patience, &reserved, sender) => {}
-            () = reserved.taken() => tracing::warn!("a large range made room for others, its client was too slow"),
+            () = reserved.taken() => tracing::warn!("large range evicted to free memory: its client was too slow"),
         }
     });
     Pieces { pieces, left: u64::from(length) + PREFIX_BYTES as u64 }
 }
 
-/// Reads and encodes as fast as the client takes the pieces. If that fails it ends early, which the
-/// client notices by the length.
+/// Reads and encodes chunks as fast as the client consumes them. On failure it stops early, which
+/// the client detects from the message length.
 async fn send(mut source: Source, (first, last): (Bytes, Bytes), mut patience: Duration, reserved: &Reserved, pieces: mpsc::Sender<Bytes>) {
     let mut piece = first;
     while hand_over(piece, &mut patience, reserved, &pieces).await {
@@ -234,13 +233,13 @@ async fn send(mut source: Source, (first, last): (Bytes, Bytes), mut patience: D
                 source = rest;
                 piece.into()
             }
-            Err(error) => return tracing::warn!(%error, "a large range broke off"),
+            Err(error) => return tracing::warn!(%error, "large range aborted"),
         };
     }
 }
 
-/// Gives a piece to the client, and waits as long as there is patience left. Returns false if
-/// nobody wants the piece any more, or the client was too slow.
+/// Sends a chunk within `time_left`, and deducts the wait from it. Returns false if the receiver is
+/// gone or the client was too slow.
 async fn hand_over(piece: Bytes, patience: &mut Duration, reserved: &Reserved, pieces: &mpsc::Sender<Bytes>) -> bool {
     let (length, begin) = (piece.len(), Instant::now());
     reserved.offers();
@@ -248,7 +247,7 @@ async fn hand_over(piece: Bytes, patience: &mut Duration, reserved: &Reserved, p
     reserved.went(length);
     *patience = patience.saturating_sub(begin.elapsed());
     if taken.is_err() {
-        tracing::warn!("a client was too slow for a large range");
+        tracing::warn!("large range timed out: its client was too slow");
     }
     matches!(taken, Ok(Ok(())))
 }

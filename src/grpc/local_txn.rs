@@ -1,6 +1,5 @@
-//! Txns that only read are answered from this member's state, without a log entry.
-//! `storage/src/apply/read_txn.rs` says what they mean; this file decides on which thread they are
-//! read, and lets them wait for memory.
+//! Read-only txns, served from local state without a log entry. `storage/src/apply/read_txn.rs`
+//! defines their semantics; this file chooses the thread and reserves response memory.
 
 use super::answer_memory::Reserved;
 use super::{Api, reading, weight};
@@ -13,12 +12,12 @@ use rusd_storage::mvcc::Store;
 use std::sync::Arc;
 use tonic::Status;
 
-/// A txn with more ranges of several keys than this is read on a thread of its own, because it
-/// takes too long between other requests.
+/// A txn with more multi-key ranges than this runs on a blocking thread, so that it does not delay
+/// other requests.
 const WIDE_MAX: usize = 4;
 
 impl Api {
-    /// Answers a txn whose operations are all ranges.
+    /// Serves a txn whose operations are all ranges.
     pub(super) async fn local_txn(&self, txn: Txn, credentials: &Credentials) -> Result<(Response, Option<Arc<Reserved>>), Status> {
         let permit = self.access.read(credentials, |may| may_read_txn(&txn, may)).await?;
         let store = self.server.state.store();
@@ -48,8 +47,7 @@ impl Api {
     }
 }
 
-/// Whether all that a txn reads and compares is in memory, and little enough to be read between
-/// other requests.
+/// Whether everything that a txn reads and compares is in memory, and small enough to read inline.
 fn is_at_hand(store: &Store, txn: &Txn) -> bool {
     let all = || ranges(&txn.success).chain(ranges(&txn.failure));
     let compared = |compare: &Compare| {

@@ -1,4 +1,5 @@
-//! The Lock service: a lock is the oldest key of `name/`, and lives as long as its lease.
+//! The Lock service: distributed mutexes. The oldest key under `name/` holds the lock, for as long
+//! as its lease lives.
 
 use super::Api;
 use super::recipe::{Recipe, Waiting, first_created, get, inner, member_key, prefix, put};
@@ -25,7 +26,7 @@ impl pb::lock_server::Lock for Api {
             done.revision
         } else {
             recipe.wait_deletes(&prefix, created - 1).await?;
-            // The lease may have ended meanwhile, and the key with it.
+            // The lease may have expired meanwhile, which deletes the key.
             let found = recipe.read(&Range { key: key.clone(), ..Range::default() }).await.map_err(inner)?;
             if found.kvs.is_empty() {
                 waiting.keep();

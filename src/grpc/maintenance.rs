@@ -1,4 +1,5 @@
-//! The Maintenance service: status, alarms, hashes, defragmentation, and who leads.
+//! The Maintenance service: status, alarms, hashes, defragmentation, snapshots, leader transfer and
+//! downgrade.
 
 use super::{Api, blocking, snapshot, status, unpack};
 use crate::names::alarm_name;
@@ -21,7 +22,7 @@ impl Maintenance for Api {
             Ok(AlarmAction::Deactivate) => alarm::Action::Deactivate,
             _ => {
                 self.access.must_be_known(&credentials).await?;
-                // etcd sends this question through the log, so the answer must be as new here.
+                // etcd sends this request through the log, so the read must be linearizable.
                 self.server.read.linearizable().await?;
                 let mut alarms = self.server.state.alarms();
                 alarms.retain(|alarm| request.alarm == pb::AlarmType::None as i32 || alarm.r#type == request.alarm);
@@ -49,7 +50,7 @@ impl Maintenance for Api {
         errors.extend(alarms.iter().map(|alarm| format!("memberID:{} alarm:{}", alarm.member_id, alarm_name(alarm.r#type))));
         let sizes = server.state.sizes();
         Ok(Response::new(pb::StatusResponse {
-            // The leader may change meanwhile, but one answer must name one.
+            // The leader may change meanwhile, but header and body must agree.
             header: self.header(0).map(|header| pb::ResponseHeader { leader_id: if self.for_later { raft.leader } else { 0 }, ..header }),
             version: crate::names::ETCD_VERSION.into(),
             db_size: size(sizes.held),
@@ -60,14 +61,14 @@ impl Maintenance for Api {
             errors,
             db_size_in_use: size(sizes.live),
             is_learner: raft.is_learner,
-            // The storage follows the cluster version at once.
+            // The storage version follows the cluster version immediately.
             storage_version: server.state.cluster_version(),
             db_size_quota: server.config.quota_bytes.map_or(-1, size),
             downgrade_info: Some(pb::DowngradeInfo { enabled: !target_version.is_empty(), target_version }),
         }))
     }
 
-    /// Answers when the file has become smaller. Other requests are served meanwhile.
+    /// Responds once the file has shrunk. Other requests are served meanwhile.
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
         self.access.must_be_root(&unpack(request).0).await?;
         let (_running, watch) = (self.server.requests.defragmenting.begin(), Stopwatch::start());

@@ -1,9 +1,8 @@
-//! etcd's services, and two of our own (`inspect.rs`, `limits.rs`): one file each, all of them
-//! traits that [`Api`] implements, so that any front can call them. They are thin; what they do is
-//! done elsewhere.
+//! The gRPC services: etcd's API and two rusd extensions (`inspect.rs`, `limits.rs`). Each is a
+//! trait that [`Api`] implements in its own file. The handlers are thin and delegate to `server`.
 //!
 //! ```text
-//! front (counters, gates) -> service -> pb (check) -> server (propose, read) -> pb -> header
+//! middleware -> service -> pb (validate) -> server (propose, read) -> pb -> header
 //! ```
 
 mod ahead;
@@ -48,55 +47,56 @@ use rusd_storage::command::{Response, proposal};
 use std::sync::{Arc, LazyLock};
 use tokio::sync::Semaphore;
 
-/// What every service needs. Each service's trait is implemented for it, in a file of its own.
+/// State shared by all services. Each service's trait is implemented for it in its own file.
 #[derive(Clone)]
 pub struct Api {
-    /// The parts of this member.
+    /// This member's components.
     pub server: Arc<Server>,
-    /// Decides who may do what.
+    /// Authentication and authorization.
     pub access: Arc<Access>,
     /// Counts requests and clients.
     pub metrics: Arc<Metrics>,
-    /// The memory for answers.
+    /// The memory budget for responses.
     pub answer_memory: Arc<answer_memory::AnswerMemory>,
-    /// Hands events to watchers.
+    /// The watch dispatcher.
     pub hub: Arc<Hub>,
-    /// This member's clock of leases, which stands still unless it leads.
+    /// This member's lease timers, which run only while it is the leader.
     pub leases: Arc<Leases>,
-    /// The leader's answers about leases, local or forwarded.
+    /// Lease operations on the leader, local or forwarded.
     pub leader_leases: Arc<dyn LeaderLeases>,
-    /// Whether clients should go elsewhere.
+    /// The status that the gRPC health service reports.
     pub absence: Arc<health::Absence>,
-    /// Makes spans for the calls that are traced; `None` if none are.
+    /// Creates spans for traced RPCs; `None` if tracing is off.
     pub spans: Option<Arc<Spans>>,
-    /// Whether the callers are clients of etcd 3.8 or later. Their headers say more, and others may
-    /// compare what they get byte by byte.
+    /// Whether the clients use the API of etcd 3.8 or later. They get extra header fields, which
+    /// older clients do not, because those may compare responses byte by byte.
     pub for_later: bool,
 }
 
 impl Api {
-    /// Reserves memory for an answer, and waits until there is some.
+    /// Reserves response memory, waiting until some is available.
     async fn reserve_for(&self, extent: answer_memory::Extent, bytes: usize) -> Result<Arc<answer_memory::Reserved>, tonic::Status> {
         let reserved = self.answer_memory.reserve(extent, bytes, self.server.config.request_timeout()).await;
         reserved.map_err(|answer_memory::Full| Error::TooManyRequests.into())
     }
 
-    /// Reserves memory for an answer that is sent as one message, if it is large enough to be
-    /// counted. `bytes` is about the size of its keys and values.
+    /// Reserves memory for a buffered response, if it is large enough to count. `bytes` is the
+    /// estimated size of its keys and values.
     async fn reserve(&self, bytes: usize) -> Result<Option<Arc<answer_memory::Reserved>>, tonic::Status> {
         if bytes < answer_memory::COUNTED_BYTES {
             return Ok(None);
         }
-        // While a large answer is encoded, it is there twice.
+        // A large response is in memory twice while it is encoded.
         let bytes = if bytes < answer_memory::LARGE_BYTES { bytes } else { bytes.saturating_mul(2) };
         self.reserve_for(answer_memory::Extent::Whole, bytes).await.map(Some)
     }
 
-    /// Proposes for whoever has shown these credentials, and waits for the result on this member.
+    /// Proposes a command as the user of these credentials, and waits until this member has applied
+    /// it.
     async fn propose(&self, command: proposal::Command, credentials: &Credentials) -> Result<Response, Error> {
         let who = self.access.principal(credentials).await?;
         let (state, limits) = (&self.server.state, &self.server.limits);
-        // Whoever will be refused must not use up what others may write.
+        // A request that will be rejected must not consume the write rate limit.
         if limits.has(Kind::Writes) && state.outlook(who.name(), who.auth_revision(), &command) == Outlook::Good {
             limits.admit(&command)?;
         }
@@ -104,18 +104,18 @@ impl Api {
     }
 }
 
-/// Takes a request apart: the credentials of whoever sent it, and the message.
+/// Splits a request into its credentials and its message.
 fn unpack<T>(request: tonic::Request<T>) -> (Credentials, T) {
     (Credentials::of(&request), request.into_inner())
 }
 
-/// Returns the cluster version as `/version` and the metrics tell it.
+/// Returns the cluster version as `/version` and the metrics report it.
 pub fn cluster_version(server: &Server) -> String {
     let version = server.state.cluster_version();
     if version.is_empty() { "not_decided".into() } else { version }
 }
 
-/// Makes an answer that keeps its memory reserved until the client has taken it.
+/// Builds a response that holds its memory reservation until the client has read it.
 fn holding<T>(message: T, reserved: Option<Arc<answer_memory::Reserved>>) -> tonic::Response<T> {
     let mut response = tonic::Response::new(message);
     if let Some(reserved) = reserved {
@@ -124,22 +124,22 @@ fn holding<T>(message: T, reserved: Option<Arc<answer_memory::Reserved>>) -> ton
     response
 }
 
-/// How many reads may go on at once beside the threads that answer. A hundred large ones would
-/// leave those no core, and each holds in memory what it reads.
+/// Limits concurrent blocking reads. A hundred large ones would starve the async workers of CPU,
+/// and each holds its result in memory.
 static READERS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from)));
 
-/// Reads what lies on disk, or much, where it can't hold up other requests.
+/// Runs a large or disk-bound read on a blocking thread.
 async fn reading<T: Send + 'static>(read: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, tonic::Status> {
     let turn = READERS.acquire().await.expect("never closed");
     let read = move || {
-        // The turn lasts until the read ends, whether or not somebody still waits for it.
+        // Hold the permit until the read ends, even if the request is cancelled.
         let _turn = turn;
         read()
     };
     blocking(read).await
 }
 
-/// Runs what may take long where it can't hold up other requests.
+/// Runs slow work on a blocking thread, so that it does not delay other requests.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, tonic::Status> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => Ok(result?),

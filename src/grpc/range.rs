@@ -1,6 +1,6 @@
-//! The method Range as gRPC sends it. The generated server sends whole messages only, but a large
-//! LIST goes out while it is read. So this method has a server of its own. Other fronts call
-//! [`Kv::range`](super::kv), which puts every answer together.
+//! A hand-written gRPC server for the Range method. The generated server only sends fully buffered
+//! messages, but a large LIST is streamed as it is read. Other callers use
+//! [`Kv::range`](super::kv), which always buffers.
 
 use super::Api;
 use super::listing::{Pieces, RangeAnswer};
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 /// The path of this method.
 pub const PATH: &str = "/etcdserverpb.KV/Range";
 
-/// Reads the request, finds the keys, and answers with a message or in pieces.
+/// Decodes the request, runs the range, and sends a buffered or chunked response.
 pub async fn call<B>(
     api: &Api,
     mut grpc: Grpc<pb::Codec<RangeResponse, RangeRequest>>,
@@ -38,7 +38,7 @@ where
 
 struct Method<'a> {
     api: &'a Api,
-    /// An answer in pieces is left here, and the message that tonic gets is empty.
+    /// Receives a chunked response; tonic then gets an empty message.
     pieces: &'a Mutex<Option<Pieces>>,
 }
 
@@ -60,7 +60,7 @@ impl<'a> UnaryService<RangeRequest> for Method<'a> {
     }
 }
 
-/// A message that is sent as it is read, and then the trailers of `rest`.
+/// A message that is streamed as it is read, followed by the trailers of `rest`.
 struct InPieces {
     pieces: Pieces,
     rest: tonic::body::Body,
@@ -74,8 +74,7 @@ impl Body for InPieces {
         if let Some(piece) = ready!(self.pieces.poll(cx)) {
             return Poll::Ready(Some(piece.map(Frame::data)));
         }
-        // The whole message was sent. What tonic sends is the empty one, which isn't for the
-        // client.
+        // The message is complete. Skip tonic's empty placeholder message.
         while let Some(frame) = ready!(Pin::new(&mut self.rest).poll_frame(cx)) {
             if !frame.as_ref().is_ok_and(Frame::is_data) {
                 return Poll::Ready(Some(frame));

@@ -1,15 +1,15 @@
 //! RangeStream: a range of any size in bounded memory.
 //!
-//! Every message is read when the one before has been taken: the stream holds one chunk. All chunks
-//! are of one revision. A first chunk of 10 keys tells how large keys are here; then the number
-//! doubles or halves towards the size of a request, or of [`CHUNK_BYTES_MAX`]. The index tells how
-//! long the next values are, so that no chunk is much longer.
+//! Each message is read once the previous one has been consumed, so the stream holds one chunk. All
+//! chunks are read at one revision. The first has 10 keys, to sample their size; the count then
+//! doubles or halves towards the maximum request size or [`CHUNK_BYTES_MAX`]. The index has the
+//! sizes of the next values, so no chunk overshoots by much.
 //!
-//! A target without an order sorts every message by itself, as in etcd. But here no key gets lost
-//! by it.
+//! As in etcd, a sort target without an order sorts each message separately. Unlike in etcd, that
+//! loses no keys.
 //!
-//! The last message alone has header, `more` and `count`; etcd's clients put the pieces together
-//! so. As in a Range, `count` is of the whole range, whatever the limit.
+//! Only the last message has the header, `more` and `count`, as etcd's clients expect when they
+//! merge chunks. As in Range, `count` covers the whole range, regardless of the limit.
 
 use super::answer_memory::{Extent, Lost, Reserved};
 use super::{Api, reading};
@@ -26,18 +26,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tonic::Status;
 
-/// How many keys the first chunk has, which tells how large keys are here.
+/// Number of keys in the first chunk, which samples their size.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// How many bytes of keys and values a chunk has at most, unless a single key is larger.
+/// Maximum bytes of keys and values in a chunk, unless a single key is larger.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
-/// How much memory a stream takes while its client doesn't read: one chunk, and the one before it
-/// as it was encoded.
+/// Memory that a stalled stream holds: one chunk, and the encoded previous one.
 const HELD_BYTES: usize = 2 * CHUNK_BYTES_MAX;
 
 /// The messages of a RangeStream.
 pub type Chunks = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
-/// Refuses what etcd's RangeStream can't do.
+/// Rejects options that etcd's RangeStream does not support.
 pub fn check(range: &Range) -> Result<(), Status> {
     // As in etcd, a target without an order isn't sorting.
     let ordered = range.sort_order != SortOrder::None as i32;
@@ -50,27 +49,27 @@ pub fn check(range: &Range) -> Result<(), Status> {
     Ok(())
 }
 
-/// How far a stream is.
+/// The state of one stream.
 struct Progress {
     api: Api,
     store: Arc<Store>,
     permit: Permit,
-    /// What is left of the range. The first chunk decides at which revision it is read.
+    /// The remaining range. The first chunk fixes its revision.
     rest: Range,
     chunk_keys: usize,
-    /// How many keys are sent at most.
+    /// Maximum number of keys to send.
     limit: i64,
     sent: i64,
     /// The revision that is read and the number of keys in the range, both known with the first
     /// chunk.
     start: Option<(i64, i64)>,
-    /// The memory for chunks, which is reserved for the first one and kept.
+    /// The memory reservation, made for the first chunk and reused.
     reserved: Option<Arc<Reserved>>,
-    /// How many bytes the last chunk had.
+    /// Size of the last chunk in bytes.
     last: usize,
 }
 
-/// Answers a range with a stream. Nothing is read before it is polled.
+/// Serves a range as a stream. Nothing is read until it is polled.
 pub fn chunks(api: Api, range: Range, permit: Permit) -> Chunks {
     let store = api.server.state.store();
     let limit = if range.limit > 0 { range.limit } else { i64::MAX };
@@ -97,8 +96,7 @@ impl Progress {
             return Err(Status::resource_exhausted(Lost.to_string()));
         }
         let (revision, count, kvs) = self.read().await?;
-        // Permissions that were taken back are noticed before a chunk leaves. etcd tells of them at
-        // the end.
+        // Check for revoked permissions before each chunk. etcd checks only at the end.
         self.api.access.confirm(self.permit)?;
         let (start, count) = *self.start.get_or_insert((revision, count));
         if self.rest.revision <= 0 {
@@ -123,8 +121,7 @@ impl Progress {
         Ok((pb::RangeStreamResponse { range_response: Some(chunk) }, Some(self)))
     }
 
-    /// Returns the revision of the store, how many keys the rest of the range has, and the next of
-    /// them.
+    /// Returns the store's revision, the number of keys in the remaining range, and the next keys.
     async fn read(&self) -> Result<(i64, i64, Vec<KeyValue>), Status> {
         let left = usize::try_from(self.limit - self.sent).unwrap_or(usize::MAX);
         let keys = self.chunk_keys.min(left);

@@ -1,6 +1,6 @@
-//! What Lock and Election share. etcd serves both through a client of its own inside the member,
-//! and so do we. Whoever wants a lock or to lead has a key `name/<lease in hex>`. The oldest key
-//! holds the lock or leads, and the others wait until all keys before theirs are gone.
+//! The concurrency recipe shared by Lock and Election: a client-side algorithm that, as in etcd,
+//! runs on an in-process client. Each contender creates the key `name/<lease in hex>`. The oldest
+//! key holds the lock or is the leader, and the others wait until all older keys are deleted.
 
 use super::{Api, lease, status, unpack};
 use crate::access::Credentials;
@@ -14,18 +14,18 @@ use rusd_storage::raft::aside;
 use rusd_storage::{KeyValue, RangeResult};
 use tonic::Status;
 
-/// The TTL of a lease that the server grants for a client without one. It is that of etcd's
-/// sessions.
+/// TTL of the lease granted to a client that supplies none. It equals etcd's session TTL.
 const SESSION_TTL_SECS: i64 = 60;
 
-/// The client inside the member that serves one call. It may do what the caller may.
+/// The in-process client that serves one RPC, with the caller's permissions.
 #[derive(Clone)]
 pub struct Recipe {
     pub api: Api,
     credentials: Credentials,
 }
 
-/// Turns an error of the inner client into what the caller sees: its text, without its code.
+/// Converts an error of the in-process client for the caller: it keeps its message but loses its
+/// code.
 pub fn inner(error: Error) -> Status {
     let status = Status::from(error);
     status::as_exceeded(Status::unknown(status.message()), &status)
@@ -43,7 +43,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from_static(&[0])
 }
 
-/// Returns the range of all keys that begin with `prefix`, as a client would ask for it.
+/// Returns the key and range end that cover `prefix`.
 pub fn beginning_with(prefix: &Bytes) -> (Bytes, Bytes) {
     if prefix.is_empty() {
         return (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
@@ -51,12 +51,12 @@ pub fn beginning_with(prefix: &Bytes) -> (Bytes, Bytes) {
     (prefix.clone(), prefix_end(prefix))
 }
 
-/// Returns `name/`, with which the keys of all that want a lock or to lead begin.
+/// Returns `name/`, the prefix of all contenders' keys.
 pub fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Returns the key of whoever has this lease: `name/<lease>`, as Go prints a signed number in hex.
+/// Returns a contender's key, `name/<lease>`, with the lease in signed hex as Go prints it.
 pub fn member_key(name: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [name, b"/", format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
@@ -92,18 +92,18 @@ pub fn first_created(prefix: &Bytes) -> Range {
     }
 }
 
-/// What a txn has answered.
+/// The result of a txn.
 pub struct Done {
     /// The revision for the header.
     pub revision: i64,
-    /// Whether the key had the create revision asked for.
+    /// Whether the key had the expected create revision.
     pub succeeded: bool,
     /// The first key that each range among the operations has found.
     pub found: Vec<Option<KeyValue>>,
 }
 
 impl Recipe {
-    /// Makes the inner client for whoever has sent a request, and returns it with the message.
+    /// Creates the in-process client for a request's sender, and returns it with the message.
     pub fn of<T>(api: &Api, request: tonic::Request<T>) -> (Self, T) {
         let (credentials, request) = unpack(request);
         (Self { api: api.clone(), credentials }, request)
@@ -160,7 +160,7 @@ impl Recipe {
         Ok(lease::grant(&self.api.server, 0, SESSION_TTL_SECS, &who).await?.1)
     }
 
-    /// Waits until no key of the prefix is left that was created at `create_max` or earlier.
+    /// Waits until all keys under the prefix created at or before `create_max` are deleted.
     pub async fn wait_deletes(&self, prefix: &Bytes, create_max: i64) -> Result<(), Status> {
         let last = Range { max_create_revision: create_max, sort_order: SortOrder::Descend as i32, ..first_created(prefix) };
         loop {
@@ -201,7 +201,7 @@ pub async fn next(watch: &mut WatchStream) -> Result<Response, Status> {
     }
 }
 
-/// Deletes a key if its owner goes away while it waits.
+/// Deletes a contender's key if its RPC is cancelled while it waits.
 pub struct Waiting {
     recipe: Recipe,
     key: Option<Bytes>,
@@ -214,7 +214,7 @@ impl Waiting {
         Self { recipe: recipe.clone(), key: Some(key.clone()), created }
     }
 
-    /// Lets the key stay, because its owner no longer waits.
+    /// Disarms the guard, so that the key stays.
     pub fn keep(mut self) {
         self.key = None;
     }
@@ -225,8 +225,7 @@ impl Drop for Waiting {
         let Some(key) = self.key.take() else { return };
         let (recipe, created) = (self.recipe.clone(), self.created);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            // This task ends by itself after one proposal. If that fails, the key ends with its
-            // lease.
+            // The task exits after one proposal. If that fails, the key expires with its lease.
             runtime.spawn(async move { recipe.if_created(&key, created, vec![delete(&key)], Vec::new()).await.map(drop) });
         }
     }

@@ -1,14 +1,14 @@
-//! Searches keys by what is in their names or values. Everything is read here, so a million keys
-//! take a second, where a client would have to fetch them all.
+//! Server-side substring search over keys and values. It scans a million keys in a second, where a
+//! client would have to fetch them all.
 //!
 //! ```text
-//! begin -> a task with one of the few places
-//!            '-> Hunt, on a thread for long work: some tenths of a second at a time
-//!                  -> a message -> the client, or the end if it has left or is too slow
+//! begin -> a task that holds one of a few permits
+//!            '-> SearchScan, on a blocking thread: a few hundred ms at a time
+//!                  -> a message -> the client; ends if it disconnects or is too slow
 //! ```
 //!
-//! All of it is read at one revision. It is pinned while the hunt works, not while the client takes
-//! its time. If a compaction passes that revision in between, the search ends with etcd's error.
+//! The whole search reads one revision, which is pinned while scanning but not while waiting for
+//! the client. If it is compacted in between, the search fails with etcd's error.
 
 mod finds;
 mod pace;
@@ -32,49 +32,49 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// How many searches a member does at once. They share one core, so more would only be slower.
+/// Maximum concurrent searches per member. They share one core, so more would only be slower.
 const SEARCHES: usize = 8;
-/// How many results a search has unless it says how many it wants: a few screens full.
+/// Default number of results: a few screens.
 const RESULTS: i64 = 100;
-/// The most results that a search may want. Nobody reads more, and a script can go on with the next
-/// search.
+/// Maximum number of results. A script can paginate for more.
 const RESULTS_MAX: i64 = 1000;
-/// A search ends when it has worked this long. Its client may go on with the next one, so this is
-/// for those who have forgotten that they search.
+/// A search ends after this much work, which bounds abandoned searches. The client can resume it
+/// with a new request.
 const WORK_MAX: Duration = Duration::from_secs(30);
-/// It also ends when it has read this much, which is twice a store at the default quota.
+/// It also ends after reading this much: twice the default quota.
 const READ_BYTES_MAX: u64 = 4 << 30;
-/// How often a client hears how far its search is, unless much must be read from disk. To a person
-/// that looks like steady progress.
+/// Interval between progress messages, unless much is read from disk. It looks like steady progress
+/// to a user.
 const MESSAGE_EVERY: Duration = Duration::from_millis(200);
-/// How many values are looked up on disk at first. They are few, for there may be results soon.
-/// Later they are many, because each time nearly every frame has some of them.
+/// Initial batch size for disk reads. It is small, because results may come early. Later batches
+/// are large, because each one touches nearly every frame.
 const DISK_KEYS: usize = 1 << 10;
-/// How many values all searches together look up at once. Each takes 24 bytes until it is read.
+/// Maximum batched values across all searches. Each takes 24 bytes until it is read.
 const DISK_KEYS_MAX: usize = 1 << 20;
-/// How many bytes of values are looked up at once. No result is sent meanwhile, so it is what a
-/// usual disk reads in about a second.
+/// Maximum bytes per batch. No results are sent during a batch, so this is about a second of a
+/// typical disk.
 const DISK_BYTES_MAX: usize = 512 << 20;
-/// If one look-up takes longer than this third of [`WORK_MAX`], values are looked up a few at a
-/// time, so that the search still gets somewhere.
+/// If a batch takes longer than this (a third of [`WORK_TIME_MAX`]), the search falls back to small
+/// batches so that it still makes progress.
 const DISK_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a client may take for a message. Meanwhile it holds one of the few [`SEARCHES`].
+/// Time that a client gets to read a message. Meanwhile it holds one of the
+/// [`CONCURRENT_SEARCHES_MAX`] permits.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 static PLACES: Semaphore = Semaphore::const_new(SEARCHES);
 
-/// What a client gets of its search.
+/// The response stream of a search.
 pub type Answers = Pin<Box<dyn Stream<Item = Result<SearchResponse, Status>> + Send>>;
 
-/// Begins a search. It ends as soon as the answers are dropped.
+/// Starts a search. Dropping the stream cancels it.
 pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest) -> Result<Answers, Status> {
     let left = match request.limit {
         0 => RESULTS,
         limit @ 1..=RESULTS_MAX => limit,
-        _ => return Err(Status::invalid_argument(format!("a search gives up to {RESULTS_MAX} results"))),
+        _ => return Err(Status::invalid_argument(format!("invalid limit: a search returns up to {RESULTS_MAX} results"))),
     };
     api.catch_up(true).await?;
-    // The same question as by somebody who wants to read all of these keys.
+    // Require read permission for the whole prefix.
     let (key, range_end) = beginning_with(&request.prefix);
     let permit = api.access.read(credentials, |permissions| permissions.may_read(&key, &range_end)).await?;
     let place = PLACES.try_acquire().map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
@@ -85,7 +85,7 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
         prefix: request.prefix.len(),
         key_part: Part::new(&request.key_part),
         value_part: Part::new(&request.value_part),
-        left: usize::try_from(left).expect("it was looked at"),
+        left: usize::try_from(left).expect("checked above"),
         disk_keys: DISK_KEYS,
         is_slow: false,
         last: request.after,
@@ -105,10 +105,10 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
         async move {
             let mut messages = messages?;
             let message = match messages.recv().await {
-                // Permissions that were taken back are noticed before anything leaves.
+                // Check for revoked permissions before each message.
                 Some(Ok(message)) => access.confirm(permit).map(|()| message).map_err(Status::from),
                 Some(Err(status)) => Err(status),
-                None => Err(Status::resource_exhausted("the search has ended, because its client was too slow")),
+                None => Err(Status::resource_exhausted("search aborted: its client was too slow")),
             };
             let goes_on = message.as_ref().is_ok_and(|message: &SearchResponse| !message.done);
             Some((message, goes_on.then_some(messages)))
@@ -116,10 +116,10 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
     })))
 }
 
-/// Searches until everything is found, something fails, or the client takes too long.
+/// Searches until the end, an error, or a client timeout.
 async fn run(mut hunt: Hunt, messages: &mpsc::Sender<Result<SearchResponse, Status>>) {
     let gone = CancellationToken::new();
-    // If this is dropped, the thread that works for it must notice that.
+    // Dropping this future must stop the blocking thread.
     let _gone = gone.clone().drop_guard();
     loop {
         let token = gone.clone();
@@ -139,7 +139,7 @@ async fn run(mut hunt: Hunt, messages: &mpsc::Sender<Result<SearchResponse, Stat
     }
 }
 
-/// How much was searched.
+/// Work done so far.
 #[derive(Default)]
 struct Searched {
     keys: u64,
@@ -147,29 +147,29 @@ struct Searched {
     took: Duration,
 }
 
-/// A search, and how far it is.
+/// The state of one search.
 struct Hunt {
     store: Arc<Store>,
-    /// What is left. The first look decides at which revision it is read.
+    /// The remaining range. The first step fixes its revision.
     range: Range,
-    /// So many bytes of each key aren't searched.
+    /// Length of the key prefix, which is not searched.
     prefix: usize,
     key_part: Part,
     value_part: Part,
-    /// How many results are still wanted.
+    /// Number of results still wanted.
     left: usize,
-    /// How many values are looked up on disk the next time.
+    /// Size of the next disk batch.
     disk_keys: usize,
-    /// Whether the disk was too slow for many.
+    /// Whether the disk was too slow for large batches.
     is_slow: bool,
-    /// The last key that was looked at.
+    /// The last key scanned.
     last: Bytes,
     searched: Searched,
 }
 
 impl Hunt {
-    /// Searches for some tenths of a second, or longer if much must be read from disk, and says
-    /// what was found. If the client has `gone`, this is nothing.
+    /// Scans for a few hundred milliseconds, or longer if much is read from disk, and returns the
+    /// matches. Returns none once `cancelled`.
     fn go_on(&mut self, gone: &CancellationToken) -> Result<SearchResponse, Error> {
         let (began, mut pace) = (Instant::now(), Pace::new(gone));
         let mut search = self.store.search(&self.range)?;
@@ -181,10 +181,10 @@ impl Hunt {
                 finds.look_at(sight, value_part);
                 pace.rest();
             });
-            // Without a part of the value, each of those that wait is a result.
+            // Without a value pattern, every pending key is a match.
             let results = finds.len() + if value_part.is_empty() { search.waiting() } else { 0 };
             let is_much = search.waiting() >= self.disk_keys || search.waiting_bytes() >= DISK_BYTES_MAX;
-            // Where something waits, a message costs a look at nearly every frame.
+            // With many pending values, each message costs a read of nearly every frame.
             let pause = if search.waiting() < DISK_KEYS { MESSAGE_EVERY } else { MESSAGE_EVERY * 5 };
             if results >= self.left || finds.is_full() || is_much || began.elapsed() >= pause {
                 break;
@@ -197,7 +197,7 @@ impl Hunt {
         self.searched.bytes += finds.read_bytes;
         self.searched.took += began.elapsed();
         if !is_read {
-            // The same keys come again.
+            // Retry the same keys.
             (self.disk_keys, self.is_slow) = (DISK_KEYS, true);
             return Ok(self.message(Vec::new(), Some(self.range.key.clone())));
         }
@@ -221,11 +221,11 @@ impl Hunt {
         Ok(self.message(found, rest))
     }
 
-    /// Tells what was found. The search goes on at `rest`, unless it is at its end or was enough.
+    /// Builds a response. The search resumes at `rest`, unless it is complete or has hit a limit.
     fn message(&mut self, found: Vec<Found>, rest: Option<Bytes>) -> SearchResponse {
         self.left -= found.len();
         let is_enough = self.left == 0 || self.searched.took >= WORK_MAX || self.searched.bytes >= READ_BYTES_MAX;
-        // Without any key there is no place from which the next search could go on.
+        // Until a key has been scanned there is no cursor to resume from.
         let done = rest.is_none() || is_enough && !self.last.is_empty();
         let next = if done && rest.is_some() { self.last.clone() } else { Bytes::new() };
         self.range.key = rest.unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Maintenance's Snapshot: the state of this member as etcd's snapshot file, while
-//! everybody else goes on.
+//! The Snapshot RPC: streams this member's state as an etcd snapshot file, without blocking other
+//! requests.
 //!
-//! The file comes in blobs, each with the number of bytes after it; its SHA-256 is a last message
-//! of its own. A thread of its own makes it, no faster than the client takes it.
+//! The file is sent in blobs, each with the number of bytes remaining, and a final message has its
+//! SHA-256. A dedicated thread generates it, with backpressure from the client.
 
 use super::Api;
 use crate::backup::export::{Export, ExportError};
@@ -22,32 +22,34 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Size of a blob; only the last one may be shorter. Clients of etcd expect no other.
+/// Blob size, as etcd's clients expect it. Only the last blob may be shorter.
 const BLOB_BYTES: usize = 32 << 10;
-/// How many blobs are made ahead of the client, so that reading and sending go on at the same time.
+/// Blobs generated ahead of the client, so that reading and sending overlap.
 const AHEAD: usize = 16;
-/// A client that takes nothing for so long loses its snapshot, since that holds compactions back.
+/// A snapshot is aborted if its client reads nothing for this long, because it holds back
+/// compaction.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How many snapshots are made at a time. Each takes a thread, and holds back compactions.
+/// Maximum concurrent snapshots. Each takes a thread and holds back compaction.
 const AT_ONCE: usize = 4;
-/// A client that takes less than this in a second, after its patience, loses its snapshot, too.
+/// A snapshot is also aborted if its client averages less than this, after a grace period of
+/// [`STALL_TIMEOUT`].
 const PACE_BYTES: u64 = 64 << 10;
 
 static TURNS: Semaphore = Semaphore::const_new(AT_ONCE);
 
 type Blobs = mpsc::Sender<Result<SnapshotResponse, Status>>;
-/// The messages that a client gets.
+/// The response stream.
 pub type Parts = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
-/// Begins a snapshot of what this member has applied.
+/// Starts a snapshot of this member's applied state.
 pub async fn stream(api: &Api) -> Result<Parts, Status> {
     let turn = tokio::time::timeout(api.server.config.request_timeout(), TURNS.acquire()).await;
     let turn = turn.map_err(|_| Error::TooManyRequests)?.expect("never closed");
     let moment = api.server.consensus.moment().await?;
     let header = api.later_header(moment.revision());
     let (sender, receiver) = mpsc::channel(AHEAD);
-    // How the snapshot ends is told on a way of its own, since the queue of blobs may be full.
+    // The outcome has its own channel, because the blob queue may be full.
     let (end, ended) = oneshot::channel();
     let (runtime, measures) = (Handle::current(), api.server.measures.clone());
     tokio::task::spawn_blocking(move || {
@@ -55,18 +57,18 @@ pub async fn stream(api: &Api) -> Result<Parts, Status> {
         let failure = match send(moment, header, &sender, &runtime) {
             Ok((bytes, took)) => {
                 measures.snapshots.sent.took(took);
-                tracing::info!(bytes, ?took, "a client has taken a snapshot");
+                tracing::info!(bytes, ?took, "sent a snapshot to a client");
                 None
             }
             Err(error) => {
-                tracing::warn!(%error, "a snapshot for a client broke off");
+                tracing::warn!(%error, "failed to send a snapshot to a client");
                 Some(status_of(error))
             }
         };
         // This fails only if the client is gone.
         let _ = end.send(failure);
     });
-    let last = async { ended.await.unwrap_or_else(|_| Some(Status::internal("the snapshot broke off"))) };
+    let last = async { ended.await.unwrap_or_else(|_| Some(Status::internal("snapshot aborted"))) };
     let failure = futures::stream::once(last).filter_map(|failure| ready(failure.map(Err)));
     Ok(Box::pin(ReceiverStream::new(receiver).chain(failure)))
 }
@@ -89,7 +91,7 @@ fn send(moment: Moment, header: Option<ResponseHeader>, sender: &Blobs, runtime:
     Ok((bytes, began.elapsed()))
 }
 
-/// Cuts what is written into blobs, and waits for the client.
+/// Splits written bytes into blobs, and blocks while the client is behind.
 struct Sending<'a> {
     header: Option<ResponseHeader>,
     sender: &'a Blobs,
@@ -99,7 +101,7 @@ struct Sending<'a> {
     bytes: u64,
     /// Bytes of it that aren't sent yet.
     left: u64,
-    /// How long the client has let this thread wait.
+    /// Total time spent waiting for the client.
     waited: Duration,
     blob: Vec<u8>,
 }
@@ -123,7 +125,7 @@ impl Sending<'_> {
         };
         match sent {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client has left")),
+            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client was too slow")),
         }
     }

@@ -1,7 +1,7 @@
-//! The one table from errors to gRPC codes and texts. Clients compare both, so they are etcd's.
+//! Maps errors to gRPC status codes and messages. Clients compare both, so they match etcd's.
 //!
-//! Some of etcd's errors reach the wire with the code Unknown, because its own table lacks them.
-//! Clients have come to know them so.
+//! Some of etcd's errors have the code Unknown, because its own table lacks them. Clients rely on
+//! that.
 
 use crate::callers::Exceeded;
 use crate::pb::Refusal;
@@ -13,13 +13,13 @@ use std::error::Error as _;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
-/// Returns code and text of an error; `None` if the text is the error's own.
+/// Returns an error's code and message; `None` if the error's own message is used.
 fn entry(error: &Error) -> Option<(Code, &'static str)> {
     Some(match error {
         Error::Rejected(rejection) => rejected(rejection),
         Error::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
         Error::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
-        // Clients ask again after this answer.
+        // Clients retry on this error.
         Error::LeaderChanged | Error::Storage(StorageError::Replaced) => (Code::Unavailable, "etcdserver: leader changed"),
         Error::Timeout => (Code::Unavailable, "etcdserver: request timed out"),
         Error::TimeoutLeaderFail => (Code::Unavailable, "etcdserver: request timed out, possibly due to previous leader failure"),
@@ -100,12 +100,12 @@ fn auth(rejection: AuthRejection) -> (Code, &'static str) {
     }
 }
 
-/// Returns the limit for which a call was refused. Who counts such calls knows the client.
+/// Returns the limit that rejected an RPC, so that the middleware can attribute it to the client.
 pub fn exceeded(status: &Status) -> Option<&Exceeded> {
     status.source()?.downcast_ref()
 }
 
-/// Returns a status that was refused for the same limit as another, if it was for one.
+/// Copies the exceeded limit, if any, from `other` to `status`.
 pub fn as_exceeded(mut status: Status, other: &Status) -> Status {
     if let Some(exceeded) = exceeded(other) {
         status.set_source(Arc::new(exceeded.clone()));
@@ -130,7 +130,7 @@ impl From<Error> for Status {
             }
             None if matches!(error, Error::Login(_)) => Status::unknown(error.to_string()),
             None => {
-                tracing::error!(%error, "the store is broken");
+                tracing::error!(%error, "storage error");
                 Status::unknown(error.to_string())
             }
         }
@@ -151,15 +151,15 @@ impl From<Refusal> for Status {
     }
 }
 
-/// Refuses a call because this member is a learner.
+/// Rejects an RPC because this member is a learner.
 pub fn not_for_learner() -> Status {
     Status::failed_precondition("etcdserver: rpc not supported for learner")
 }
 
-/// Reports an answer that doesn't belong to its command. That is a mistake of ours.
+/// Reports a response that does not match its command, which is a bug.
 pub fn unexpected(response: &rusd_storage::command::Response) -> Status {
-    tracing::error!(?response, "an answer of another kind");
-    Status::internal("an answer of another kind")
+    tracing::error!(?response, "unexpected response type");
+    Status::internal("unexpected response type")
 }
 
 #[cfg(test)]
@@ -195,8 +195,8 @@ mod tests {
 
     #[test]
     fn rejections_carry_etcds_words() {
-        // Each text is "etcdserver: " (and "mvcc: " where the store speaks) before the
-        // rejection's own words.
+        // Each message is "etcdserver: " (plus "mvcc: " for store errors) and the rejection's own
+        // message.
         use Rejection::*;
         for rejection in [
             KeyNotFound,

@@ -1,6 +1,5 @@
-//! The steps of a call that etcd shows in traces, with etcd's names and attributes. A step lasts
-//! until its span is dropped. Calls that aren't traced have none, and cost a look into a map that
-//! is mostly empty.
+//! Tracing: the child spans of an RPC, with etcd's names and attributes. A span ends when it is
+//! dropped. An untraced RPC has none, and costs one lookup in a mostly empty map.
 
 use crate::pb::etcdserverpb as pb;
 use crate::spans::{Branch, Span, text};
@@ -10,12 +9,12 @@ use opentelemetry::trace::Span as _;
 use pb::request_op::Request as Operation;
 use tonic::Request;
 
-/// Returns what the steps of a call branch off, if the call is traced.
+/// Returns the parent of an RPC's child spans, if it is traced.
 pub fn branch<T>(request: &Request<T>) -> Option<Branch> {
     request.extensions().get::<Branch>().cloned()
 }
 
-/// Begins a step, if the call is traced.
+/// Starts a child span, if the RPC is traced.
 fn begin<T>(request: &Request<T>, name: &'static str, attributes: impl FnOnce(&T) -> Vec<KeyValue>) -> Option<Span> {
     let branch = request.extensions().get::<Branch>()?;
     Some(branch.begin(name, attributes(request.get_ref())))
@@ -53,7 +52,7 @@ pub fn delete_range(request: &Request<pb::DeleteRangeRequest>) -> Option<Span> {
     })
 }
 
-/// The first operation of a txn often tells what it is for, so the step has its key.
+/// The span has the first operation's key, which often identifies the txn's purpose.
 pub fn txn(request: &Request<pb::TxnRequest>) -> Option<Span> {
     begin(request, "txn", |txn| {
         let operations = || txn.success.iter().filter_map(|operation| operation.request.as_ref());
@@ -101,12 +100,12 @@ pub fn compact(request: &Request<pb::CompactionRequest>) -> Option<Span> {
     begin(request, "compact", |compact| vec![KeyValue::new("is_physical", compact.physical), KeyValue::new("rev", compact.revision)])
 }
 
-/// Begins the step of a grant, which [`granted`] completes.
+/// Starts the span of a lease grant, which [`granted`] completes.
 pub fn lease_grant(request: &Request<pb::LeaseGrantRequest>) -> Option<Span> {
     begin(request, "lease_grant", |_| Vec::new())
 }
 
-/// Tells which lease was granted. The id may have been chosen here.
+/// Records the granted lease, whose ID the server may have chosen.
 pub fn granted(step: Option<Span>, id: i64, ttl_secs: i64) {
     if let Some(mut step) = step {
         step.set_attributes([KeyValue::new("id", id), KeyValue::new("ttl", ttl_secs)]);
@@ -117,15 +116,15 @@ pub fn lease_revoke(request: &Request<pb::LeaseRevokeRequest>) -> Option<Span> {
     begin(request, "lease_revoke", |revoke| vec![KeyValue::new("id", revoke.id)])
 }
 
-/// Begins the step of a single keep-alive.
+/// Starts the span of one keep-alive.
 pub fn lease_renew(branch: Option<&Branch>, id: i64) -> Option<Span> {
     branch.map(|branch| branch.begin("lease_renew", vec![KeyValue::new("id", id)]))
 }
 
-/// Begins the step of a watch, which lasts as long as the watch.
+/// Starts the span of a watch, which lasts as long as the watch.
 pub fn watch(branch: Option<&Branch>, create: &pb::WatchCreateRequest) -> Option<Span> {
     let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
-    // As in etcd, a single zero means that there is no end, and isn't shown.
+    // As in etcd, a single zero byte means an open-ended range, and is omitted.
     let end: &[u8] = if create.range_end[..] == [0] { &[] } else { &create.range_end };
     let attributes = || {
         vec![
@@ -140,7 +139,7 @@ pub fn watch(branch: Option<&Branch>, create: &pb::WatchCreateRequest) -> Option
     branch.map(|branch| branch.begin("watch", attributes()))
 }
 
-/// Lets a step last as long as a stream.
+/// Keeps a span open for the lifetime of a stream.
 pub fn during<T>(step: Option<Span>, stream: impl Stream<Item = T>) -> impl Stream<Item = T> {
     stream.inspect(move |_| {
         let _ = &step;

@@ -1,31 +1,29 @@
-//! grpc-go's words for what goes wrong before a service sees a request. tonic has words of its own,
-//! but clients and their tests know Go's.
+//! grpc-go compatibility for errors that occur before a service sees a request. Translates tonic's
+//! messages into the ones that clients and their tests expect.
 
 use crate::pb::Refusal;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use tonic::{Code, Status};
 
-/// How a request was to be read. It decides how Go words a refusal.
+/// What was being decoded, which determines grpc-go's error message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// It was the only message of a call.
+    /// The single request of a unary RPC.
     Request,
-    /// It was one message of a stream.
+    /// One message of a stream.
     Stream,
 }
 
-/// Drops the offer to read compressed answers if the client doesn't compress its own messages.
-/// tonic would compress for everybody who could read that, but grpc-go does it only for those who
-/// compress, too. Many clients could and don't want it, such as a kube-apiserver: compressing takes
-/// many times as long as sending.
+/// Disables response compression unless the client compresses its requests, as grpc-go does. tonic
+/// would compress for every client that accepts it. Many, such as kube-apiserver, accept it but do
+/// not want it: compressing takes many times longer than sending.
 pub fn compress_for_who_compresses(headers: &mut HeaderMap) {
     if headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity") {
         headers.remove("grpc-accept-encoding");
     }
 }
 
-/// Returns the status of a request that couldn't be read, in grpc-go's words; `None` if this status
-/// says something else.
+/// Translates a tonic decode error into grpc-go's; `None` for any other status.
 pub fn unreadable(status: &Status, reading: Reading) -> Option<Status> {
     if !matches!(status.code(), Code::Internal | Code::OutOfRange | Code::ResourceExhausted | Code::Unimplemented) {
         return None;
@@ -42,22 +40,22 @@ pub fn unreadable(status: &Status, reading: Reading) -> Option<Status> {
         .or_else(|| (message == "Unexpected EOF decoding stream.").then(|| Status::unknown("unexpected EOF")))
 }
 
-/// Understands tonic's words for a message that is too large.
+/// Translates tonic's error for an oversized message.
 fn too_large(message: &str) -> Option<String> {
     let numbers = message.strip_prefix("Error, decoded message length too large: found ")?.strip_suffix(" bytes")?;
     let (found, limit) = numbers.split_once(" bytes, the limit is: ")?;
     Some(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
-/// Understands tonic's words for a compressed message that is too large.
+/// Translates tonic's error for a message that is oversized after decompression.
 fn too_large_unpacked(message: &str) -> Option<String> {
     let limit =
         message.strip_prefix("Error decompressing: size limit, of ")?.strip_suffix(" bytes, exceeded while decompressing message")?;
     Some(format!("grpc: received message after decompression larger than max {limit}"))
 }
 
-/// Whether txns lie so deep inside of each other that they aren't even read. They have far more
-/// operations than are allowed, which is what etcd says.
+/// Whether nested txns hit the decoder's recursion limit. They then have far too many operations,
+/// which is the error that etcd returns.
 fn nested_too_deep(message: &str) -> bool {
     message.contains("RequestOp.request") && message.contains("recursion limit reached")
 }
@@ -91,7 +89,7 @@ fn unknown_encoding(message: &str) -> Option<String> {
     Some(format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}"))
 }
 
-/// Refuses a path at which nobody answers. `knows` says whether there is such a service.
+/// Returns the error for an unknown method. `has_service` reports whether its service exists.
 pub fn unknown_path(path: &str, knows: impl FnOnce(&str) -> bool) -> Status {
     let bare = path.strip_prefix('/').unwrap_or(path);
     Status::unimplemented(match bare.rsplit_once('/') {
@@ -101,18 +99,18 @@ pub fn unknown_path(path: &str, knows: impl FnOnce(&str) -> bool) -> Status {
     })
 }
 
-/// What a content type means to whoever speaks gRPC.
+/// Classification of a request's content type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContentType {
-    /// It is gRPC's. Whatever message format it names, only protobuf is understood.
+    /// gRPC. Messages are decoded as protobuf, whichever format the type names.
     Grpc,
-    /// It looks like gRPC's, and is refused.
+    /// Resembles gRPC, but is rejected.
     Unfit,
-    /// It is something else, such as a page.
+    /// Anything else: plain HTTP.
     Other,
 }
 
-/// Judges a request's content type.
+/// Classifies a request's content type.
 pub fn content_type(headers: &HeaderMap) -> ContentType {
     let rest = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     match rest {
@@ -122,7 +120,7 @@ pub fn content_type(headers: &HeaderMap) -> ContentType {
     }
 }
 
-/// Refuses a content type in grpc-go's words.
+/// Rejects a content type with grpc-go's message.
 pub fn unsupported_type(headers: &HeaderMap) -> Response<tonic::body::Body> {
     let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     let status = Status::invalid_argument(format!("invalid gRPC request content-type {:?}", String::from_utf8_lossy(kind)));
@@ -138,7 +136,7 @@ mod tests {
     use prost::Message as _;
 
     fn translated(status: Status, reading: Reading) -> (Code, String) {
-        let status = unreadable(&status, reading).expect("it is understood");
+        let status = unreadable(&status, reading).expect("a known decode error");
         (status.code(), status.message().to_string())
     }
 

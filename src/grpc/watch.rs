@@ -1,8 +1,9 @@
-//! The Watch service: translates between the wire and [`WatchStream`], which does the work.
+//! The Watch service: translates between protobuf messages and [`WatchStream`], which does the
+//! work.
 //!
-//! A stream is one state that the transport polls when it can send: no task and no channel of its
-//! own, unless its requests come faster than they are answered. A client that doesn't read is not
-//! polled; what it costs then is its bounded queue.
+//! A stream is a state machine that the transport polls when it can send. It has no task or channel
+//! unless requests arrive faster than they are handled. A client that does not read is not polled,
+//! and costs only its bounded queue.
 
 use super::ahead::Requests;
 use super::transport::{self, Reading};
@@ -20,8 +21,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tonic::{Code, Request, Status, Streaming};
 
-/// How many bytes a response may have beyond `--max-request-bytes` before it is split. It is etcd's
-/// allowance for what surrounds a request.
+/// Allowance beyond `--max-request-bytes` before a response is fragmented. It is etcd's gRPC
+/// overhead.
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
 type Responses = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status>> + Send>>;
@@ -55,17 +56,17 @@ impl pb::watch_server::Watch for Api {
 
 struct Session {
     api: Api,
-    /// The credentials of the stream. A token counts for all watches that are created on it, as
-    /// long as it is good.
+    /// The stream's credentials. A token covers all watches created on the stream while it is
+    /// valid.
     credentials: Credentials,
-    /// Whose watches these are, for the log and for metrics.
+    /// The client, for logs and metrics.
     caller: Option<Arc<Caller>>,
     stream: WatchStream,
     /// None once the client has closed its half, which does not end the stream.
     requests: Option<Requests<pb::WatchRequest>>,
-    /// What the steps of the watches branch off; `None` if the stream isn't traced.
+    /// Parent of the watches' spans; `None` if the stream is not traced.
     branch: Option<Branch>,
-    /// The steps of the watches, by their ids.
+    /// The watches' spans, by watch ID.
     steps: HashMap<i64, Span>,
 }
 
@@ -79,7 +80,7 @@ impl Session {
                 request = next_request(&mut self.requests) => match request {
                     Ok(Some(request)) => self.take(request).await,
                     Ok(None) => self.requests = None,
-                    // The client speaks nonsense, or is gone.
+                    // The request is malformed, or the client disconnected.
                     Err(status) => {
                         let nonsense = transport::unreadable(&status, Reading::Stream);
                         let nonsense = nonsense.inspect(|_| self.api.metrics.unreadable_stream("watch"));
@@ -97,8 +98,8 @@ impl Session {
                 // etcd checks the key it will use and the range end as it came.
                 let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
                 match self.api.access.read(&self.credentials, |may| may.may_read(key, &create.range_end)).await {
-                    // The permission isn't checked again, as with etcd: a watch outlives its token,
-                    // and permissions that were taken back.
+                    // As in etcd, the permission is not checked again: a watch outlives its token
+                    // and revoked permissions.
                     Ok(_) => {
                         self.name_caller().await;
                         self.caller.iter().for_each(|caller| caller.client().asks.note("Watch", key, false));
@@ -114,13 +115,13 @@ impl Session {
                 self.steps.remove(&cancel.watch_id);
             }
             Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
-            // etcd ignores what it doesn't know.
+            // etcd ignores unknown request types.
             None => {}
         }
     }
 
-    /// Notes who the caller is. It may have got its token over another connection, so this one
-    /// doesn't know it yet.
+    /// Records the client's user. It may have authenticated on another connection, so this one may
+    /// not know it yet.
     async fn name_caller(&mut self) {
         if let Some(caller) = &self.caller
             && self.api.server.state.is_auth_enabled()
@@ -139,7 +140,7 @@ async fn next_request(requests: &mut Option<Requests<pb::WatchRequest>>) -> Resu
     }
 }
 
-/// Writes a status as Go prints it, because that is what clients parse.
+/// Formats a status as Go prints it, because clients parse that string.
 fn reason(status: &Status) -> String {
     let code = match status.code() {
         Code::Ok => "OK".to_owned(),

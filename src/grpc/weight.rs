@@ -1,12 +1,11 @@
-//! How large the answer to a command will be. This is found out before the command is proposed,
-//! because once it is applied the answer is there, whether or not there is memory for it.
+//! Response size estimation. It runs before a command is proposed, because applying the command
+//! materializes the response whether or not memory is available.
 
 use bytes::Bytes;
 use rusd_storage::command::{Operation, PROPOSAL_BYTES_MAX, Range, SortTarget, Txn, operation, proposal::Command};
 use rusd_storage::mvcc::Store;
 
-/// Returns about how many bytes of keys and values the answer will hold. The count stops at
-/// `enough`.
+/// Estimates the bytes of keys and values in a command's response. Stops counting at `cap`.
 pub fn of_command(store: &Store, command: &Command, enough: usize) -> usize {
     let sum = Sum { store, enough };
     match command {
@@ -17,8 +16,8 @@ pub fn of_command(store: &Store, command: &Command, enough: usize) -> usize {
     }
 }
 
-/// Returns about how much memory it takes to sort or filter a range whose own limit is taken out.
-/// All keys are looked at. But unless values are compared, only those within `limit` are read.
+/// Estimates the memory needed to sort or filter a range whose own limit has been cleared. All keys
+/// are scanned, but only `limit` values are read unless the sort is by value.
 pub fn of_search(store: &Store, range: &Range, limit: i64, enough: usize) -> usize {
     let by_value = range.sort_target == SortTarget::Value as i32;
     let values = usize::try_from(limit).ok().filter(|limit| *limit > 0 && !by_value).map(|limit| limit.saturating_mul(PROPOSAL_BYTES_MAX));
@@ -30,15 +29,14 @@ pub fn of_search(store: &Store, range: &Range, limit: i64, enough: usize) -> usi
     store.weight(&Range { keys_only: true, ..range.clone() }, enough).saturating_add(values)
 }
 
-/// Returns about how many bytes of keys and values the answer to a txn will hold. The count stops
-/// at `enough`.
+/// Estimates the bytes of keys and values in a txn's response. Stops counting at `cap`.
 pub fn of_txn(store: &Store, txn: &Txn, enough: usize) -> usize {
     Sum { store, enough }.txn(txn, 0)
 }
 
-/// Returns how many bytes of values a txn writes again without holding them. The count stops at
-/// `enough`. A request of a megabyte may name thousands of large values, and what one revision
-/// changes is in memory at once on every member.
+/// Returns the bytes of existing values that a txn rewrites (`ignore_value`). Stops counting at
+/// `cap`. A 1 MiB request can name thousands of large values, and every member holds all changes of
+/// a revision in memory at once.
 pub fn rewritten(store: &Store, txn: &Txn, enough: usize) -> usize {
     fn branch(store: &Store, operations: &[Operation], enough: usize, bytes: usize) -> usize {
         operations.iter().fold(bytes, |bytes, operation| match &operation.operation {
@@ -62,7 +60,7 @@ struct Sum<'a> {
 }
 
 impl Sum<'_> {
-    /// Adds to `bytes` what these keys weigh.
+    /// Adds the size of these keys to `bytes`.
     fn keys(&self, key: &Bytes, range_end: &Bytes, bytes: usize) -> usize {
         self.range(&Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() }, bytes)
     }
@@ -71,7 +69,7 @@ impl Sum<'_> {
         if bytes >= self.enough { bytes } else { bytes + self.store.weight(range, self.enough - bytes) }
     }
 
-    /// Nobody knows yet which branch will run, so the larger one counts.
+    /// Either branch may run, so count the larger.
     fn txn(&self, txn: &Txn, bytes: usize) -> usize {
         self.branch(&txn.success, bytes).max(self.branch(&txn.failure, bytes))
     }
@@ -80,7 +78,7 @@ impl Sum<'_> {
         use operation::Operation as Op;
         operations.iter().fold(bytes, |bytes, operation| match &operation.operation {
             Some(Op::Range(range)) if range.count_only => bytes,
-            // To sort or filter a range, all its keys are looked at, whatever the limit.
+            // Sorting or filtering scans all keys in the range, regardless of the limit.
             Some(Op::Range(range)) if (range.is_sorted() || range.is_filtered()) && bytes < self.enough => {
                 bytes + of_search(self.store, &Range { limit: 0, ..range.clone() }, range.limit, self.enough - bytes)
             }

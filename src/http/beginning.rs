@@ -1,13 +1,12 @@
-//! Watches the first bytes of a connection. Until they tell which protocol it speaks, no other time
-//! limit applies to it.
+//! Connection monitoring: protocol detection, the header read timeout (against slowloris), and
+//! disconnect detection. No other timeout applies to a connection until its protocol is known.
 //!
-//! With HTTP/1 it also watches how long the head of each request takes. hyper could, but it counts
-//! from the last answer on: a client that keeps its connection for later, as all do, would be cut
-//! off while it is idle. Neither etcd nor HTTP/2 does that.
+//! For HTTP/1 it times each request header. hyper's own timeout counts from the previous response,
+//! so it would close idle keep-alive connections, which neither etcd nor HTTP/2 does.
 //!
-//! And it notices that an HTTP/1 client leaves while it is being answered. hyper doesn't read then
-//! if more has come than belongs to the request, or if it was told that the answer may still be
-//! wanted, so somebody else must: [`Observer::poll_left`].
+//! It also detects an HTTP/1 client that disconnects while its request is being served. hyper does
+//! not read then if it has buffered bytes beyond the request, or if half-close is enabled, so
+//! [`ConnObserver::poll_closed`] does.
 
 use parking_lot::Mutex;
 use std::io;
@@ -18,21 +17,21 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// The first bytes of HTTP/2.
+/// The HTTP/2 connection preface.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A connection is closed if it takes longer than this to send a whole head, or to show its
-/// protocol. A slow line needs far less, and whoever sends nothing must not hold a place for ever.
+/// A connection is closed if its protocol or a complete request header takes longer. Even a slow
+/// link needs far less, and a silent client must not hold a connection permit forever.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How much is read of what nobody wants yet, to learn whether a client has left.
+/// Maximum bytes read ahead to detect a disconnect.
 const AHEAD_BYTES_MAX: usize = 16 << 10;
 
-/// A connection that notes when its protocol is known. It is HTTP/2 after that protocol's whole
-/// preface, and HTTP/1 from the first byte that differs from the preface.
+/// A connection that detects its protocol: HTTP/2 after the complete preface, HTTP/1 from the first
+/// byte that differs from it.
 pub struct Beginning<I>(Arc<Mutex<State<I>>>);
 
-/// Knows what a [`Beginning`] has seen.
+/// A handle to the state of a [`MonitoredConn`].
 pub struct Observer<I>(Arc<Mutex<State<I>>>);
 
 struct State<I> {
@@ -40,32 +39,30 @@ struct State<I> {
     read: usize,
     /// Whether the protocol is known.
     is_plain: bool,
-    /// The head that arrives, if the protocol is HTTP/1.
+    /// The request header being received, for HTTP/1.
     head: Option<Head>,
-    /// What was read before somebody wanted it.
+    /// Bytes read ahead.
     ahead: Vec<u8>,
-    /// Whether somebody waits for more.
+    /// Whether a read is pending.
     is_wanted: bool,
-    /// Whether the client has said its last word.
+    /// Whether the client has closed its side.
     has_left: bool,
 }
 
-/// A request's head, which ends with an empty line.
+/// An HTTP/1 request header, which ends with an empty line.
 #[derive(Default)]
 struct Head {
-    /// How many ends of lines have come since the last other byte.
+    /// Consecutive line endings seen.
     line_ends: u8,
-    /// When the rest must be there; none before the first byte and after the last one.
+    /// The deadline; `None` before the first byte and after the last.
     limit: Option<Pin<Box<Sleep>>>,
-    /// Whether an answer was the last thing on the connection, so that nothing of this head was
-    /// read yet.
+    /// Whether a response was just written, and nothing has been read since.
     is_next: bool,
-    /// Whether more than empty lines has come, which may stand before a request.
+    /// Whether anything but empty lines, which may precede a request, has arrived.
     begun: bool,
 }
 
-/// How requests begin. While an answer goes on, more of the body of its request may come instead of
-/// another request.
+/// How requests start. During a response, the next bytes may instead be more of its request's body.
 const METHODS: [&[u8]; 7] = [b"GET ", b"POST", b"HEAD", b"PUT ", b"OPTI", b"DELE", b"PATC"];
 
 impl Head {
@@ -93,7 +90,7 @@ impl Head {
 }
 
 impl<I> Beginning<I> {
-    /// Wraps a connection from which nothing was read.
+    /// Wraps a connection that has not been read from.
     pub fn new(io: I) -> (Self, Observer<I>) {
         let state = State { io, read: 0, is_plain: false, head: None, ahead: Vec::new(), is_wanted: false, has_left: false };
         let state = Arc::new(Mutex::new(state));
@@ -120,7 +117,7 @@ impl<I> State<I> {
         }
     }
 
-    /// Notes an answer. The next head begins after it, unless it agrees to another protocol.
+    /// Records a response. The next request header follows it, unless it switches protocols.
     fn answered(&mut self, bytes: &[u8]) {
         if self.head.is_some() {
             self.head = (!bytes.starts_with(b"HTTP/1.1 101 ")).then(|| Head { is_next: true, ..Head::default() });
@@ -148,9 +145,9 @@ impl<I> Observer<I> {
 }
 
 impl<I: AsyncRead + Unpin> Observer<I> {
-    /// Resolves when an HTTP/1 client has said its last word. It may still read, but Go's servers
-    /// take it for gone, and so must we: nobody could tell otherwise. Must be asked after each turn
-    /// of whoever answers, for it wakes the same task.
+    /// Resolves when an HTTP/1 client has closed its side. It may still be reading, but a
+    /// half-close is indistinguishable from a disconnect, and Go's servers treat it as one. Must be
+    /// polled after each poll of the connection, because it wakes the same task.
     pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         let state = &mut *self.0.lock();
         let is_wanted = std::mem::take(&mut state.is_wanted);
@@ -184,7 +181,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Beginning<I> {
         }
         if let Some(limit) = state.head.as_mut().and_then(|head| head.limit.as_mut()) {
             ready!(limit.as_mut().poll(cx));
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the head of a request takes too long")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request header")));
         }
         Poll::Pending
     }
@@ -227,7 +224,7 @@ mod tests {
             assert!(server.read(&mut buffer).await.expect("a request") > 0);
             server.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.expect("room");
             let idle = tokio::time::timeout(100 * HEADER_TIMEOUT, server.read(&mut buffer)).await;
-            assert!(idle.is_err(), "who is idle may stay");
+            assert!(idle.is_err(), "an idle connection stays open");
         }
         client.write_all(b"1f\r\n{\"progress_request\":{}}").await.expect("room");
         assert!(server.read(&mut buffer).await.expect("more of a body") > 0);
@@ -270,11 +267,11 @@ mod tests {
         client.write_all(b"GET / HTTP/1.1\r\n\r\nmore than that").await.expect("room");
         assert_eq!(server.read(&mut buffer).await.expect("a begin"), 16);
         let left = || std::future::poll_fn(|cx| observer.poll_left(cx));
-        assert!(futures::poll!(std::pin::pin!(left())).is_pending(), "it may still want its answer");
+        assert!(futures::poll!(std::pin::pin!(left())).is_pending(), "the client is still connected");
         drop(client);
         left().await;
         let mut rest = Vec::new();
         server.read_to_end(&mut rest).await.expect("an end");
-        assert_eq!(rest, b"\r\nmore than that", "nothing of what was read meanwhile is lost");
+        assert_eq!(rest, b"\r\nmore than that", "read-ahead loses no bytes");
     }
 }

@@ -1,27 +1,27 @@
-//! Limits how many connections there may be at once. Some open files are kept back for what the
-//! member itself has to open: its store, a snapshot, connections to its peers. At the limit nobody
-//! is refused; the next connection waits in the kernel's backlog, as in etcd.
+//! Connection limit, derived from the file descriptor limit. Some descriptors are reserved for the
+//! member's own use: its store, snapshots and peer connections. At the limit nothing is rejected;
+//! new connections wait in the kernel's accept backlog, as in etcd.
 
 use std::sync::{Arc, LazyLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// How many open files connections never take. etcd keeps back as many.
+/// File descriptors that accepted connections never use. etcd reserves as many.
 const KEPT_BACK: usize = 150;
 
-/// There is one for the whole process, because the limit of open files is the process's, too.
+/// Process-wide, like the file descriptor limit.
 static CROWD: LazyLock<Crowd> = LazyLock::new(|| Crowd::of(open_files_max()));
 
-/// Tells for whom a place is.
+/// The class of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guest {
-    /// A client. An eighth of all places isn't for clients, so that members always reach each
-    /// other.
+    /// A client. Clients cannot use the last eighth of the permits, so that peers can always
+    /// connect.
     Client,
-    /// A peer, or a program that collects metrics.
+    /// A peer or a metrics scraper.
     Other,
 }
 
-/// A connection's place. It is free again when this is dropped.
+/// The permit for one connection, released on drop.
 pub struct Place(#[allow(dead_code)] Vec<OwnedSemaphorePermit>);
 
 struct Crowd {
@@ -47,17 +47,17 @@ impl Crowd {
     }
 }
 
-/// Waits until there is a place for one more connection.
+/// Waits for a connection permit.
 pub async fn place(guest: Guest) -> Place {
     CROWD.place(guest).await
 }
 
-/// How many clients are connected.
+/// Returns the number of client connections.
 pub fn clients() -> usize {
     CROWD.clients_max.saturating_sub(CROWD.clients.available_permits())
 }
 
-/// How many files this process may open.
+/// Returns the process's file descriptor limit.
 pub fn open_files_max() -> usize {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the call gets a valid pointer to an rlimit of ours and keeps nothing.
@@ -71,18 +71,19 @@ mod tests {
     use super::*;
     use futures::FutureExt;
 
-    /// This runs outside of a runtime, which would interrupt so many waits that are over at once.
+    /// Runs outside a runtime, whose cooperative budget would interrupt this many immediate
+    /// acquisitions.
     #[test]
     fn clients_leave_places_for_peers() {
         let crowd = Crowd::of(KEPT_BACK + 160);
         let mut clients = Vec::new();
-        while let Some(place) = crowd.place(Guest::Client).now_or_never() {
-            clients.push(place);
+        while let Some(permit) = crowd.place(Guest::Client).now_or_never() {
+            clients.push(permit);
         }
         assert_eq!(clients.len(), 140);
         let peers: Vec<_> = std::iter::from_fn(|| crowd.place(Guest::Other).now_or_never()).collect();
         assert_eq!(peers.len(), 20);
         clients.pop();
-        assert!(crowd.place(Guest::Client).now_or_never().is_some(), "a place that was left is free again");
+        assert!(crowd.place(Guest::Client).now_or_never().is_some(), "a released permit is available again");
     }
 }

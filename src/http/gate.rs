@@ -1,6 +1,6 @@
-//! What every request for a page of a client port passes first, in etcd's order: an old path is
-//! renewed, the host that it names must be allowed, and it must not rely on the name in its
-//! certificate. Browsers are told which web pages may ask.
+//! Access control for plain HTTP requests on the client port, in etcd's order: rewrite `/v3beta/`
+//! paths, check the host whitelist, and reject gateway requests that rely on a certificate's common
+//! name. Also implements CORS.
 
 use super::lines;
 use super::serve::Visit;
@@ -12,24 +12,24 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, StatusCode, Uri, header};
 use std::sync::Arc;
 
-/// The paths of the gateway begin with this.
+/// Path prefix of the JSON gateway.
 pub const GATEWAY: &str = "/v3/";
-/// In old clients they begin with this.
+/// The prefix that old clients use.
 pub const GATEWAY_BETA: &str = "/v3beta/";
 
-/// Lets requests pass or refuses them. All connections share it.
+/// Admits or rejects requests. Shared by all connections.
 #[derive(Clone)]
 pub struct Gate {
     server: Arc<Server>,
 }
 
 impl Gate {
-    /// Creates a gate that follows the flags of this member.
+    /// Creates the access control for this member's flags.
     pub fn new(server: Arc<Server>) -> Self {
         Self { server }
     }
 
-    /// Lets a request pass (`None`), or answers it.
+    /// Returns `None` to admit a request, or the response that rejects it.
     pub fn refuse(&self, visit: &Visit, request: &mut Request) -> Option<Response> {
         let renewed = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
         if let Some(Ok(path)) = renewed.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}"))) {
@@ -44,8 +44,8 @@ impl Gate {
         (self.is_named(visit) && request.uri().path().starts_with(GATEWAY)).then(|| lines(StatusCode::BAD_REQUEST, text))
     }
 
-    /// A web page whose host resolves to this member could ask it for everything, if its browser
-    /// can reach it. But it can't name another host.
+    /// DNS rebinding protection: a web page whose host name resolves to this member could reach it
+    /// through a browser, but cannot forge the `Host` header.
     fn refuse_host(&self, request: &Request) -> Option<Response> {
         let field = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let host = without_port(request.uri().authority().map(|authority| authority.as_str()).or(field).unwrap_or_default());
@@ -67,15 +67,15 @@ impl Gate {
         ))
     }
 
-    /// Whether the client's certificate names a user, who over gRPC would be the one who asks.
+    /// Whether the client certificate names a user, as whom a gRPC request would be authenticated.
     fn is_named(&self, visit: &Visit) -> bool {
         let config = &self.server.config;
         let named = visit.remote.certificate.as_ref().is_some_and(|certificate| !certificate.common_name.is_empty());
         named && config.gateway && config.security.clients.settings.client_cert_auth && self.server.state.is_auth_enabled()
     }
 
-    /// Returns which web pages may ask, for the answer to a request from this origin; `None` if its
-    /// pages may not.
+    /// Returns the `Access-Control-Allow-Origin` value for this origin; `None` if it is not
+    /// allowed.
     pub fn allowed(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
         let origins = &self.server.config.cors;
         if origins.is_empty() || origins.iter().any(|origin| origin == "*") {
@@ -85,7 +85,7 @@ impl Gate {
     }
 }
 
-/// Tells a browser which pages may ask, and how.
+/// Adds the CORS headers.
 pub fn allow(origin: HeaderValue, response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
@@ -97,8 +97,7 @@ fn lists(allowed: &[String], one: &str) -> bool {
     allowed.iter().any(|allowed| allowed == "*" || allowed == one)
 }
 
-/// The host of `host:port` by the rules of Go's `SplitHostPort`; what doesn't follow them
-/// stays as it is.
+/// Returns the host of `host:port` as Go's `SplitHostPort` does, or the input if it does not parse.
 fn without_port(text: &str) -> &str {
     let bare = text.rsplit_once(':').and_then(|(host, _)| match host.strip_prefix('[') {
         Some(address) => address.strip_suffix(']'),

@@ -1,5 +1,5 @@
-//! /health, /livez and /readyz, which load balancers, kubelets and operators ask. What isn't well
-//! is logged in etcd's words, since alerts search for them.
+//! Health checks: `/health`, `/livez` and `/readyz`, for load balancers, kubelet probes and
+//! operators. Failures are logged with etcd's messages, because alerts match on them.
 
 use super::lines;
 use crate::metrics::Metrics;
@@ -16,15 +16,15 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A member as the checks see it.
+/// What the health checks need from a member.
 pub trait Checked: Send + Sync + 'static {
-    /// Returns the kinds of the alarms that are on.
+    /// Returns the types of the active alarms.
     fn alarms(&self) -> Vec<i32>;
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
     /// Whether the member is a learner.
     fn is_learner(&self) -> bool;
-    /// Reads a key, linearizably or only from this member's own state.
+    /// Performs a linearizable or serializable read.
     fn read(&self, linearizable: bool) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
@@ -51,11 +51,11 @@ impl Checked for Server {
     }
 }
 
-/// What the checks need.
+/// The state of the health endpoints.
 pub struct Checks<M> {
     /// The member that is checked.
     pub member: Arc<M>,
-    /// How long a read may take.
+    /// Timeout of a read.
     pub timeout: Duration,
     /// Counts the outcomes.
     pub metrics: Arc<Metrics>,
@@ -69,7 +69,8 @@ impl<M> Clone for Checks<M> {
 
 type Params = Query<Vec<(String, String)>>;
 
-/// Serves the three paths, and the single checks below two of them. Only GET is allowed.
+/// Serves the three endpoints, and the individual checks under `/livez` and `/readyz`. Only GET is
+/// allowed.
 pub fn router<M: Checked>(checks: Checks<M>) -> Router {
     Router::new()
         .route("/health", get(health::<M>))
@@ -94,7 +95,7 @@ pub fn router<M: Checked>(checks: Checks<M>) -> Router {
         .layer(axum::middleware::from_fn(only_get))
 }
 
-/// Lets only GET pass, and logs other requests.
+/// Allows only GET, and logs other requests.
 async fn only_get(request: Request, next: Next) -> Response {
     let path = request.uri().path().to_owned();
     let response = super::only_get(request, next).await;
@@ -120,11 +121,10 @@ async fn health<M: Checked>(State(checks): State<Checks<M>>, Query(params): Para
     page(reason)
 }
 
-/// Returns the page `/health`, given the reason if something is wrong.
+/// Builds the `/health` response; `reason` is set if unhealthy.
 pub fn page(reason: Option<String>) -> Response {
     let Some(reason) = reason else { return r#"{"health":"true","reason":""}"#.into_response() };
-    // The answer is sent as plain text, which Go assumes for an answer without a type. Go's errors
-    // end with a newline.
+    // As in Go, the response is plain text, and an error ends with a newline.
     lines(StatusCode::SERVICE_UNAVAILABLE, unhealthy(&reason) + "\n")
 }
 
@@ -141,7 +141,7 @@ enum Check {
     NonLearner,
 }
 
-/// A page, and the checks that are made for it.
+/// A probe endpoint and its checks.
 struct Page {
     name: &'static str,
     checks: &'static [Check],
@@ -163,8 +163,7 @@ impl Check {
 }
 
 impl<M: Checked> Checks<M> {
-    /// Returns why the member isn't healthy; `None` if it is. Alarms count first, then the
-    /// leader, then a read.
+    /// Returns why the member is unhealthy, or `None`. Checks alarms, then the leader, then a read.
     async fn why_unhealthy(&self, serializable: bool, excluded: &[String]) -> Option<String> {
         let alarms = self.member.alarms();
         if let Some(alarm) = alarms.into_iter().map(alarm_name).find(|name| !excluded.iter().any(|excluded| excluded == name)) {
@@ -180,10 +179,10 @@ impl<M: Checked> Checks<M> {
         Some(format!("RANGE ERROR:{error}"))
     }
 
-    /// Reads a key. The error is the text that a client would get, as in etcd.
+    /// Reads a key. As in etcd, the error is the message that a client would get.
     async fn read(&self, linearizable: bool) -> Result<(), String> {
         match tokio::time::timeout(self.timeout, self.member.read(linearizable)).await {
-            Ok(answer) => answer.map_err(|error| tonic::Status::from(error).message().to_string()),
+            Ok(result) => result.map_err(|error| tonic::Status::from(error).message().to_string()),
             Err(_) => Err("context deadline exceeded".into()),
         }
     }
@@ -207,7 +206,7 @@ impl<M: Checked> Checks<M> {
         }
     }
 
-    /// Makes some of the checks of a page.
+    /// Runs some of a probe's checks.
     async fn run(&self, page: &Page, checks: &[Check], Query(params): Params) -> Response {
         let has =
             |name: &str, value: Option<&str>| params.iter().any(|(key, given)| key == name && value.is_none_or(|value| value == given));
@@ -274,7 +273,7 @@ mod tests {
     async fn ask(fake: Fake, uri: &str) -> (u16, String) {
         let checks = Checks { member: Arc::new(fake), timeout: Duration::from_secs(7), metrics: Arc::default() };
         let request = axum::http::Request::get(uri).body(axum::body::Body::empty()).expect("a request");
-        let response = router(checks).oneshot(request).await.expect("a router always answers");
+        let response = router(checks).oneshot(request).await.expect("a router is infallible");
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.expect("a short body").to_bytes();
         (status, String::from_utf8(body.to_vec()).expect("text"))

@@ -1,18 +1,16 @@
-//! Makes legible to h2 what Go's servers read and h2 doesn't.
+//! HTTP/2 compatibility: rewrites input that Go's servers accept and the h2 crate rejects.
 //!
-//! **Names of the server.** HTTP/2's `:authority` says whom the client means. etcd's Go client
-//! 3.5.0 says `#initially=[HOST:PORT]`, others over a socket file its path, and h2 resets a call
-//! whose authority is no valid one. Nobody needs it for gRPC. So another name of the same length
-//! is written over it, valid and meaning nothing. Both sides keep a table of such fields and
-//! refer to its entries by number; because lengths stay as they are, so do the sizes in this
-//! table, and the frames.
+//! **Invalid `:authority`.** etcd's Go client 3.5.0 sends `#initially=[HOST:PORT]`, and clients on
+//! a Unix socket send its path. h2 resets a stream with an invalid authority, although gRPC does
+//! not need it. It is overwritten with a valid placeholder of the same length, which preserves
+//! frame sizes and keeps both sides' HPACK dynamic tables in sync.
 //!
-//! **Frames without data.** h2 ends a connection at the hundredth in its whole life. They mean
-//! nothing, so they are given a kind that nobody knows, and which is ignored.
+//! **Empty DATA frames.** h2 closes a connection at the hundredth in its lifetime. They carry
+//! nothing, so their type is changed to an unknown one, which is ignored.
 //!
-//! Bytes are changed where they lie, without a copy. Only the head of each frame is read, and the
-//! first four fields of a call's head, because the authority stands among them. If one of these
-//! has arrived in part, that part is kept back until the rest is there.
+//! Bytes are rewritten in place. Only frame headers are parsed, and the first four fields of a
+//! header block, which include the authority. If one of these is incomplete, it is held back until
+//! the rest arrives.
 
 use super::beginning::PREFACE;
 use http::uri::Authority;
@@ -22,35 +20,35 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A frame begins with its length, kind, flags and stream.
+/// A frame header has the length, type, flags and stream ID.
 const HEAD_BYTES: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
-/// No frame has this kind. Receivers ignore kinds that they don't know.
+/// An unassigned frame type. Receivers ignore unknown types.
 const NOTHING: u8 = 0xff;
 const END_STREAM: u8 = 1;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 0x20;
-/// Method, scheme, path and authority come before all other fields.
+/// The pseudo-headers (method, scheme, path, authority) precede all other fields.
 const FIRST_FIELDS: usize = 4;
-/// If the first fields of a call are longer than this, they pass as they are.
+/// If the first fields of a request are longer than this, they pass unchanged.
 const KEPT_BACK_MAX: usize = 8 << 10;
-/// How many bytes are read at a time while something is kept back.
+/// Read size while bytes are held back.
 const PIECE_BYTES: usize = 1 << 10;
 
-/// A connection whose client may speak as to a Go server.
+/// A connection that tolerates the HTTP/2 input that a Go server does.
 pub struct Legible<I> {
     io: I,
-    /// `None` once it is known that the client doesn't speak HTTP/2.
+    /// `None` once the client is known not to use HTTP/2.
     frames: Option<Frames>,
-    /// What was read and not handed out yet.
+    /// Bytes read but not yet returned.
     kept: Vec<u8>,
-    /// How many bytes of that may be handed out.
+    /// How many of them have been processed and may be returned.
     seen: usize,
 }
 
 impl<I> Legible<I> {
-    /// Wraps a connection from which nothing was read.
+    /// Wraps a connection that has not been read from.
     pub fn new(io: I) -> Self {
         Self { io, frames: Some(Frames { preface: PREFACE, left: 0 }), kept: Vec::new(), seen: 0 }
     }
@@ -82,8 +80,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Legible<I> {
                 };
                 this.kept.extend_from_slice(&data[seen..]);
                 buffer.set_filled(before + seen);
-                // To return without a byte means that the connection has ended. So if all was kept
-                // back, more is read first.
+                // Returning no bytes signals EOF, so read more if everything was held back.
                 if seen > 0 || this.kept.is_empty() {
                     return Poll::Ready(Ok(()));
                 }
@@ -92,7 +89,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Legible<I> {
                 let mut more = ReadBuf::new(&mut piece);
                 ready!(Pin::new(&mut this.io).poll_read(cx, &mut more))?;
                 this.kept.extend_from_slice(more.filled());
-                // After the end of the connection nothing can complete what was kept back.
+                // At EOF the held bytes can never be completed.
                 let is_end = more.filled().is_empty();
                 this.seen = frames.mend(&mut this.kept).filter(|_| !is_end).unwrap_or(this.kept.len());
             }
@@ -112,17 +109,17 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Legible<I> {
     }
 }
 
-/// Follows the frames that a client sends.
+/// Parses and rewrites a client's frames.
 struct Frames {
-    /// What is left of the preface, before which there are no frames.
+    /// The part of the connection preface still expected.
     preface: &'static [u8],
-    /// How many bytes of the current frame are still to come.
+    /// Bytes remaining in the current frame.
     left: usize,
 }
 
 impl Frames {
-    /// Looks at the next bytes and mends them. Returns how many may be handed out; the others must
-    /// come again, with more behind them. `None` if this isn't HTTP/2.
+    /// Rewrites the next bytes in place, and returns how many may be passed on. The rest must be
+    /// supplied again with more data. Returns `None` if this is not HTTP/2.
     fn mend(&mut self, data: &mut [u8]) -> Option<usize> {
         let begin = self.preface.len().min(data.len());
         if data[..begin] != self.preface[..begin] {
@@ -153,8 +150,8 @@ impl Frames {
     }
 }
 
-/// Finds the authority among the first fields of a call's head, and makes it a valid one. `None` if
-/// there are fewer fields here.
+/// Makes the authority among a header block's first fields valid. Returns `None` if the block ends
+/// before them.
 fn mend(block: &mut [u8], flags: &mut u8) -> Option<()> {
     let mut at = usize::from(*flags & PADDED != 0) + if *flags & PRIORITY == 0 { 0 } else { 5 };
     let mut fields = 0;
@@ -162,17 +159,17 @@ fn mend(block: &mut [u8], flags: &mut u8) -> Option<()> {
         let first = *block.get(at)?;
         fields += 1;
         match first {
-            // An authority without a letter, which both sides know from the start. Its byte goes to
-            // the front, where it says that nothing is padded.
+            // The empty `:authority` of the static table. Remove it by turning its byte into a pad
+            // length of zero at the front.
             0x81 if *flags & PADDED == 0 => {
                 block[..=at].rotate_right(1);
                 block[0] = 0;
                 *flags |= PADDED;
                 at += 1;
             }
-            // A field that both sides know.
+            // An indexed field.
             0x80.. => drop(number(block, &mut at, 7)?),
-            // This is no field, but a new size of the table.
+            // A dynamic table size update, not a field.
             0x20..=0x3f => {
                 number(block, &mut at, 5)?;
                 fields -= 1;
@@ -189,9 +186,9 @@ fn mend(block: &mut [u8], flags: &mut u8) -> Option<()> {
                 let value = text(block, &mut at)?;
                 if name.as_ref().is_none_or(|name| name.read(block).is_some_and(|name| name == b":authority")) {
                     value.mend(block);
-                    // No authority without a letter is valid. So the field gets another name of the
-                    // same length: that of a cookie that a server sets, which means nothing in a
-                    // request. Such a field must come after method, scheme and path.
+                    // An empty authority is never valid, so rename the field to `set-cookie`, which
+                    // has the same length and no meaning in a request. This works only if it
+                    // follows method, scheme and path.
                     if let Some(Text { place, is_coded: false }) = name.filter(|_| value.place.is_empty()) {
                         block[place].copy_from_slice(b"set-cookie");
                     }
@@ -203,10 +200,10 @@ fn mend(block: &mut [u8], flags: &mut u8) -> Option<()> {
     Some(())
 }
 
-/// Where a text lies.
+/// The location of an HPACK string literal.
 struct Text {
     place: Range<usize>,
-    /// Whether it is in the code of [`decoded`].
+    /// Whether it is Huffman-coded (see [`huffman_decode`]).
     is_coded: bool,
 }
 
@@ -216,7 +213,7 @@ impl Text {
         if self.is_coded { decoded(bytes) } else { Some(bytes.to_vec()) }
     }
 
-    /// Writes a valid authority of the same length over one that isn't valid.
+    /// Overwrites an invalid authority with a valid one of the same length.
     fn mend(&self, block: &mut [u8]) {
         let Some(authority) = self.read(block) else { return };
         if Authority::try_from(&authority[..]).is_ok() {
@@ -230,7 +227,7 @@ impl Text {
     }
 }
 
-/// Reads a text's length and passes the text.
+/// Parses a string literal's length and skips its content.
 fn text(block: &[u8], at: &mut usize) -> Option<Text> {
     let is_coded = block.get(*at)? & 0x80 != 0;
     let length = number(block, at, 7)?;
@@ -239,8 +236,8 @@ fn text(block: &[u8], at: &mut usize) -> Option<Text> {
     (place.end <= block.len()).then_some(Text { place, is_coded })
 }
 
-/// Reads a number that begins in the last bits of a byte (RFC 7541, 5.1). h2 refuses those of more
-/// than five bytes.
+/// Decodes an HPACK integer with a prefix of `bits` (RFC 7541, 5.1). h2 rejects those longer than
+/// five bytes.
 fn number(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     let mut next = || {
         let byte = block.get(*at).copied().map(usize::from);
@@ -262,18 +259,17 @@ fn number(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     None
 }
 
-/// How many letters have a code of 1, 2, 3 .. bits (RFC 7541, appendix B). Codes of one length
-/// follow each other, and each next length goes on behind them, so these numbers tell the codes.
+/// Number of symbols with a code of 1, 2, 3... bits (RFC 7541, appendix B). The Huffman code is
+/// canonical, so these counts determine it.
 const CODES: [u32; 30] = [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 3];
-/// The letters with the shortest codes, in the order of these. All others are of no use
-/// in an authority.
+/// The symbols with the shortest codes, in code order. No others are valid in an authority.
 const LETTERS: &[u8; 95] = b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz&*,;XZ!\"()?'+|#>\0$@[]~^}<`{";
 
-/// Reads a text in Huffman's code. Letters of no use become zeros. `None` if it is malformed.
+/// Decodes a Huffman-coded string. Other symbols become zeros. Returns `None` if it is malformed.
 fn decoded(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
-    // The code so far, the first one of its length, how many letters have shorter ones,
-    // and its length.
+    // The code so far, the first code of its length, the number of symbols with shorter codes, and
+    // its length.
     let (mut code, mut first, mut shorter, mut length) = (0_u32, 0_u32, 0_u32, 0);
     for byte in bytes {
         for bit in (0..8).rev() {
@@ -288,12 +284,12 @@ fn decoded(bytes: &[u8]) -> Option<Vec<u8>> {
             }
         }
     }
-    // What is left must be ones, and less than a byte.
+    // The padding must be all ones and shorter than a byte.
     (length < 8 && code + 1 == 1 << length).then_some(text)
 }
 
-/// Fills all these bytes with the codes of so many letters. Their codes have five to eight bits,
-/// which is enough: a text is only coded if that makes it shorter, and no code has less than five.
+/// Fills `bytes` exactly with the codes of this many symbols. Codes of five to eight bits suffice:
+/// a string is Huffman-coded only if that shortens it, and no code is under five bits.
 fn encode_some(letters: usize, bytes: &mut [u8]) {
     const SOME: [(u32, u32); 4] = [(0b0_0011, 5), (0b10_0011, 6), (0b111_0101, 7), (0b1111_1100, 8)];
     let Some(mut beyond) = (bytes.len() * 8).checked_sub(letters * 5).filter(|beyond| *beyond <= letters * 3) else { return };
@@ -323,9 +319,9 @@ mod tests {
     use tokio::io::AsyncWriteExt;
     use tokio::sync::mpsc;
 
-    /// The code of each letter, and its length.
+    /// Returns a symbol's code and its length.
     fn code(letter: u8) -> (u32, usize) {
-        let at = LETTERS.iter().position(|known| *known == letter).expect("a usual letter");
+        let at = LETTERS.iter().position(|known| *known == letter).expect("a known symbol");
         let (mut first, mut shorter) = (0, 0);
         for (length, letters) in (1..).zip(CODES) {
             first <<= 1;
@@ -334,7 +330,7 @@ mod tests {
             }
             (first, shorter) = (first + letters, shorter + letters as usize);
         }
-        unreachable!("there are as many codes as letters")
+        unreachable!("every symbol has a code")
     }
 
     fn encoded(text: &str) -> Vec<u8> {
@@ -360,9 +356,9 @@ mod tests {
             assert_eq!((&*encoded(text), decoded(bytes)), (bytes, Some(text.into())));
         }
         let german = [0xf7, 0xff, 0xfc, 0x7f, 0xff, 0xf8, 0x58, 0x62, 0x4e, 0xb9, 0x7c, 0x8e, 0x9a, 0xe8, 0x2f];
-        assert_eq!(decoded(&german).as_deref(), Some(&b"z\0\0rich.example"[..]), "letters beyond ASCII are only counted");
+        assert_eq!(decoded(&german).as_deref(), Some(&b"z\0\0rich.example"[..]), "non-ASCII symbols are only counted");
         assert_eq!(decoded(&[0b1111_1110]), None, "a code without its end");
-        assert_eq!(decoded(&[0xff; 5]), None, "no letter has this code");
+        assert_eq!(decoded(&[0xff; 5]), None, "no symbol has this code");
         for letters in 1_usize..40 {
             for bytes in (letters * 5).div_ceil(8)..=letters {
                 let mut some = vec![0; bytes];
@@ -373,15 +369,15 @@ mod tests {
         }
     }
 
-    /// A client with the table of fields that both sides keep: the newest first, by their sizes.
-    /// After some calls the oldest fall out.
+    /// A client with an HPACK dynamic table: fields and their sizes, newest first. The oldest are
+    /// evicted.
     #[derive(Default)]
     struct Client {
         table: Vec<(Vec<u8>, usize)>,
     }
 
     impl Client {
-        /// Names a field that is in the table, or adds it.
+        /// References a field in the table, or adds it.
         fn field(&mut self, literal: Vec<u8>, size: usize) -> Vec<u8> {
             if let Some(at) = self.table.iter().position(|(known, _)| *known == literal) {
                 let number = 62 + at;
@@ -415,8 +411,8 @@ mod tests {
         }
     }
 
-    /// Makes as many calls as fill the table several times, on one connection whose bytes arrive
-    /// in pieces of this size.
+    /// Sends enough requests to fill the table several times, over one connection with reads of
+    /// this size.
     async fn all_arrive(authority: &str, is_coded: bool, is_named: bool, piece: usize) {
         const CALLS: u32 = 200;
         let (client, server) = tokio::io::duplex(piece);

@@ -1,5 +1,4 @@
-//! What is served over HTTP: on the client port, where gRPC and plain HTTP meet, on the metrics
-//! port, and on the peer port.
+//! The HTTP endpoints of the client port (shared with gRPC), the metrics port and the peer port.
 
 mod beginning;
 mod crowd;
@@ -39,14 +38,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt;
 
-/// How much of a request that nobody needs is still read; Go's servers read as much. To some
-/// clients an answer that comes while they send is a broken connection.
+/// How much of an unused request body is drained, as in Go's servers. Some clients treat a response
+/// that arrives while they send as a broken connection.
 const REST_BYTES_MAX: usize = 256 << 10;
-/// How long the unread rest of a request is read. A client that takes longer has to live with a
-/// broken connection.
+/// Timeout for draining an unused request body. A slower client may see a broken connection.
 const REST_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Serves everything on the client port that isn't gRPC. The gateway asks `front`.
+/// Serves everything on the client port except gRPC. The gateway dispatches to `middleware`.
 pub fn client_router(api: Api, front: &Front) -> Router {
     let server = api.server.clone();
     let pages = metrics_router(api).merge(version_router(server.clone())).merge(vars::router(server.clone()));
@@ -58,7 +56,7 @@ pub fn client_router(api: Api, front: &Front) -> Router {
     Router::new().fallback(client_page).with_state(Pages { gate: Gate::new(server), gateway, pages })
 }
 
-/// The pages on the client port, and what stands before them.
+/// The client port's HTTP routes and their access control.
 #[derive(Clone)]
 struct Pages {
     gate: Gate,
@@ -99,7 +97,7 @@ async fn client_page(
     response
 }
 
-/// Reads the rest of a request, if it is little and comes at once.
+/// Drains an unused request body, within a size limit and a timeout.
 async fn take_rest(mut body: Body) {
     let rest = async {
         let mut bytes = 0;
@@ -109,7 +107,7 @@ async fn take_rest(mut body: Body) {
             bytes += frame.into_data().map_or(0, |data| data.len());
         }
     };
-    // Whoever sends more gets the answer without it.
+    // A client that sends more gets the response anyway.
     let _ = tokio::time::timeout(REST_PATIENCE, rest).await;
 }
 
@@ -119,16 +117,15 @@ pub fn metrics_router(api: Api) -> Router {
     Router::new().route("/metrics", any(metrics)).with_state(api).merge(health::router(checks))
 }
 
-/// Serves what the peer port tells over plain HTTP.
+/// Serves the plain HTTP endpoints of the peer port.
 pub fn peer_router(server: Arc<Server>) -> Router {
     let later = Router::new().route("/leases", any(ask_again)).route("/leases/internal", any(ask_again));
     let downgrade = Router::new().route("/downgrade/enabled", get(is_downgrading)).layer(axum::middleware::from_fn(only_get));
     Router::new().route("/members", get(members)).merge(downgrade).with_state(server.clone()).merge(version_router(server)).merge(later)
 }
 
-/// Answers an etcd that asks this member to renew a lease. It does so if it took this member for
-/// the leader a moment before that became a rusd. "Not found" would mean to it that the lease has
-/// ended, and its client would be told so.
+/// Makes an etcd member retry a lease request. It sends one here if this member was its leader just
+/// before becoming a rusd. It would take a 404 for an expired lease, and report that to its client.
 async fn ask_again() -> Response {
     lines(StatusCode::REQUEST_TIMEOUT, "waiting for node to catch up its applied index has timed out\n")
 }
@@ -137,45 +134,44 @@ fn version_router(server: Arc<Server>) -> Router {
     Router::new().route("/version", get(version)).with_state(server).layer(axum::middleware::from_fn(only_get))
 }
 
-/// Serves what `rusd undo --before=5m` asks.
+/// Serves the endpoint that `rusd undo --before=5m` uses.
 fn revisions_router(server: Arc<Server>) -> Router {
     Router::new().route("/rusd/revisions", get(revisions)).with_state(server).layer(axum::middleware::from_fn(only_get))
 }
 
-/// Tells which revision was the newest one how many seconds ago, as far as this member knows.
+/// Returns this member's samples of (age in seconds, revision).
 async fn revisions(State(server): State<Arc<Server>>) -> Response {
     let ages: Vec<_> = server.times.ages().into_iter().map(|(ago, revision)| (ago.as_secs_f64(), revision)).collect();
     axum::Json(json!({"known_seconds": ages.first().map_or(0.0, |(oldest, _)| *oldest), "revisions": ages})).into_response()
 }
 
-/// Makes an answer of one or a few lines, as Go's `http.Error` does. Browsers may take it for
-/// nothing but text.
+/// Builds a plain text response with `nosniff`, like Go's `http.Error`.
 fn lines(status: StatusCode, text: impl Into<Body>) -> Response {
     let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
     (status, headers, text.into()).into_response()
 }
 
-/// Answers that there is nothing, as Go's servers do.
+/// Returns Go's 404 response.
 async fn not_found() -> Response {
     lines(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// Gives programs the same answer. A person who looks around is also told what there is instead.
+/// Returns Go's 404 response, with usage hints for interactive clients.
 async fn nothing_here(request: Request, has_ui: bool) -> Response {
     if !is_asked_by_hand(request.headers()) {
         return not_found().await;
     }
-    let for_people = if has_ui { "To look around in a browser: /ui\n" } else { "" };
+    let for_people = if has_ui { "Web UI: /ui\n" } else { "" };
     let text = "404 page not found\n\n\
         This is rusd, an etcd v3 server. Keys are read and written over gRPC, by `etcdctl` for example, and with curl:\n\
         curl http://localhost:2379/v3/kv/put -d '{\"key\":\"Zm9v\",\"value\":\"YmFy\"}'\n\
-        Pages are /health, /livez, /readyz, /version and /metrics.\n";
+        Other endpoints: /health, /livez, /readyz, /version and /metrics.\n";
     lines(StatusCode::NOT_FOUND, format!("{text}{for_people}"))
 }
 
-/// Answers on the peer port, for clients that mistook it for the client port.
+/// Responds to clients that mistook the peer port for the client port.
 pub async fn wrong_port(request: Request, clients_at: String) -> Response {
-    let text = format!("this port is for the other members of the cluster; clients are served at {clients_at}");
+    let text = format!("this is the peer port; clients are served at {clients_at}");
     let is_grpc = request.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
         return tonic::Status::unimplemented(text).into_http::<Body>();
@@ -186,7 +182,7 @@ pub async fn wrong_port(request: Request, clients_at: String) -> Response {
     }
 }
 
-/// Whether a person asks. A browser asks for HTML, and curl and wget are typed by hand.
+/// Whether the client looks interactive: a browser, curl or wget.
 fn is_asked_by_hand(headers: &HeaderMap) -> bool {
     let has = |name, words: &[&str]| {
         headers.get(name).and_then(|value| value.to_str().ok()).is_some_and(|text| words.iter().any(|word| text.contains(word)))
@@ -194,7 +190,7 @@ fn is_asked_by_hand(headers: &HeaderMap) -> bool {
     has(header::ACCEPT, &["text/html"]) || has(header::USER_AGENT, &["curl/", "Wget/"])
 }
 
-/// Lets only GET pass, not even HEAD.
+/// Allows only GET, not even HEAD.
 async fn only_get(request: Request, next: Next) -> Response {
     if request.method() == Method::GET {
         return next.run(request).await;
@@ -203,16 +199,16 @@ async fn only_get(request: Request, next: Next) -> Response {
 }
 
 async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
-    // With `--metrics=extensive` it goes through the index.
+    // With `--metrics=extensive` this scans the index.
     let text = aside(|| api.metrics.render(Sources { server: &api.server, hub: &api.hub, leases: &api.leases }));
     squeezed::page(&headers, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
 }
 
-/// Answers as etcd does, to the letter: some clients accept no other fields. So which rusd this is
-/// stands beside the JSON, in the head of the answer (`curl -i`).
+/// Returns exactly etcd's JSON, because some clients reject other fields. rusd's own version is in
+/// response headers (`curl -i`).
 async fn version(State(server): State<Arc<Server>>) -> Response {
     let storage = Some(server.state.cluster_version()).filter(|version| !version.is_empty()).unwrap_or_else(|| "unknown".into());
-    // The JSON is written out, because its fields must have etcd's order.
+    // Formatted by hand, because the fields must be in etcd's order.
     let text = format!(
         r#"{{"etcdserver":"{}","etcdcluster":"{}","storage":"{storage}"}}"#,
         crate::names::ETCD_VERSION,
@@ -227,7 +223,8 @@ async fn version(State(server): State<Arc<Server>>) -> Response {
     (build, [(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-/// Tells whether the cluster is being downgraded, as of now. A member that wants to join asks this.
+/// Returns whether a downgrade is in progress, with a linearizable read. Joining members request
+/// this.
 async fn is_downgrading(State(server): State<Arc<Server>>) -> Response {
     let mut response = match server.read.linearizable().await {
         Ok(()) => {
@@ -265,8 +262,8 @@ async fn members(State(server): State<Arc<Server>>) -> Response {
     if let Ok(id) = HeaderValue::try_from(format!("{:x}", server.identity.cluster_id)) {
         response.headers_mut().insert("X-Etcd-Cluster-ID", id);
     }
-    // By this header a joining rusd learns at once whether it understands the cluster, and
-    // doesn't wait for ever.
+    // This header lets a joining rusd detect an incompatible cluster immediately, instead of
+    // waiting forever.
     if let Ok(range) = HeaderValue::try_from(remote::protocol_header(server.state.oldest_reader())) {
         response.headers_mut().insert(remote::PROTOCOL_HEADER, range);
     }

@@ -1,5 +1,5 @@
-//! Answers requests whose path means another one. `//health` is `/health`: Go's servers send
-//! clients there, and so does this. `/%68ealth` is it, too, and is answered as it.
+//! Path normalization, as in Go's servers: `//health` is redirected to `/health`, and `/%68ealth`
+//! is percent-decoded and served as `/health`.
 
 use super::gate;
 use axum::extract::Request;
@@ -7,14 +7,13 @@ use axum::response::{IntoResponse, Response};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 
-/// A path has a percent sign that escapes nothing. Go's servers don't read such a request.
+/// The path has an invalid percent escape, which Go's servers reject.
 pub struct Malformed;
 
-/// Gives a request the path that it means. The gateway knows no difference between a slash and an
-/// escaped one, all others do.
+/// Percent-decodes a request's path. Only the gateway treats an escaped slash as a slash.
 ///
 /// # Errors
-/// The path means nothing.
+/// The path has an invalid escape.
 pub fn unescape(request: &mut Request) -> Result<(), Malformed> {
     let path = request.uri().path();
     if !path.contains('%') {
@@ -23,7 +22,7 @@ pub fn unescape(request: &mut Request) -> Result<(), Malformed> {
     let parts = path.split('/').map(unescaped).collect::<Result<Vec<_>, _>>()?;
     let for_gateway =
         parts.get(1).is_some_and(|first| format!("/{first}/") == gate::GATEWAY) || parts.join("/").starts_with(gate::GATEWAY_BETA);
-    // A path that needs its escapes is the name of nothing here.
+    // A path that needs its escapes matches no route.
     let is_plain = |part: &String| !part.contains(['?', '#']) && (for_gateway || !part.contains('/'));
     if !parts.iter().all(is_plain) {
         return Ok(());
@@ -37,7 +36,7 @@ pub fn unescape(request: &mut Request) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// Returns what a part of a path means. Bytes that aren't text can't be the name of anything here.
+/// Percent-decodes a path segment. Invalid UTF-8 matches no route, so it is replaced.
 fn unescaped(part: &str) -> Result<String, Malformed> {
     let mut bytes = Vec::with_capacity(part.len());
     let mut rest = part.bytes();
@@ -52,8 +51,8 @@ fn unescaped(part: &str) -> Result<String, Malformed> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Answers a request whose path has another name, which is told; `None` if it has its own. Below a
-/// `folder` the path of the folder itself ends with a slash.
+/// Redirects a request to its canonical path; `None` if it is canonical already. The root of
+/// `subtree` is canonical with a trailing slash.
 pub fn redirect(request: &Request, folder: Option<&str>) -> Option<Response> {
     let path = request.uri().path();
     let mut clean = clean(path);
@@ -75,7 +74,7 @@ pub fn redirect(request: &Request, folder: Option<&str>) -> Option<Response> {
     Some(response)
 }
 
-/// Returns a path without empty parts, and without `.` and `..`.
+/// Removes empty segments and resolves `.` and `..`.
 fn clean(path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {

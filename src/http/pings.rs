@@ -1,9 +1,9 @@
-//! Ends connections whose clients ping too often, as grpc-go's servers do: with GOAWAY
-//! `too_many_pings`, on which clients ping less.
+//! gRPC keepalive enforcement: as in grpc-go, a client that pings too often gets GOAWAY
+//! `too_many_pings`, which makes it ping less.
 //!
-//! h2 answers pings itself and tells nobody. So this module reads along: the nine bytes of each
-//! frame's head, and not the rest. A ping is one too many when it comes too soon after the last one
-//! and nothing was answered in between. The third such ping ends the connection.
+//! h2 acknowledges pings without reporting them, so this module parses the nine-byte frame headers
+//! itself. A ping is a strike if it comes too soon after the previous one and no headers or data
+//! were sent in between. The third strike closes the connection.
 
 use super::beginning::PREFACE;
 use futures::future::BoxFuture;
@@ -16,40 +16,40 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// A frame begins with its length, kind, flags and stream.
+/// A frame header has the length, type, flags and stream ID.
 const HEAD_BYTES: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const PING: u8 = 6;
-/// This flag of a ping says that it is an answer.
+/// Marks a ping as an acknowledgement.
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 
-/// How many pings that came too soon are forgiven, as in grpc-go.
+/// Number of strikes tolerated, as in grpc-go.
 const FORGIVEN: u8 = 2;
-/// A client without open calls has no reason to ping, so it must wait this long, as in grpc-go.
+/// Minimum ping interval without open streams, as in grpc-go.
 const IDLE_APART: Duration = Duration::from_secs(2 * 60 * 60);
-/// How long a client has to read why it is sent away.
+/// How long a client gets to read the GOAWAY.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// What happens on a connection after its last answer, if anything does.
+/// Optional work that runs on a connection after its last response.
 pub type Sequel = Arc<Mutex<Option<BoxFuture<'static, ()>>>>;
 
-/// Whose pings are counted, and how long clients with open calls must wait between two.
+/// Which connections are subject to enforcement, and the minimum ping interval with open streams.
 #[derive(Clone, Copy, Debug)]
 pub enum Counted {
-    /// No connection's pings are counted.
+    /// No enforcement.
     Never,
-    /// Pings of clients without TLS are counted. With TLS etcd serves gRPC and HTTP on one port by
-    /// Go's HTTP server, which counts none.
+    /// Plaintext connections only. With TLS, etcd serves a shared gRPC and HTTP port with Go's HTTP
+    /// server, which has no enforcement.
     WithoutTls(Duration),
-    /// The pings of all connections are counted.
+    /// All connections.
     Always(Duration),
 }
 
 impl Counted {
-    /// Returns the count for a new connection, if there is to be one.
+    /// Returns a tracker for a new connection, if the policy applies to it.
     pub fn on(self, is_tls: bool) -> Option<Pings> {
         match self {
             Self::Always(apart) => Some(Pings::new(apart)),
@@ -59,24 +59,24 @@ impl Counted {
     }
 }
 
-/// The head of a frame.
+/// An HTTP/2 frame header.
 struct Frame {
     kind: u8,
     flags: u8,
     stream: u32,
 }
 
-/// Finds the heads of frames in a stream of bytes, wherever it is cut.
+/// Finds frame headers in a byte stream, across chunk boundaries.
 #[derive(Default)]
 struct Frames {
     head: [u8; HEAD_BYTES],
     known: usize,
-    /// How many bytes of the frame are still to come after its head.
+    /// Payload bytes remaining in the current frame.
     left: usize,
 }
 
 impl Frames {
-    /// Takes bytes from the beginning of `data` until the next head is whole.
+    /// Consumes bytes from `data` until the next header is complete.
     fn next(&mut self, data: &mut &[u8]) -> Option<Frame> {
         let skipped = self.left.min(data.len());
         self.left -= skipped;
@@ -98,22 +98,22 @@ impl Frames {
     }
 }
 
-/// Follows the pings on one connection.
+/// Tracks the pings of one connection.
 pub struct Pings {
-    /// How long a client with open calls must wait between two pings.
+    /// Minimum ping interval with open streams.
     apart: Duration,
-    /// What is left of the preface, before which there are no frames.
+    /// The part of the connection preface still expected.
     preface: &'static [u8],
     received: Frames,
     sent: Frames,
-    /// The calls that aren't answered completely.
+    /// Streams whose responses are incomplete.
     open: BTreeSet<u32>,
-    /// The highest number of a call.
+    /// The highest stream ID.
     newest: u32,
     last: Option<Instant>,
     /// Whether headers or data were sent since the last ping.
     answered: bool,
-    /// How many pings came too soon.
+    /// Number of pings that came too soon.
     hasty: u8,
 }
 
@@ -123,7 +123,7 @@ impl Pings {
         Self { apart, preface: PREFACE, received, sent, open: BTreeSet::new(), newest: 0, last: None, answered: false, hasty: 0 }
     }
 
-    /// Reads along with what the client sends. Returns false if that isn't HTTP/2.
+    /// Parses bytes from the client. Returns false if they are not HTTP/2.
     fn receive(&mut self, mut data: &[u8]) -> bool {
         let begin = self.preface.len().min(data.len());
         if data[..begin] != self.preface[..begin] {
@@ -144,7 +144,7 @@ impl Pings {
         true
     }
 
-    /// Reads along with what the client is sent.
+    /// Parses bytes sent to the client.
     fn send(&mut self, mut data: &[u8]) {
         while let Some(frame) = self.sent.next(&mut data) {
             let answers = matches!(frame.kind, DATA | HEADERS);
@@ -167,12 +167,12 @@ impl Pings {
         }
     }
 
-    /// Whether the client must go. It can't be told so in the middle of a frame.
+    /// Whether to close the connection. GOAWAY cannot be sent in the middle of a frame.
     fn are_too_many(&self) -> bool {
         self.hasty > FORGIVEN && self.sent.are_whole()
     }
 
-    /// Makes the frame that tells the client why it must go.
+    /// Builds the GOAWAY frame.
     fn farewell(&self) -> Vec<u8> {
         const WORDS: &[u8] = b"too_many_pings";
         const ENHANCE_YOUR_CALM: u32 = 11;
@@ -184,19 +184,18 @@ impl Pings {
     }
 }
 
-/// A connection that ends when its client pings too often.
+/// A connection that closes when its client pings too often.
 pub struct Patient<I> {
-    /// `None` once the client was sent away.
+    /// `None` once the connection is being closed.
     io: Option<I>,
-    /// It is `None` if the client may ping as it likes.
+    /// `None` without enforcement.
     pings: Option<Pings>,
-    /// Where the farewell goes. It is said while the connection still counts.
+    /// Receives the task that sends GOAWAY, which runs while the connection still holds its permit.
     sequel: Sequel,
 }
 
 impl<I> Patient<I> {
-    /// Wraps a connection from which nothing was read. Without `pings` the client may
-    /// ping as it likes.
+    /// Wraps a connection that has not been read from. Without `pings` there is no enforcement.
     pub fn new(io: I, pings: Option<Pings>, sequel: Sequel) -> Self {
         Self { io: Some(io), pings, sequel }
     }
@@ -213,8 +212,8 @@ fn sent_away() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "got too many pings from the client")
 }
 
-/// Tells the client why it must go, and reads on until it has gone: a connection that is closed
-/// while something is unread is reset, and the client may then never see what it was told.
+/// Sends GOAWAY and drains the connection until the client closes it. Closing with unread data
+/// causes a TCP reset, and the client might never see the frame.
 async fn say_farewell(mut io: impl AsyncRead + AsyncWrite + Unpin, words: Vec<u8>) {
     let told = async {
         io.write_all(&words).await?;
@@ -279,8 +278,8 @@ mod tests {
         pings
     }
 
-    /// Pings every so many milliseconds until one is too many or there were ten, and returns how
-    /// many there were.
+    /// Pings at this interval until the limit is hit or ten were sent, and returns how many were
+    /// tolerated.
     fn endured(pings: &mut Pings, millis: u64, mut meanwhile: impl FnMut(&mut Pings)) -> u64 {
         let begin = Instant::now();
         let ping = |number: u64| {
@@ -300,12 +299,12 @@ mod tests {
         let mut calling = begun();
         calling.receive(&call);
         assert_eq!(endured(&mut calling, 1000, |_| {}), 10);
-        let mut hasty = begun();
-        hasty.receive(&call);
-        assert_eq!(endured(&mut hasty, 999, |_| {}), 3);
+        let mut eager = begun();
+        eager.receive(&call);
+        assert_eq!(endured(&mut eager, 999, |_| {}), 3);
         let mut answered = begun();
         answered.receive(&call);
-        assert_eq!(endured(&mut answered, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))), 10, "who gets data may ask how far away it is");
+        assert_eq!(endured(&mut answered, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))), 10, "a client that receives data may measure the RTT");
     }
 
     #[test]
@@ -319,7 +318,7 @@ mod tests {
             let mut pings = begun();
             pings.receive(&[frame(HEADERS, 5, 1, 20), frame(DATA, 1, 1, 3), frame(HEADERS, 4, 3, 2)].concat());
             pings.send(&[frame(4, 0, 0, 12), frame(HEADERS, 4, 1, 7)].concat());
-            assert_eq!(pings.open.len(), 2, "the client has said all, and waits");
+            assert_eq!(pings.open.len(), 2, "the client has finished sending, and waits");
             pings.send(&sent);
             pings.receive(&received);
             assert_eq!((pings.open.len(), pings.newest), (1, 3));
@@ -337,7 +336,7 @@ mod tests {
                 }
             }
             assert!(frames.are_whole());
-            assert_eq!(kinds, [(DATA, 0, 7), (PING, 0, 0), (4, 0, 0), (PING, ACK, 0)], "in pieces of {size}");
+            assert_eq!(kinds, [(DATA, 0, 7), (PING, 0, 0), (4, 0, 0), (PING, ACK, 0)], "chunk size {size}");
         }
         assert!(!Pings::new(IDLE_APART).receive(b"GET / HTTP/1.1\r\n"));
         assert!(!Pings::new(IDLE_APART).receive(b"PROPFIND / HTTP/1.1\r\n"));

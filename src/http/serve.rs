@@ -1,8 +1,8 @@
-//! Serves connections: one port for gRPC and HTTP/1.1, told apart by the first bytes, with
-//! TLS or without.
+//! The accept loop: serves gRPC and HTTP/1.1 on one port, detected from the first bytes, with or
+//! without TLS.
 //!
-//! A shutdown stops accepting, tells every connection to finish (GOAWAY), and after the grace
-//! ends what is left.
+//! A graceful shutdown stops accepting, sends GOAWAY on every connection, and closes the remaining
+//! ones after the grace period.
 
 use super::beginning::{Beginning, HEADER_TIMEOUT, Observer};
 use super::crowd;
@@ -33,46 +33,46 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
-/// How a port is served.
+/// Settings for serving a port.
 #[derive(Clone, Debug)]
 pub struct Terms {
-    /// Whose port it is, for the log: `client` or `peer`.
+    /// The endpoint's name in the log: `client` or `peer`.
     pub endpoint: &'static str,
-    /// Whether clients or others connect.
+    /// The class of its connections, for the connection limit.
     pub guest: Guest,
-    /// Ends the serving when it is cancelled.
+    /// Starts the shutdown when cancelled.
     pub shutdown: CancellationToken,
-    /// How long open calls may go on after the shutdown.
+    /// How long open RPCs may continue after the shutdown starts.
     pub grace: Duration,
-    /// When a silent client is asked whether it is still there, and when it counts as gone.
+    /// Keepalive ping interval and timeout for silent clients.
     pub keep_alive: KeepAlive,
-    /// On which connections pings are counted, and how many are too many.
+    /// The keepalive enforcement policy.
     pub pings: Counted,
 }
 
-/// A connection, as pages for clients know it.
+/// Connection details for HTTP handlers.
 #[derive(Clone)]
 pub struct Visit {
-    /// The other side.
+    /// The remote end.
     pub remote: Remote,
-    /// The address at this end; `None` for a socket file.
+    /// The local address; `None` for a Unix socket.
     pub local: Option<SocketAddr>,
     /// Whether the connection is encrypted.
     pub is_tls: bool,
-    /// Cancelled when an HTTP/1 client has left, though its request may still be answered. Calls
-    /// over HTTP/2 just end then.
+    /// Cancelled when an HTTP/1 client disconnects, although its request may still be served.
+    /// HTTP/2 requests are simply dropped then.
     pub left: CancellationToken,
     sequel: Sequel,
 }
 
 impl Visit {
-    /// Sets what happens after the last answer, in the connection's own task: another protocol, to
-    /// which the answer has agreed.
+    /// Sets the work that runs in the connection's task after the last response: an upgraded
+    /// protocol.
     pub fn go_on_with(&self, sequel: impl Future<Output = ()> + Send + 'static) {
         *self.sequel.lock() = Some(Box::pin(sequel));
     }
 
-    /// Makes what the requests of this connection carry, by which pages know it.
+    /// Returns the extensions that make this available to HTTP handlers.
     fn introduction(&self) -> Extensions {
         let mut introduction = Extensions::new();
         introduction.insert(self.clone());
@@ -103,12 +103,12 @@ pub async fn serve_pages(port: Listening, pages: Router, terms: Terms) {
     serve_with(port, service, builder(&terms, CALLS_MAX), terms).await;
 }
 
-/// Serves a plain HTTP router to whoever comes.
+/// Serves a plain HTTP router.
 pub async fn serve_router(port: Listening, router: Router, terms: Terms) {
     serve_calls(port, router, CALLS_MAX, terms).await;
 }
 
-/// Serves a router through which calls pass, so many at a time on a connection.
+/// Serves a router with a limit on concurrent streams per connection.
 pub async fn serve_calls(port: Listening, router: Router, streams: u32, terms: Terms) {
     let service = move |_: &Visit| {
         let router = router.clone();
@@ -145,8 +145,8 @@ async fn serve_with<S, B>(
             serve_one(arrival, service, builder, endpoint, pings, shutdown).await;
             drop(place);
         };
-        // The connection is on the heap by itself, because what wraps a future takes its size
-        // twice. Most connections are idle, and there are thousands.
+        // Box the future, because wrapping it would double its size, and there are thousands of
+        // mostly idle connections.
         connections.spawn(end.clone().run_until_cancelled_owned(Box::pin(connection)));
     }
     drop(port);
@@ -163,10 +163,10 @@ fn builder(terms: &Terms, streams: u32) -> Builder<TokioExecutor> {
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(None)
-        // Names of headers are written as Go writes them, for scripts that look for `Content-Type`.
+        // Capitalize header names as Go does, for scripts that match `Content-Type`.
         .title_case_headers(true)
-        // A client that has nothing more to say gets its answer all the same, as `nc` does.
-        // `Visit::left` notices one that leaves.
+        // A client that half-closes, as `nc` does, still gets its response.
+        // `ConnInfo::disconnected` detects one that is gone.
         .half_close(true)
         .max_headers(HEADER_FIELDS_MAX)
         .max_buf_size(HEADER_BYTES_MAX as usize);
@@ -228,12 +228,12 @@ async fn serve_one<S, B>(
     let sequel = visit.sequel.lock().take();
     match (ended, sequel) {
         (_, Some(sequel)) => sequel.await,
-        (Err(error), None) => tracing::debug!(%error, "a connection broke"),
+        (Err(error), None) => tracing::debug!(%error, "connection failed"),
         (Ok(()), None) => {}
     }
 }
 
-/// Drives a connection to its end, and tells when its client has left.
+/// Drives a connection to completion, and signals when its client disconnects.
 async fn attend<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, client: &Observer<I>, left: &CancellationToken) -> C::Output {
     poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
@@ -245,17 +245,16 @@ async fn attend<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, cl
     .await
 }
 
-/// Logs a refused connection in etcd's words, which its tests and many alerts search for; and
-/// beside them, whose certificate was refused, and why.
+/// Logs a rejected connection with etcd's message, which its tests and many alerts match on, and
+/// adds the certificate and the reason.
 fn complain(refused: &Refused, endpoint: &str) {
     let Refused { remote, server_name, error, why, hung_up } = refused;
     let (address, why) = (remote.address, Some(why.as_str()).filter(|why| !why.is_empty()));
     if *hung_up {
         return tracing::debug!(remote_addr = %address, server_name, error, "rejected connection on {endpoint} endpoint");
     }
-    // The log limits what comes from one line of the source, and takes a macro's text for the line
-    // that uses it. With a line for each endpoint, strangers at the client port can't hide that a
-    // member's certificate is refused.
+    // The log is rate-limited per source line, and a macro counts as its call site. With one line
+    // per endpoint, noise on the client port cannot hide a rejected peer certificate.
     macro_rules! warn_of {
         ($certificate:ident, $message:literal) => {
             tracing::warn!(
@@ -300,12 +299,12 @@ mod tests {
         let mut asking = TcpStream::connect(&address).await.expect("it accepts");
         asking.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.expect("it reads");
         let mut text = String::new();
-        asking.read_to_string(&mut text).await.expect("it answers");
+        asking.read_to_string(&mut text).await.expect("a response");
         assert!(text.starts_with("HTTP/1.1 200") && text.ends_with("hello"), "{text}");
 
         shutdown.cancel();
         server.await.expect("it ends");
-        // Nothing was sent, so nothing but the end comes back.
+        // Nothing was sent, so the only thing to read is EOF.
         assert_eq!(idle.read(&mut [0; 8]).await.unwrap_or(0), 0);
         TcpListener::bind(&address).await.expect("the port is free again");
     }

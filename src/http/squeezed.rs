@@ -1,5 +1,5 @@
-//! Sends pages compressed to clients that ask for it. The pages of metrics are long, and are
-//! fetched every few seconds.
+//! gzip content encoding for clients that prefer it. The metrics are long and are scraped every few
+//! seconds.
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use http::{HeaderMap, header};
 use rusd_storage::raft::aside;
 use std::io::{self, Write};
 
-/// Makes a page of this type, for a request with these headers.
+/// Builds a response of this content type, compressed if the request headers prefer it.
 pub fn page(headers: &HeaderMap, kind: &'static str, text: impl Into<Bytes>) -> Response {
     let (kind, text) = ((header::CONTENT_TYPE, kind), text.into());
     if prefers_gzip(headers)
@@ -20,15 +20,15 @@ pub fn page(headers: &HeaderMap, kind: &'static str, text: impl Into<Bytes>) -> 
     ([kind], text).into_response()
 }
 
-/// Compresses in the quickest way, which gains nearly all that there is to gain.
+/// Uses the fastest level, which achieves nearly all of the savings.
 fn gzip(text: &[u8]) -> io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(text)?;
     encoder.finish()
 }
 
-/// Whether a client prefers a compressed page, by the rules of Prometheus' library for Go: one that
-/// likes both alike gets the text as it is.
+/// Whether a client prefers gzip, by the rules of Prometheus' Go library: a tie means no
+/// compression.
 fn prefers_gzip(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     let (mut gzip, mut identity) = (0.0_f32, 0.0_f32);

@@ -1,12 +1,11 @@
-//! The page for people, at `/ui`: its files, which are part of the program, and who gets them.
+//! The web UI at `/ui`: its static assets, which are embedded in the binary, and access control.
 //!
-//! Whatever the page shows it asks the JSON gateway for, in the name of whoever has signed in. So
-//! these files hold no secret. But over a plain port without users that gateway gives everything to
-//! everybody, and a page makes that known to people who have never heard of etcd. Hence
-//! `--rusd-ui=auto`.
+//! The UI fetches all data from the JSON gateway as the signed-in user, so the assets hold no
+//! secrets. But without TLS or authentication the gateway is open to everyone, and a UI advertises
+//! that to people who have never heard of etcd. Hence `--rusd-ui=auto`.
 //!
-//! The files may load nothing from elsewhere, and run no script that isn't a file here. So a key
-//! that holds markup is never more than text.
+//! The Content Security Policy forbids external resources and inline scripts, so markup in a key
+//! cannot cause XSS.
 
 use super::serve::Visit;
 use super::{lines, squeezed};
@@ -26,12 +25,12 @@ use sha1::{Digest, Sha1};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Names files of the folder `ui`. What type each has, its ending says.
+/// Embeds files from the `ui` directory. The extension determines the content type.
 macro_rules! files {
     ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("ui/", $name)))),*] };
 }
 
-/// The files of the page, by their names below `/ui/`.
+/// The assets, by their names under `/ui/`.
 const FILES: &[(&str, &str)] = files![
     "page.html",
     "style.css",
@@ -67,10 +66,10 @@ const FILES: &[(&str, &str)] = files![
     "text.js",
     "treemap.js",
 ];
-/// The file that is the page itself.
+/// The HTML entry point.
 const PAGE: &str = "page.html";
 
-/// Endings of files, and their types.
+/// Content types by file extension.
 const TYPES: [(&str, &str); 4] = [
     (".html", "text/html; charset=utf-8"),
     (".css", "text/css; charset=utf-8"),
@@ -78,23 +77,23 @@ const TYPES: [(&str, &str); 4] = [
     (".svg", "image/svg+xml"),
 ];
 
-/// What a browser may do for the page. `connect-src` is for the gateway.
+/// The Content Security Policy. `connect-src` allows the gateway.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What every answer below `/ui` says.
+/// Headers of every response under `/ui`.
 const HEADERS: [(HeaderName, &str); 4] = [
     (header::CONTENT_SECURITY_POLICY, POLICY),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::REFERRER_POLICY, "no-referrer"),
-    // A browser may keep a file, but asks each time whether it is still the same.
+    // Browsers may cache a file, but must revalidate it.
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-/// By these headers a proxy tells for whom it asks.
+/// Headers in which a proxy names the original client.
 const FOR_OTHERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 
-/// Serves the page with its files, unless nobody gets it.
+/// Serves the web UI, unless it is disabled.
 pub fn router(server: Arc<Server>) -> Router {
     if server.config.ui.visitors == Visitors::Nobody {
         return Router::new();
@@ -106,11 +105,11 @@ pub fn router(server: Arc<Server>) -> Router {
         let pages = if *name == PAGE { pages.route("/ui", answer.clone()) } else { pages };
         pages.route(&format!("/ui/{name}"), answer)
     });
-    // The page names its files as seen from `/ui`, whatever is before that on the way here.
+    // Asset URLs are relative to `/ui`, so that a reverse proxy may add a path prefix.
     pages.route("/ui/", get(|| async { Redirect::temporary("../ui") })).layer(from_fn_with_state(server, receive))
 }
 
-/// Gives the page to whoever may have it.
+/// Enforces access control and adds the security headers.
 async fn receive(State(server): State<Arc<Server>>, Extension(visit): Extension<Visit>, request: Request, next: Next) -> Response {
     let mut response = match refusal(&server, &visit, request.headers()) {
         None => next.run(request).await,
@@ -122,21 +121,20 @@ async fn receive(State(server): State<Arc<Server>>, Extension(visit): Extension<
     response
 }
 
-/// Why somebody doesn't get the page; `None` if they do.
+/// Returns why access is denied; `None` if it is allowed.
 fn refusal(server: &Server, visit: &Visit, headers: &HeaderMap) -> Option<&'static str> {
     let is_open = server.config.ui.visitors == Visitors::All || visit.is_tls || server.state.is_auth_enabled();
     if !is_open && !is_from_here(&visit.remote, headers) {
         return Some(
-            "This page is only for browsers on the member's own machine, because its client port has neither TLS nor users; \
-             with --rusd-ui=on it is for everybody.\n",
+            "The web UI is restricted to localhost, because the client port has neither TLS nor authentication; --rusd-ui=on allows all clients.\n",
         );
     }
-    let needs = "This page needs the JSON gateway, which --enable-grpc-gateway=false has switched off.\n";
+    let needs = "The web UI needs the JSON gateway, which --enable-grpc-gateway=false has disabled.\n";
     (!server.config.gateway).then_some(needs)
 }
 
-/// Whether somebody on this machine asks. Proxies on this machine ask for others, too, and most of
-/// them tell so.
+/// Whether the client is on this machine. A local proxy may forward remote clients, and most
+/// proxies declare that in a header.
 fn is_from_here(remote: &Remote, headers: &HeaderMap) -> bool {
     let is_connected = match remote.address {
         Address::Tcp(address) => is_here(address.ip()),
@@ -150,11 +148,11 @@ fn is_here(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
 
-/// Whether all that a header of a proxy names are addresses of this machine. Who hides is somebody
-/// else.
+/// Whether a forwarding header lists only loopback addresses. An obfuscated address counts as
+/// remote.
 fn names_only_this_machine(value: &str) -> bool {
     value.split(',').all(|one| {
-        // `Forwarded` has several fields for each: `for="[::1]:4711";proto=http`.
+        // `Forwarded` has several fields per hop: `for="[::1]:4711";proto=http`.
         let named = one.split(';').filter_map(|field| field.trim().split_once('=')).find(|(name, _)| name.eq_ignore_ascii_case("for"));
         let one = named.map_or(one, |(_, address)| address);
         let text = one.trim().trim_matches('"');
@@ -164,30 +162,30 @@ fn names_only_this_machine(value: &str) -> bool {
     })
 }
 
-/// What the page must know before anybody has signed in.
+/// Returns the settings that the UI needs before sign-in.
 async fn about(State(server): State<Arc<Server>>) -> Response {
     Json(json!({"version": env!("CARGO_PKG_VERSION"), "name": server.config.name, "edit": server.config.ui.edit})).into_response()
 }
 
-/// A file of the page.
+/// A static asset.
 #[derive(Clone)]
 struct File {
     kind: &'static str,
     text: &'static str,
-    /// Differs whenever the text does.
+    /// The ETag, a hash of the content.
     tag: HeaderValue,
 }
 
 impl File {
     fn new(name: &str, text: &'static str) -> Self {
         let kind = TYPES.iter().find(|(ending, _)| name.ends_with(ending)).map(|(_, kind)| *kind);
-        let kind = kind.unwrap_or_else(|| panic!("say in TYPES what {name} is"));
-        // It is weak, because the same text is sent compressed or not.
+        let kind = kind.unwrap_or_else(|| panic!("no content type for {name}"));
+        // A weak ETag, because the content is sent both compressed and uncompressed.
         let tag = format!("W/\"{}\"", STANDARD.encode(Sha1::digest(text)));
-        Self { kind, text, tag: HeaderValue::try_from(tag).expect("letters and digits") }
+        Self { kind, text, tag: HeaderValue::try_from(tag).expect("base64 is a valid header value") }
     }
 
-    /// Sends the file, unless the browser has it already.
+    /// Sends the file, or 304 if the browser's copy is current.
     fn answer(&self, headers: &HeaderMap) -> Response {
         let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
         let is_known = known.flat_map(|value| value.split(',')).any(|tag| tag.trim().as_bytes() == self.tag.as_bytes());

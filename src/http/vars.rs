@@ -1,5 +1,5 @@
-//! Serves `/debug/vars`, where etcd tells what Go's `expvar` collects: one line for each name, with
-//! JSON behind it.
+//! Serves `/debug/vars` in the format of Go's `expvar`, as etcd does: one line per variable, with a
+//! JSON value.
 
 use super::{crowd, only_get};
 use crate::metrics::Memory;
@@ -12,7 +12,7 @@ use http::header;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Serves the page.
+/// Serves the endpoint.
 pub fn router(server: Arc<Server>) -> Router {
     Router::new().route("/debug/vars", get(vars)).with_state(server).layer(axum::middleware::from_fn(only_get))
 }
@@ -28,7 +28,7 @@ async fn vars(State(server): State<Arc<Server>>) -> Response {
     ([(header::CONTENT_TYPE, "application/json; charset=utf-8")], format!("{{\n{}\n}}\n", lines.join(",\n"))).into_response()
 }
 
-/// Tells the memory by Go's names, as far as they say something here.
+/// Reports memory statistics under Go's names, where they apply.
 fn memory(memory: Memory) -> Value {
     json!({
         "Alloc": memory.allocated, "TotalAlloc": memory.allocated_ever, "Sys": memory.reserved + memory.own,
@@ -50,7 +50,7 @@ fn raft(server: &Server) -> Value {
     })
 }
 
-/// Returns the command line, as far as strangers may see it.
+/// Returns the command line with secrets redacted.
 fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let is_secret = |flag: &str| ["rusd-take-over-user", "discovery-password", "discovery-user"].contains(&flag.trim_start_matches('-'));
     let mut hides_next = false;

@@ -1,4 +1,4 @@
-//! Turns results into etcd's responses. Keys and values are shared, never copied.
+//! Converts storage results to etcd's response messages. Keys and values are shared, never copied.
 
 use super::etcdserverpb as pb;
 use super::mvccpb;
@@ -26,13 +26,13 @@ impl From<RangeResult> for pb::RangeResponse {
     }
 }
 
-/// Returns the answer of a put, alone or inside a txn.
+/// Returns the response to a put, standalone or inside a txn.
 pub fn put_response(header: Option<pb::ResponseHeader>, prev_kv: Option<KeyValue>) -> pb::PutResponse {
     pb::PutResponse { header, prev_kv: prev_kv.map(Into::into) }
 }
 
-/// Returns the answer of one operation inside a txn. Its header holds only the revision, and the
-/// header of a nested txn holds nothing.
+/// Returns the response to one operation of a txn. Its header has only the revision, and a nested
+/// txn's header is empty.
 pub fn txn_op(response: Response) -> pb::ResponseOp {
     let header = |revision| Some(pb::ResponseHeader { revision, ..Default::default() });
     let response = match response {
@@ -57,8 +57,7 @@ pub fn txn_op(response: Response) -> pb::ResponseOp {
     pb::ResponseOp { response: Some(response) }
 }
 
-/// Returns the members as a client sees them. A member that waits to become a voter is no
-/// learner to clients.
+/// Returns the members as clients see them. A pending voter is not listed as a learner.
 pub fn members(records: Vec<MemberRecord>) -> Vec<pb::Member> {
     records.into_iter().map(Into::into).collect()
 }
@@ -82,9 +81,9 @@ mod tests {
     #[test]
     fn headers_inside_a_txn_hold_only_a_revision() {
         let nested = Response::Txn { revision: 9, succeeded: true, responses: vec![Response::Put { revision: 9, prev_kv: None }] };
-        let Some(response_op::Response::ResponseTxn(txn)) = txn_op(nested).response else { panic!("a txn answers as a txn") };
+        let Some(response_op::Response::ResponseTxn(txn)) = txn_op(nested).response else { panic!("expected a txn response") };
         assert_eq!(txn.header, Some(pb::ResponseHeader::default()));
-        let Some(response_op::Response::ResponsePut(put)) = txn.responses[0].response.clone() else { panic!("a put answers as a put") };
+        let Some(response_op::Response::ResponsePut(put)) = txn.responses[0].response.clone() else { panic!("expected a put response") };
         assert_eq!(put.header, Some(pb::ResponseHeader { revision: 9, ..Default::default() }));
     }
 }

@@ -1,5 +1,4 @@
-//! An answer on its way: what the service does, what may end it before its time, and the counters
-//! that follow it.
+//! The response future: drives a service's call, cancels it on leader loss, and records metrics.
 
 use super::body::{Answered, Counted};
 use super::services::Call;
@@ -22,36 +21,36 @@ use std::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Code, Status};
 
-/// An answer on its way.
+/// Resolves to the response to one request.
 pub enum AnswerFuture {
-    /// A page answers, not a gRPC service.
+    /// A plain HTTP handler responds.
     Web(BoxFuture<'static, Result<Response<axum::body::Body>, Infallible>>),
-    /// A gate has stopped the call.
+    /// A pre-check rejected the RPC.
     Refused(Option<Box<Response<tonic::body::Body>>>),
-    /// A service works on the call.
+    /// A gRPC service handles the RPC.
     Grpc {
-        /// What the service does.
+        /// The service's future.
         call: Call,
-        /// Counts how the call ends.
+        /// Records the RPC's status code.
         method: Option<Underway>,
-        /// What ends the call before its time.
+        /// Cancels the RPC on leader loss.
         ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-        /// Logs the call if it is slow.
+        /// Logs the RPC if it is slow.
         timed: Option<Timed>,
-        /// Counts the bytes that are sent.
+        /// Counts sent bytes.
         metrics: Arc<Metrics>,
-        /// Whose bytes they are.
+        /// The client to which the bytes are attributed.
         caller: Option<Arc<Caller>>,
     },
 }
 
 impl AnswerFuture {
-    /// Refuses a call that has reached no service.
+    /// Rejects an RPC before it reaches a service.
     pub fn refused(response: Response<tonic::body::Body>) -> Self {
         Self::Refused(Some(Box::new(response)))
     }
 
-    /// Waits for a service. `ending` ends a stream before its time.
+    /// Wraps a service's future. `leader_lost` cancels a stream.
     pub fn from_service(
         call: Call,
         method: Option<Arc<Method>>,
@@ -64,7 +63,7 @@ impl AnswerFuture {
         Self::Grpc { call, method: method.map(|method| Underway::new(method, deadline)), ending, timed, metrics, caller: None }
     }
 
-    /// Counts what is sent for this client.
+    /// Attributes the sent bytes to this client.
     pub fn to(mut self, client: Option<Arc<Caller>>) -> Self {
         if let Self::Grpc { caller, .. } = &mut self {
             *caller = client;
@@ -80,13 +79,13 @@ impl Future for AnswerFuture {
         match &mut *self {
             Self::Web(call) => call.as_mut().poll(cx).map_ok(|response| response.map(Answered::Web)),
             Self::Refused(response) => {
-                let response = response.take().expect("a future isn't polled after its end");
+                let response = response.take().expect("future polled after completion");
                 Poll::Ready(Ok(response.map(|body| Answered::Grpc(Counted::new(body, None, None, None)))))
             }
             Self::Grpc { call, method, ending, timed, metrics, caller } => {
                 let Poll::Ready(Ok(mut response)) = call.as_mut().poll(cx) else {
-                    // A stream may have no answer yet, hence no headers, and ends for want of a
-                    // leader all the same.
+                    // Leader loss also ends a stream that has sent no response, and so no headers,
+                    // yet.
                     ready!(ending.as_mut().map_or(Poll::Pending, |ending| ending.as_mut().poll(cx)));
                     return Poll::Ready(Ok(leaderless(method.take(), timed.take()).map(Answered::Grpc)));
                 };
@@ -111,7 +110,7 @@ impl Future for AnswerFuture {
                 let ending = ending.take();
                 let (metrics, caller) = (metrics.clone(), caller.take());
                 let large = response.extensions_mut().remove::<Arc<Reserved>>();
-                // Who is refused has the whole answer with its head.
+                // An error response is complete with its headers, so its permits are released here.
                 let places = response.extensions_mut().remove::<Arc<Places>>().filter(|_| code.is_none());
                 Poll::Ready(Ok(response.map(|body| {
                     let mut body = Counted::new(body, method, ending, Some(metrics));
@@ -123,7 +122,7 @@ impl Future for AnswerFuture {
     }
 }
 
-/// The end of a call that waits for a leader, without an answer before it.
+/// Fails an RPC that requires a leader and has not responded yet.
 fn leaderless(method: Option<Underway>, timed: Option<Timed>) -> Response<Counted> {
     let status = Status::from(Error::NoLeader);
     if let Some(method) = method {
@@ -136,8 +135,8 @@ fn leaderless(method: Option<Underway>, timed: Option<Timed>) -> Response<Counte
 }
 
 impl Drop for AnswerFuture {
-    /// Counts a client that has left before the answer. The slowest calls end like this, so they
-    /// are logged, too.
+    /// Records an RPC that the client abandoned. The slowest RPCs end this way, so it is logged
+    /// too.
     fn drop(&mut self) {
         if let Self::Grpc { method: Some(method), timed, .. } = self {
             let code = method.given_up();

@@ -1,5 +1,5 @@
-//! Bodies of requests and responses: their bytes and messages are counted, and a response may be
-//! ended for want of a leader.
+//! Metered request and response bodies: they count bytes and messages, and end a response on leader
+//! loss.
 
 use super::messages::Messages;
 use super::slow::Asked;
@@ -20,12 +20,12 @@ use tonic::{Code, Status};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The body of a request as it comes. It is one type for both ways, so that the services are
-/// compiled only once.
+/// An incoming request body. One type covers both sources, so that the services are compiled only
+/// once.
 pub enum Sent {
-    /// It comes from a connection.
+    /// From a network connection.
     Connection(Incoming),
-    /// It comes from the gateway, which asks in this process.
+    /// From the in-process JSON gateway.
     Gateway(axum::body::Body),
 }
 
@@ -53,26 +53,25 @@ impl Body for Sent {
     }
 }
 
-/// A request body that is counted.
+/// A request body that counts bytes and messages.
 pub struct Received<B> {
     body: B,
     metrics: Arc<Metrics>,
     method: Option<Arc<Method>>,
     messages: Messages,
-    /// Keeps the beginning of the request, which is logged if the call is slow.
+    /// The start of the request, for the slow request log.
     asked: Option<Arc<Mutex<Asked>>>,
-    /// For whom these bytes count as written; `None` if the call writes nothing.
+    /// The client to which written bytes are attributed; `None` for a read-only RPC.
     writer: Option<Arc<Caller>>,
 }
 
 impl<B> Received<B> {
-    /// Counts what is received. `asked` keeps the beginning of the request, in case the call is
-    /// slow.
+    /// Wraps a request body. `captured` keeps its start for the slow request log.
     pub fn new(body: B, metrics: Arc<Metrics>, method: Option<Arc<Method>>, asked: Option<Arc<Mutex<Asked>>>) -> Self {
         Self { body, metrics, method, messages: Messages::default(), asked, writer: None }
     }
 
-    /// Counts the bytes as written by this caller, too.
+    /// Also counts the bytes as written by this client.
     pub fn by(self, writer: Option<Arc<Caller>>) -> Self {
         Self { writer, ..self }
     }
@@ -110,11 +109,11 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
     }
 }
 
-/// A response body of either kind.
+/// A gRPC or plain HTTP response body.
 pub enum Answered {
-    /// A gRPC service answers.
+    /// From a gRPC service.
     Grpc(Counted),
-    /// A page answers.
+    /// From a plain HTTP handler.
     Web(axum::body::Body),
 }
 
@@ -142,29 +141,28 @@ impl Body for Answered {
     }
 }
 
-/// A gRPC response body: counts its bytes and how the call ended, and may be ended for
-/// want of a leader.
+/// A gRPC response body that records its bytes and status code, and ends on leader loss.
 pub struct Counted {
     body: tonic::body::Body,
     method: Option<Underway>,
-    /// Whether the end of the call was counted already.
+    /// Whether the status code has been recorded.
     counted: bool,
     messages: Messages,
     metrics: Option<Arc<Metrics>>,
-    /// Whose bytes these are.
+    /// The client to which the bytes are attributed.
     pub caller: Option<Arc<Caller>>,
     ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    /// Holds an answer that waits in memory and is handed out in pieces.
+    /// Holds a buffered response that is sent in chunks.
     pub large: Option<Arc<Reserved>>,
-    /// The places that the call takes as long as it is in flight.
+    /// The concurrency permits that the RPC holds while in flight.
     pub places: Option<Arc<Places>>,
-    /// Sent after the last piece of `large`.
+    /// Sent after the last chunk of `large`.
     trailers: Option<Frame<Bytes>>,
     ended: bool,
 }
 
 impl Counted {
-    /// Follows the body of a response. Without `method` nobody counts how the call ends.
+    /// Wraps a response body. Without `method` the status code is not recorded.
     pub fn new(
         body: tonic::body::Body,
         method: Option<Underway>,
@@ -188,7 +186,7 @@ impl Counted {
         }
         let frame = ready!(self.next_frame(cx));
         if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
-            // Before the client sees the end, and calls again.
+            // Release before the client sees the end and sends its next request.
             self.places = None;
         }
         if let Some(Err(status)) = &frame {
@@ -216,7 +214,7 @@ impl Counted {
         Poll::Ready(frame)
     }
 
-    /// Returns the service's next frame, or the next piece of a large answer.
+    /// Returns the service's next frame, or the next chunk of a large response.
     fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(large) = self.large.clone() else { return Pin::new(&mut self.body).poll_frame(cx) };
         let piece = || large.next_piece().map_err(|lost| Status::resource_exhausted(lost.to_string())).transpose();
@@ -230,8 +228,7 @@ impl Counted {
         Poll::Ready(match frame?.into_data() {
             Ok(data) => {
                 large.put(data);
-                // The encoder's buffer is the same memory: it must go, else the answer
-                // couldn't be taken away.
+                // The encoder's buffer shares this memory. Drop it, or eviction would free nothing.
                 if let Poll::Ready(Some(Ok(trailers))) = Pin::new(&mut self.body).poll_frame(cx) {
                     (self.trailers, self.body) = (Some(trailers), tonic::body::Body::empty());
                 }
@@ -260,7 +257,7 @@ impl Counted {
 }
 
 impl Drop for Counted {
-    /// Counts a client that has left before the end.
+    /// Records an RPC that the client abandoned.
     fn drop(&mut self) {
         if let Some(method) = self.method.as_ref().filter(|_| !self.counted) {
             method.ended(method.given_up());

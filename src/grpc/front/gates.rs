@@ -1,5 +1,5 @@
-//! What a call must pass before its service: a learner serves little, and a client that asks for a
-//! leader gets no answer without one.
+//! Pre-checks before an RPC reaches its service: a learner serves only a few methods, and a client
+//! that requires a leader (`hasleader`) is rejected while there is none.
 
 use crate::grpc::status;
 use crate::metrics::{CallKind, Method, Metrics};
@@ -11,17 +11,17 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// The gates of a member, which all its connections share.
+/// A member's pre-checks, shared by all its connections.
 pub struct Gates {
     server: Arc<Server>,
     metrics: Arc<Metrics>,
-    /// Ends the streams of clients that want a leader, and is then replaced.
+    /// Cancels the streams that require a leader, and is then replaced.
     leaderless: Mutex<CancellationToken>,
 }
 
 impl Gates {
-    /// Must be called within the runtime: it starts the task that ends streams once the leader is
-    /// gone, which lives as long as the gates do.
+    /// Must be called within the runtime: it spawns the task that cancels streams on leader loss,
+    /// which exits when this value is dropped.
     pub fn new(server: Arc<Server>, metrics: Arc<Metrics>) -> Arc<Self> {
         let election_timeout = server.config.election_timeout;
         let gates = Arc::new(Self { server, metrics, leaderless: Mutex::default() });
@@ -29,8 +29,8 @@ impl Gates {
         gates
     }
 
-    /// Lets a call pass or refuses it. `version` is the API that the client says it speaks. For a
-    /// stream of a client that wants a leader it answers with what will end the stream.
+    /// Admits or rejects an RPC. `version` is the client's API version. For a stream that requires
+    /// a leader, returns the token that cancels it.
     pub fn admit<B>(&self, request: &Request<B>, method: &Method, version: &[u8]) -> Result<Option<CancellationToken>, Status> {
         let consensus = &self.server.consensus;
         if consensus.is_learner() && !serves_as_learner(request.uri().path()) {
@@ -51,14 +51,14 @@ impl Gates {
     }
 }
 
-/// Whether a learner serves calls at this path. Of ranges it serves only serializable ones, which
-/// is checked where they are read.
+/// Whether a learner serves this method. Ranges must also be serializable, which the read path
+/// checks.
 fn serves_as_learner(path: &str) -> bool {
     let is_etcds = matches!(path, "/etcdserverpb.KV/Range" | "/etcdserverpb.Maintenance/Status" | "/etcdserverpb.Maintenance/Snapshot");
     is_etcds || path.starts_with("/rusd.inspect.") || path == "/rusd.limits.Limits/List"
 }
 
-/// Ends the streams that want a leader when there has been none for three election timeouts.
+/// Cancels the streams that require a leader after three election timeouts without one.
 async fn watch_leader(gates: Weak<Gates>, election_timeout: Duration) {
     let mut missed = 0;
     let mut ticks = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));

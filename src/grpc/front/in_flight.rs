@@ -1,9 +1,9 @@
-//! Lets only so many calls of a user, or of an address, be in flight, if there are such limits. A
-//! call is in flight until its client has the whole answer.
+//! Concurrency limits: caps the in-flight RPCs of a user or client address, if an operator has set
+//! such a limit. An RPC is in flight until its client has the whole response.
 //!
-//! Those count that read or write keys, as these cost others something. What waits by its nature
-//! doesn't: watches, keep-alives, locks, elections. A client that waits for its own lock could
-//! never give it back. Nor does what an operator needs to find out who takes all, and to end that.
+//! Only RPCs that read or write keys count, because they compete with other clients. Long-lived
+//! ones (watches, keep-alives, locks, elections) are exempt: a client waiting for its own lock
+//! could never release it. So are the RPCs that an operator needs to find and stop a noisy client.
 
 use super::body::{Received, Sent};
 use super::services::{Call, Services};
@@ -17,7 +17,7 @@ use rusd_storage::command::limit::Kind;
 use std::sync::Arc;
 use tonic::Status;
 
-/// The calls that count.
+/// The methods that count against the limits.
 const COUNTED: [&str; 11] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
@@ -32,17 +32,17 @@ const COUNTED: [&str; 11] = [
     "/etcdserverpb.Maintenance/Snapshot",
 ];
 
-/// Whether a call at this path may be too many. As long as there are no limits, this takes two
-/// relaxed loads.
+/// Whether a concurrency limit may apply to this method. Without limits this costs two relaxed
+/// loads.
 pub fn counts(limits: &Limiter, path: &str) -> bool {
     (limits.has(Kind::Client) || limits.has(Kind::User)) && COUNTED.contains(&path)
 }
 
-/// Calls a service, unless too many calls are in flight. The answer carries the places.
+/// Calls a service unless too many RPCs are in flight. The response carries the permits.
 pub fn call(services: Services, request: Request<Received<Sent>>, caller: Option<Arc<Caller>>) -> Call {
     Box::pin(async move {
         let api = services.api();
-        // To find out who calls costs something.
+        // Identifying the user has a cost, so do it only if there are user limits.
         let credentials = api.server.limits.has(Kind::User).then(|| Credentials::of_call(&request));
         match begin(api, credentials, caller.as_deref()).await {
             Ok(places) => {
@@ -59,7 +59,7 @@ async fn begin(api: &Api, credentials: Option<Credentials>, caller: Option<&Call
     let limits = &api.server.limits;
     let client = caller.map(|caller| limits.begin(Kind::Client, &caller.address)).transpose()?.flatten();
     let user = match credentials {
-        // Whoever shows a bad token is told so by the service.
+        // The service itself rejects an invalid token.
         Some(credentials) => api.access.principal(&credentials).await.ok().filter(|who| !who.is_nobody()),
         None => None,
     };

@@ -1,21 +1,20 @@
-//! Counts the messages in the bytes of a gRPC body, by the lengths that they begin with.
+//! Counts the messages in a gRPC body by parsing their length prefixes.
 
-/// A message begins with a flag for compression and its length.
+/// A message starts with a compression flag and its length.
 const HEAD_BYTES: usize = 5;
 
-/// Follows the bytes of one body.
+/// Parser state for one body.
 #[derive(Debug, Default)]
 pub struct Messages {
     head: [u8; HEAD_BYTES],
-    /// How much of the head is known.
+    /// Bytes of the prefix received so far.
     known: usize,
-    /// How many bytes of the message are still to come.
+    /// Bytes remaining in the current message.
     left: usize,
 }
 
 impl Messages {
-    /// Returns how many more messages begin, now that these bytes are there, too. A message begins
-    /// when its head is whole.
+    /// Consumes `data` and returns the number of length prefixes that it completes.
     pub fn begun(&mut self, mut data: &[u8]) -> u64 {
         let mut begun = 0;
         while !data.is_empty() {
@@ -49,7 +48,7 @@ mod tests {
         for size in 1..=body.len() {
             let mut messages = Messages::default();
             let begun: u64 = body.chunks(size).map(|data| messages.begun(data)).sum();
-            assert_eq!(begun, 3, "in pieces of {size}");
+            assert_eq!(begun, 3, "chunk size {size}");
         }
     }
 }

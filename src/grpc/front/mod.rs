@@ -1,17 +1,17 @@
-//! What every call passes: the counters, the gates for learners and for a missing leader, then the
+//! Middleware for every request: metrics, the learner and require-leader checks, then dispatch to a
 //! service.
 //!
 //! ```text
-//! connection -> Front -> gates -> services -> answer (a future) -> body (what is sent)
+//! connection -> Middleware -> prechecks -> services -> response future -> response body
 //!                 |  ^
-//!                 |  '- the gateway, which is such a page and asks in this process
-//!                 '---> pages: whatever isn't gRPC
+//!                 |  '- the JSON gateway, an HTTP route that calls back in-process
+//!                 '---> HTTP routes: everything that is not gRPC
 //! ```
 //!
-//! `in_flight.rs` stands between gates and services while there are limits for calls in flight.
+//! `in_flight.rs` sits between the pre-checks and the services while concurrency limits are set.
 //!
-//! A call costs one look into a table of methods, two counters, and a counting body each way. No
-//! string is made for it.
+//! An RPC costs one method table lookup, two counters, and a metered body in each direction. It
+//! allocates no strings.
 
 mod answer;
 mod body;
@@ -47,10 +47,11 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tower::Service;
 
-/// Calls of reflection are served but not counted, because etcd has no counters for them.
+/// Reflection RPCs are served but not counted, because etcd has no metrics for them.
 const REFLECTION: &str = "/grpc.reflection.";
 
-/// Counts a call that somebody else answers, from its request to the end of its answer.
+/// Records metrics for an RPC that is served elsewhere, from its request to the end of its
+/// response.
 pub fn counted(
     metrics: &Arc<Metrics>,
     request: Request<axum::body::Body>,
@@ -65,32 +66,31 @@ pub fn counted(
     AnswerFuture::from_service(call(request), method, None, None, metrics.clone(), deadline)
 }
 
-/// What stands before the services. Each connection has a clone, which is cheap because all parts
-/// are shared.
+/// The middleware in front of the services. Each connection has a clone, which is cheap because all
+/// parts are shared.
 #[derive(Clone)]
 pub struct Front {
     server: Arc<Server>,
     metrics: Arc<Metrics>,
     gates: Arc<Gates>,
     services: Services,
-    /// The same for clients of etcd 3.8 and later.
+    /// The services for clients of etcd 3.8 and later.
     services_for_later: Services,
     web: Router,
-    /// Where the connection comes from that this clone serves, and whose costs its calls are;
-    /// `None` before there is one.
+    /// The client of this clone's connection, for statistics; `None` if it has no connection yet.
     caller: Option<Arc<Caller>>,
-    /// The user that the connection's certificate names.
+    /// The user named by the client certificate.
     name: Option<CertificateName>,
     spans: Option<Arc<Spans>>,
-    /// This end of the connection, for spans.
+    /// The connection's local address, for spans.
     local: Option<SocketAddr>,
-    /// What pages are told of the connection.
+    /// Connection details passed to HTTP handlers.
     introduction: Extensions,
 }
 
 impl Front {
-    /// Creates a front with all services and no pages. It must be called within the runtime,
-    /// because `Gates` start a task.
+    /// Creates the middleware with all services and no HTTP routes. Must be called within the
+    /// runtime, because `Prechecks` spawns a task.
     pub fn new(api: Api) -> Self {
         let (server, metrics, spans) = (api.server.clone(), api.metrics.clone(), api.spans.clone());
         let gates = Gates::new(server.clone(), metrics.clone());
@@ -111,17 +111,17 @@ impl Front {
         }
     }
 
-    /// Adds the pages, which answer whatever isn't gRPC.
+    /// Adds the routes for everything that is not gRPC.
     pub fn with_pages(self, web: Router) -> Self {
         Self { web, ..self }
     }
 
-    /// Returns the front for a connection from `remote` to `local`. Requests for pages carry the
-    /// introduction.
+    /// Returns a clone for a connection from `remote` to `local`. Plain HTTP requests carry
+    /// `conn_extensions`.
     pub fn serving(&self, remote: &Remote, local: Option<SocketAddr>, mut introduction: Extensions) -> Self {
-        // A CA file alone asks for certificates, too, but makes no users of their owners. A
-        // certificate without a name makes somebody who is known and may do nothing: probes show
-        // such ones, and an etcd answers them.
+        // A CA file alone also requests client certificates, but does not map them to users. A
+        // certificate without a common name is authenticated but has no permissions: probes use
+        // such certificates, and etcd serves them.
         let named = remote.certificate.as_ref().filter(|_| self.server.config.security.clients.settings.client_cert_auth);
         let name = named.map(|named| CertificateName(named.common_name[..].into()));
         let address: Arc<str> = remote.address.to_string().into();
@@ -131,8 +131,8 @@ impl Front {
         Self { caller: Some(caller), name, local, introduction, ..self.clone() }
     }
 
-    /// Returns the front for calls that the gateway makes for somebody. A certificate's name says
-    /// nothing about who sends them, as in etcd.
+    /// Returns a clone for RPCs that the gateway makes on a client's behalf. As in etcd, the
+    /// certificate's name does not authenticate them.
     pub fn for_gateway(&self, remote: &Remote, caller: Option<Arc<Caller>>) -> Self {
         match caller {
             Some(caller) => Self { caller: Some(caller), ..self.clone() },
@@ -140,18 +140,18 @@ impl Front {
         }
     }
 
-    /// Returns how large a request may be.
+    /// Returns the maximum request size.
     pub fn request_bytes_max(&self) -> usize {
         services::decode_bytes_max(&self.server.config)
     }
 
-    /// Returns how many calls may be under way on a connection (`--max-concurrent-streams`).
+    /// Returns the maximum number of concurrent RPCs per connection (`--max-concurrent-streams`).
     pub fn max_concurrent_streams(&self) -> u32 {
         self.server.config.max_concurrent_streams
     }
 
-    /// Answers one HTTP request of either kind. There is no gRPC over HTTP/1: a web page could send
-    /// it, past the checks of its host.
+    /// Handles a gRPC or plain HTTP request. gRPC over HTTP/1 is not served: a web page could send
+    /// it and bypass the host checks.
     pub fn answer(&self, mut request: Request<Sent>) -> AnswerFuture {
         let kind = if request.version() == Version::HTTP_2 { transport::content_type(request.headers()) } else { ContentType::Other };
         match kind {
@@ -214,7 +214,7 @@ impl Front {
         AnswerFuture::from_service(call, Some(method), ending, timed, self.metrics.clone(), deadline).to(caller)
     }
 
-    /// Returns whom a call is counted for.
+    /// Returns the client to which an RPC is attributed.
     fn caller_of(&self, request: &Request<Sent>) -> Option<Arc<Caller>> {
         let caller = self.caller.as_ref()?;
         Some(match self.server.state.is_auth_enabled().then(|| shown_token(request.headers())).flatten() {
@@ -224,7 +224,7 @@ impl Front {
     }
 }
 
-/// Whether a client says that it speaks the API of etcd 3.8 or later. Those before 3.5 say nothing.
+/// Whether a client announces the API of etcd 3.8 or later. Clients before 3.5 send no version.
 fn is_later(version: &[u8]) -> bool {
     let mut numbers = version.split(|byte| *byte == b'.').map(|part| std::str::from_utf8(part).ok()?.parse::<u32>().ok());
     (numbers.next().flatten(), numbers.next().flatten()) >= (Some(3), Some(8))

@@ -1,5 +1,5 @@
-//! All services behind the front. KV and Lease are called directly, all others through tonic's
-//! router, which makes a string of each path.
+//! Routes RPCs to services. KV and Lease are called directly; the others go through tonic's router,
+//! which allocates a string for each path.
 
 use crate::config::Config;
 use crate::grpc::{Api, range};
@@ -25,14 +25,14 @@ use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tower::Service;
 
-/// How many bytes a message may have beyond `--max-request-bytes`, as in etcd.
+/// Allowance for a message beyond `--max-request-bytes`, as in etcd.
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// The work of a service on one call.
+/// A service's future for one RPC.
 pub type Call = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
 
-/// Sets what all services have in common: message sizes and compression. It is a macro because each
-/// generated server is a type of its own.
+/// Applies the common message size and compression settings. A macro, because each generated server
+/// is a distinct type.
 macro_rules! with_limits {
     ($server:expr, $config:expr) => {
         $server
@@ -80,7 +80,7 @@ impl Services {
         }
     }
 
-    /// What the services are made of.
+    /// Returns the state shared by the services.
     pub fn api(&self) -> &Api {
         &self.api
     }
@@ -105,10 +105,10 @@ impl Services {
     }
 }
 
-/// Adds reflection, which describes all services. It can always read its descriptors, because a
-/// test of `proto` compares them with the protocols.
+/// Adds server reflection. The descriptors always parse, because a test in `proto` checks them
+/// against the `.proto` files.
 fn with_reflection(routes: Routes) -> Routes {
     let builder = || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(pb::DESCRIPTORS);
-    let v1 = builder().build_v1().expect("made from our protocols").accept_compressed(CompressionEncoding::Gzip);
-    routes.add_service(v1).add_service(builder().build_v1alpha().expect("made from our protocols"))
+    let v1 = builder().build_v1().expect("generated from our .proto files").accept_compressed(CompressionEncoding::Gzip);
+    routes.add_service(v1).add_service(builder().build_v1alpha().expect("generated from our .proto files"))
 }

@@ -1,8 +1,7 @@
-//! Logs unary calls that took longer than `--warning-unary-request-duration`, once each, when they
-//! end; with `--log-level=debug` all of them. The line says who has called, how large the request
-//! was, and which keys it names. Values are never logged, and of services other than KV nothing
-//! that was asked, because passwords come that way. Some calls are also noted as a sample of what
-//! their client asks for.
+//! Slow request log: logs each unary RPC that exceeds `--warning-unary-request-duration` when it
+//! ends, or every unary RPC with `--log-level=debug`. The line has the client, the request size and
+//! the keys. Values are never logged, nor is the content of non-KV requests, which may hold
+//! passwords. Some RPCs are also sampled for the per-client statistics.
 
 use crate::callers::{Asks, Caller, Cost, SlowCall};
 use crate::metrics::{CallKind, Method};
@@ -12,13 +11,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// How many bytes of a request are kept while it is under way. The keys stand first in it, so this
-/// is enough.
+/// Bytes captured from the start of a request. This is enough, because the keys come first.
 const KEPT_BYTES: usize = 240;
-/// A gRPC message begins with a flag for compression and its length.
+/// A gRPC message starts with a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// What has arrived of a request so far.
+/// The start and size of a request, as received so far.
 pub struct Asked {
     bytes: usize,
     kept: [u8; KEPT_BYTES],
@@ -31,7 +29,7 @@ impl Default for Asked {
 }
 
 impl Asked {
-    /// Takes what else has arrived.
+    /// Appends received bytes.
     pub fn more(&mut self, data: &[u8]) {
         if let Some(rest) = self.kept.get_mut(self.bytes..) {
             let count = rest.len().min(data.len());
@@ -49,7 +47,7 @@ impl Asked {
         self.kept[..self.bytes.min(KEPT_BYTES)].strip_prefix(&[0])?.get(PREFIX_BYTES - 1..)
     }
 
-    /// Returns the short name of a call for keys, and the first key that it names.
+    /// Returns the short method name of a KV request, and its first key.
     fn first_key(&self, path: &str) -> Option<(&'static str, &[u8])> {
         let name = path.strip_prefix("/etcdserverpb.KV/")?;
         let (name, message) = (["Range", "Put", "DeleteRange", "Txn"].into_iter().find(|known| *known == name)?, self.message()?);
@@ -64,7 +62,7 @@ impl Asked {
         Some((name, key?.1))
     }
 
-    /// Describes a range, a deletion or a put as etcd does. Returns nothing for other calls.
+    /// Describes a range, delete or put as etcd does. Returns an empty string for other RPCs.
     fn content(&self, path: &str) -> String {
         let (second, is_logged) = match path {
             "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" | "/etcdserverpb.KV/DeleteRange" => ("range_end", true),
@@ -89,8 +87,8 @@ impl Asked {
     }
 }
 
-/// Returns the number of a message's first field that holds bytes, and what has arrived of them.
-/// Small numbers may stand before it.
+/// Returns the field number and captured bytes of a message's first length-delimited field. Skips
+/// small varint fields before it.
 fn first_bytes(mut message: &[u8]) -> Option<(u8, &[u8])> {
     loop {
         let (tag, rest) = message.split_first()?;
@@ -103,7 +101,7 @@ fn first_bytes(mut message: &[u8]) -> Option<(u8, &[u8])> {
     }
 }
 
-/// Reads a length as protobuf writes it, and returns what stands after it, too.
+/// Decodes a varint length, and returns it with the remaining bytes.
 fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut value = 0;
     for (at, byte) in bytes.iter().enumerate().take(5) {
@@ -115,27 +113,27 @@ fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     None
 }
 
-/// A call under way whose duration matters.
+/// Times an RPC in flight.
 pub struct Timed {
     begin: Instant,
     limit: Duration,
-    /// `None` for a call without a connection.
+    /// `None` for an RPC without a connection.
     caller: Option<Arc<Caller>>,
     asked: Arc<Mutex<Asked>>,
 }
 
 impl Timed {
-    /// Begins to measure a call; `None` for streams, which may last for any time.
+    /// Starts timing an RPC. Returns `None` for streams, which may last indefinitely.
     pub fn new(method: &Method, limit: Duration, caller: Option<&Arc<Caller>>) -> Option<Self> {
         (method.kind == CallKind::Unary).then(|| Self { begin: Instant::now(), limit, caller: caller.cloned(), asked: Arc::default() })
     }
 
-    /// Returns where to note what arrives of the request.
+    /// Returns the capture buffer for the request.
     pub fn asked(&self) -> Arc<Mutex<Asked>> {
         self.asked.clone()
     }
 
-    /// Notes some calls for whoever wants to know what a client asks for.
+    /// Samples some RPCs for the client's top-requests statistics.
     fn sample(&self, method: &Method) {
         let Some(client) = self.caller.as_ref().map(|caller| caller.client()) else { return };
         if Asks::wants(client.cost(if method.writes { Cost::Writes } else { Cost::Calls }))
@@ -145,7 +143,7 @@ impl Timed {
         }
     }
 
-    /// Logs a call of `method` that has ended, if it was slow.
+    /// Logs the finished RPC if it was slow.
     pub fn ended(self, method: &Method, code: Code) {
         self.sample(method);
         let took = self.begin.elapsed();
@@ -155,7 +153,7 @@ impl Timed {
         }
         let asked = self.asked.lock();
         let remote = self.caller.as_ref().map_or("", |caller| &*caller.remote);
-        macro_rules! tell {
+        macro_rules! log_at {
             ($level:ident) => {
                 tracing::$level!(
                     time_spent = ?took,
@@ -170,9 +168,9 @@ impl Timed {
             };
         }
         if is_slow {
-            tell!(warn)
+            log_at!(warn)
         } else {
-            tell!(debug)
+            log_at!(debug)
         }
         if let Some(caller) = self.caller.as_ref().filter(|_| is_slow) {
             caller.was_slow(SlowCall {
@@ -194,7 +192,7 @@ mod tests {
     use crate::pb::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
     use prost::Message;
 
-    /// Notes a request as it arrives, in pieces of seven bytes.
+    /// Captures a request in chunks of seven bytes.
     fn asked(message: &impl Message) -> Asked {
         let mut bytes = vec![0];
         bytes.extend(u32::try_from(message.encoded_len()).expect("small").to_be_bytes());

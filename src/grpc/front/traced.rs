@@ -1,4 +1,5 @@
-//! Follows a call with a span, from its headers to the end of its answer.
+//! Distributed tracing: one OpenTelemetry span per RPC, from its headers to the end of its
+//! response.
 
 use super::services::Call;
 use crate::spans::{Span, Spans};
@@ -12,12 +13,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tonic::{Code, Status};
 
-/// The span of a call under way. A client that leaves before the end has cancelled it.
+/// The span of an RPC in flight. If it is dropped early, the RPC is recorded as cancelled.
 pub struct Traced(Option<Span>);
 
 impl Traced {
-    /// Begins the span, and lets the service's steps branch off it. `None` if the call isn't
-    /// traced. `local` is where the client has connected to.
+    /// Starts the span and makes it the parent of the service's spans. Returns `None` if the RPC is
+    /// not traced. `local` is the address that the client connected to.
     pub fn begin<B>(spans: &Spans, request: &mut Request<B>, local: Option<SocketAddr>) -> Option<Self> {
         let name = request.uri().path().trim_start_matches('/');
         let mut span = spans.begin(name, request.headers())?;
@@ -44,7 +45,7 @@ impl Traced {
         }
     }
 
-    /// Follows the service's answer to its end.
+    /// Keeps the span open until the response ends.
     pub fn follow(self, call: Call) -> Call {
         Box::pin(async move {
             let response = call.await?;
@@ -65,7 +66,7 @@ impl Drop for Traced {
     }
 }
 
-/// Writes a code as OpenTelemetry does: `INVALID_ARGUMENT`.
+/// Formats a code as OpenTelemetry does: `INVALID_ARGUMENT`.
 fn name_of(code: Code) -> String {
     let mut name = String::new();
     for letter in format!("{code:?}").chars() {
@@ -77,7 +78,7 @@ fn name_of(code: Code) -> String {
     name
 }
 
-/// An answer whose end ends a span.
+/// A response body that ends a span when it finishes.
 struct Followed {
     body: tonic::body::Body,
     traced: Option<Traced>,

@@ -1,5 +1,5 @@
-//! What a search has found at a time: the first results in the order of the keys, whatever was read
-//! first.
+//! Collects the matches for one search response: the first ones in key order, regardless of the
+//! order in which they are read.
 
 use crate::pb::inspect::Found;
 use bytes::Bytes;
@@ -7,33 +7,33 @@ use memchr::memmem::Finder;
 use rusd_storage::mvcc::Sight;
 use std::collections::BTreeMap;
 
-/// A message holds about so many bytes of results, but at least one. Clients take 4 MiB.
+/// Approximate size limit of a message, which may always hold one result. Clients accept 4 MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Approximate size of a result, besides key and value.
 const OVERHEAD_BYTES: usize = 64;
-/// How much of a value is shown: about two lines.
+/// Length of a value excerpt: about two lines.
 const SHOWN_BYTES: usize = 200;
-/// How much of that stands before what was looked for, which so comes in the first line.
+/// Context before the match, short enough for the match to be in the first line.
 const BEFORE_BYTES: usize = 60;
 
-/// What a text must contain. A to Z stand for a to z, too.
+/// A substring to search for, ignoring ASCII case.
 pub struct Part {
     finder: Finder<'static>,
     lowered: Vec<u8>,
 }
 
 impl Part {
-    /// An empty part is in every text.
+    /// An empty pattern matches everything.
     pub fn new(part: &[u8]) -> Self {
         Self { finder: Finder::new(&part.to_ascii_lowercase()).into_owned(), lowered: Vec::new() }
     }
 
-    /// Whether every text contains it.
+    /// Whether it matches everything.
     pub fn is_empty(&self) -> bool {
         self.finder.needle().is_empty()
     }
 
-    /// Returns where it begins in a text. This never takes longer than a few looks at each byte.
+    /// Returns the offset of the first match, in linear time.
     pub fn find(&mut self, text: &[u8]) -> Option<usize> {
         if self.is_empty() {
             return Some(0);
@@ -45,34 +45,34 @@ impl Part {
     }
 }
 
-/// The results, by the places of their keys.
+/// The matches, by the position of their keys.
 pub struct Finds {
     found: BTreeMap<usize, Found>,
     bytes: usize,
     most: usize,
-    /// Results from this place on were left out.
+    /// Matches from this position on were dropped.
     end: usize,
-    /// Bytes of the values that were looked at.
+    /// Bytes of values scanned.
     pub read_bytes: u64,
 }
 
 impl Finds {
-    /// `most` results are wanted.
+    /// Collects up to `limit` matches.
     pub fn new(most: usize) -> Self {
         Self { found: BTreeMap::new(), bytes: 0, most, end: usize::MAX, read_bytes: 0 }
     }
 
-    /// How many results there are.
+    /// Number of matches.
     pub fn len(&self) -> usize {
         self.found.len()
     }
 
-    /// Whether later keys needn't be looked at.
+    /// Whether later keys can be skipped.
     pub fn is_full(&self) -> bool {
         self.end < usize::MAX || self.len() >= self.most || self.bytes >= MESSAGE_BYTES
     }
 
-    /// Adds a key if its value contains the part.
+    /// Adds a key if its value contains the pattern.
     pub fn look_at(&mut self, sight: &Sight<'_>, part: &mut Part) {
         self.read_bytes += sight.value.len() as u64;
         if sight.place >= self.end {
@@ -98,7 +98,7 @@ impl Finds {
         }
     }
 
-    /// Returns the results in the order of their keys, and whether others behind them are missing.
+    /// Returns the matches in key order, and whether later ones were dropped.
     pub fn into_found(self) -> (Vec<Found>, bool) {
         (self.found.into_values().collect(), self.end < usize::MAX)
     }
@@ -108,12 +108,12 @@ fn size(found: &Found) -> usize {
     found.key.len() + found.value_begin.len() + OVERHEAD_BYTES
 }
 
-/// Returns the beginning of a value, or what is around the part that begins at `at` if that is
-/// further behind. Letters of several bytes stay whole.
+/// Returns the start of a value, or the bytes around the match at `at` if that is further in. Does
+/// not split UTF-8 characters.
 fn excerpt(value: &[u8], at: usize, length: usize) -> &[u8] {
     let from = if at + length <= SHOWN_BYTES { 0 } else { at.saturating_sub(BEFORE_BYTES).min(value.len() - SHOWN_BYTES) };
     let end = (from + SHOWN_BYTES).min(value.len());
-    // No letter of UTF-8 has more than four bytes. What isn't text is cut anywhere.
+    // A UTF-8 character has at most four bytes. Binary data is cut anywhere.
     let is_cut = |at: &usize| *at > 0 && value.get(*at).is_some_and(|byte| byte & 0xc0 == 0x80);
     let begin = (from..from + 4).find(|at| !is_cut(at)).unwrap_or(from);
     let end = (end.saturating_sub(3)..=end).rev().find(|at| !is_cut(at)).unwrap_or(end);
@@ -156,16 +156,16 @@ mod tests {
         let value = format!("{}needle{}", "ä".repeat(300), "ö".repeat(300));
         let at = Part::new(b"NEEDLE").find(value.as_bytes()).expect("it is there");
         assert_eq!(at, 600);
-        let shown = std::str::from_utf8(excerpt(value.as_bytes(), at, 6)).expect("whole letters");
+        let shown = std::str::from_utf8(excerpt(value.as_bytes(), at, 6)).expect("whole characters");
         assert_eq!((shown.find("needle"), shown.len()), (Some(BEFORE_BYTES), SHOWN_BYTES));
-        // Here the excerpt would begin in the middle of a letter, or end there.
+        // Here the excerpt would start or end inside a character.
         let odd = value.replace("needle", "yneedle");
-        let shown = std::str::from_utf8(excerpt(odd.as_bytes(), at + 1, 6)).expect("whole letters");
+        let shown = std::str::from_utf8(excerpt(odd.as_bytes(), at + 1, 6)).expect("whole characters");
         assert_eq!((shown.find("needle"), shown.len()), (Some(BEFORE_BYTES - 1), SHOWN_BYTES - 1));
         let odd = format!("x{value}");
         assert!(std::str::from_utf8(excerpt(odd.as_bytes(), 0, 0)).is_ok_and(|shown| shown.len() == SHOWN_BYTES - 1));
         assert_eq!(excerpt(b"short", 1, 2), b"short");
-        assert_eq!(excerpt(&[0x80; 500], 400, 5).len(), SHOWN_BYTES, "no text at all");
+        assert_eq!(excerpt(&[0x80; 500], 400, 5).len(), SHOWN_BYTES, "binary data");
         assert_eq!(excerpt(b"", 0, 0), b"");
     }
 }

@@ -1,4 +1,4 @@
-//! Turns bodies of gRPC into bodies of JSON, piece by piece and as fast as the client takes them.
+//! Transcodes gRPC response bodies to JSON, chunk by chunk, with backpressure from the client.
 
 use super::json::Writer;
 use super::schema::Method;
@@ -17,27 +17,27 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Code, Status};
 
-/// An answer of one message is sent with its length if it is no longer than this, as with Go.
+/// As in Go, a unary response up to this size is sent with a `Content-Length`.
 const AT_ONCE_BYTES: usize = 2048;
 
-/// The answer of a service, as JSON.
+/// A service's response, as JSON.
 pub struct JsonAnswer {
     body: Answered,
     writer: Writer,
-    /// How the call ended, if that came before anything else.
+    /// The error status, if the RPC failed before sending a message.
     end: Option<Status>,
     deadline: Option<Pin<Box<Sleep>>>,
     left: Pin<Box<WaitForCancellationFutureOwned>>,
     in_lines: bool,
-    /// What is to be sent before anything else.
+    /// Buffered output, which is sent first.
     first: Bytes,
     ended: bool,
     _turn: OwnedSemaphorePermit,
 }
 
 impl JsonAnswer {
-    /// Turns the answer of a method into JSON. It ends when its client has `left`, and gives the
-    /// turn back then.
+    /// Wraps a method's response. It ends, and releases the permit, when the client has
+    /// `disconnected`.
     pub fn new(
         response: http::Response<Answered>,
         method: &Method,
@@ -59,8 +59,7 @@ impl JsonAnswer {
         }
     }
 
-    /// Waits until it is known how the answer begins. If that is its end, too, the HTTP
-    /// status tells it.
+    /// Waits for the start of the response, so that an early failure sets the HTTP status.
     pub async fn send(mut self) -> Response {
         let mut first = Vec::new();
         while first.is_empty() || (!self.in_lines && (first.len() <= AT_ONCE_BYTES || !self.writer.is_within())) {
@@ -69,7 +68,7 @@ impl JsonAnswer {
                 Some(Ok(piece)) => first.extend_from_slice(&piece),
                 Some(Err(status)) if self.in_lines => return refusal::line(&status),
                 Some(Err(status)) => return refusal::answer(&status),
-                // Without a message there is nothing of which the type could be told.
+                // An empty body has no content type.
                 None if first.is_empty() => return StatusCode::OK.into_response(),
                 None => return well(first.into()),
             }
@@ -109,16 +108,15 @@ impl JsonAnswer {
 
 fn well(body: Body) -> Response {
     let mut response = in_json(StatusCode::OK, body);
-    // grpc-gateway hands the headers of the call on, and this is the only one that
-    // etcd's calls have.
+    // grpc-gateway forwards the RPC's headers, and this is the only one that etcd sends.
     response.headers_mut().insert("grpc-metadata-content-type", HeaderValue::from_static("application/grpc"));
     response
 }
 
 impl http_body::Body for JsonAnswer {
     type Data = Bytes;
-    /// The rest of a message is missing. The connection breaks then, so that nobody takes the
-    /// beginning for the whole.
+    /// A message was truncated. The connection is aborted, so that the client cannot mistake it for
+    /// a complete one.
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {

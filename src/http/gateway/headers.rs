@@ -1,13 +1,13 @@
-//! Chooses which headers of an HTTP request are for the call.
+//! Maps HTTP request headers to gRPC metadata.
 
 use http::{HeaderMap, HeaderName, header};
 
-/// These belong to the call itself, so grpc-go never sends them for somebody.
+/// Reserved gRPC headers, which grpc-go never sends as user metadata.
 const RESERVED: [&str; 8] =
     ["content-type", "user-agent", "te", "grpc-encoding", "grpc-message", "grpc-message-type", "grpc-status", "grpc-timeout"];
 
-/// Returns the metadata of the call: the token, and what stands behind `Grpc-Metadata-`. Binary
-/// metadata are left out, because no method reads any.
+/// Returns the RPC's metadata: the token and the `Grpc-Metadata-` headers. Binary metadata is
+/// dropped, because no method reads any.
 pub fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -24,7 +24,7 @@ pub fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// Whether a POST stands for another method, of which the gateway has none. Only forms may say so.
+/// Whether a form POST overrides its method with another, which the gateway never supports.
 pub fn mean_another_method(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/x-www-form-urlencoded")
         && headers

@@ -1,15 +1,16 @@
-//! etcd's JSON gateway: `curl http://localhost:2379/v3/kv/put -d '{"key":"Zm9v","value":"YmFy"}'`.
+//! etcd's JSON gateway (grpc-gateway): `curl http://localhost:2379/v3/kv/put -d
+//! '{"key":"Zm9v","value":"YmFy"}'`.
 //!
 //! ```text
-//! POST /v3/... -> routes (which method) -> headers (token, time limit)
-//!   -> request (JSON becomes protobuf)
-//!   -> Front, as any gRPC call: the same gates, limits, users and counters
-//!   -> answer (protobuf becomes JSON)
-//! WebSocket    -> socket: a text is a request, a line of the answer is a text
+//! POST /v3/... -> routes (method) -> headers (token, deadline)
+//!   -> request (JSON to protobuf)
+//!   -> Middleware, like any gRPC request: the same checks, limits, auth and metrics
+//!   -> response (protobuf to JSON)
+//! WebSocket    -> websocket: one message per request and per response line
 //! ```
 //!
-//! What comes out is what grpc-gateway writes in etcd, in forms, codes and texts. Requests are
-//! whole in memory before they are read, up to the size that etcd takes; answers never are.
+//! Formats, status codes and error messages match etcd's. Requests are fully buffered before
+//! parsing, up to the size that etcd accepts; responses are streamed.
 
 mod answer;
 mod headers;
@@ -37,38 +38,38 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// The gateway, which all connections share.
+/// The gateway, shared by all connections.
 #[derive(Clone)]
 pub struct Gateway {
     front: Front,
-    /// etcd's gateway asks over a single connection, so `--max-concurrent-streams` bounds all calls
-    /// together, and those beyond wait.
+    /// etcd's gateway uses a single gRPC connection, so `--max-concurrent-streams` limits all
+    /// gateway RPCs together, and the excess waits.
     turns: Arc<Semaphore>,
     arriving: request::Arriving,
 }
 
 impl Gateway {
-    /// Creates a gateway that asks this front.
+    /// Creates a gateway that dispatches to this middleware.
     pub fn new(front: Front) -> Self {
         let turns = usize::try_from(front.max_concurrent_streams()).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         Self { front, turns: Arc::new(Semaphore::new(turns)), arriving: request::Arriving::default() }
     }
 
-    /// Answers a request whose path begins with `/v3/`.
+    /// Handles a request whose path starts with `/v3/`.
     pub async fn answer(&self, visit: &Visit, request: Request) -> Response {
-        match socket::is_wanted(request.headers()) {
+        match socket::is_upgrade(request.headers()) {
             true => socket::begin(self, visit, request),
             false => self.call(&visit.remote, &visit.left, request).await,
         }
     }
 
-    /// Makes one call. It ends when its client has `left`, as in etcd: somebody who isn't there any
-    /// more must not get the lock that they were waiting for.
+    /// Makes one RPC. As in etcd, it is cancelled when the client has `disconnected`, which must
+    /// not then acquire a lock that it was waiting for.
     async fn call(&self, remote: &Remote, left: &CancellationToken, request: Request) -> Response {
         let status = match routes::find(request.uri().path()) {
             Some(method) if request.method() == Method::POST && !headers::mean_another_method(request.headers()) => {
-                let answer = left.run_until_cancelled(self.ask(remote, left, method, request)).await;
-                return answer.unwrap_or_else(|| Err(given_up())).unwrap_or_else(|status| refusal::answer(&status));
+                let outcome = left.run_until_cancelled(self.ask(remote, left, method, request)).await;
+                return outcome.unwrap_or_else(|| Err(given_up())).unwrap_or_else(|status| refusal::answer(&status));
             }
             Some(_) => Status::unimplemented("Method Not Allowed"),
             None => Status::not_found("Not Found"),
@@ -106,7 +107,7 @@ impl Gateway {
     }
 }
 
-/// Makes the request that a gRPC client would send.
+/// Builds the request that a gRPC client would send.
 fn grpc(method: &schema::Method, headers: &HeaderMap, deadline: Option<Instant>, body: Body) -> http::Request<Sent> {
     let mut request = http::Request::new(Sent::Gateway(body));
     *request.method_mut() = Method::POST;
@@ -114,11 +115,11 @@ fn grpc(method: &schema::Method, headers: &HeaderMap, deadline: Option<Instant>,
     *request.uri_mut() = method.path.clone();
     *request.headers_mut() = headers::metadata(headers);
     request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    // The front only counts by this deadline, and the gateway ends the call.
-    if let Some(left) = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()).as_millis().max(1))
-        && let Ok(left) = HeaderValue::try_from(format!("{left}m"))
+    // The middleware uses this deadline only for metrics; the gateway enforces it.
+    if let Some(millis) = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()).as_millis().max(1))
+        && let Ok(timeout) = HeaderValue::try_from(format!("{millis}m"))
     {
-        request.headers_mut().insert("grpc-timeout", left);
+        request.headers_mut().insert("grpc-timeout", timeout);
     }
     request
 }
@@ -126,7 +127,7 @@ fn grpc(method: &schema::Method, headers: &HeaderMap, deadline: Option<Instant>,
 async fn in_time<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
     match deadline {
         None => Ok(work.await),
-        // The work isn't even begun, because some goes on when nobody waits for it.
+        // Do not start the work, because some of it continues after cancellation.
         Some(deadline) if deadline <= Instant::now() => Err(too_late()),
         Some(deadline) => tokio::time::timeout_at(deadline, work).await.map_err(|_| too_late()),
     }
@@ -140,7 +141,7 @@ fn given_up() -> Status {
     Status::cancelled("context canceled")
 }
 
-/// Makes an answer whose body is JSON.
+/// Builds a response with a JSON body.
 fn in_json(status: StatusCode, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;

@@ -1,4 +1,4 @@
-//! Says in JSON and HTTP that a call has failed.
+//! Maps gRPC errors to HTTP statuses and JSON error bodies.
 
 use super::in_json;
 use super::json::escape;
@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
 use tonic::{Code, Status};
 
-/// Makes the whole answer to a call without a stream.
+/// Builds the error response of a unary RPC.
 pub fn answer(status: &Status) -> Response {
     let mut response = in_json(http_status(status.code()), text(status, false).into());
     if status.code() == Code::Unauthenticated
@@ -17,17 +17,17 @@ pub fn answer(status: &Status) -> Response {
     response
 }
 
-/// Makes the answer to a call with a stream: its only line says what is wrong.
+/// Builds the error response of a streaming RPC: a single error line.
 pub fn line(status: &Status) -> Response {
     in_json(http_status(status.code()), last_line(status).into())
 }
 
-/// Makes the last line of a stream that has begun.
+/// Builds the final error line of a stream that has already started.
 pub fn last_line(status: &Status) -> Vec<u8> {
     [b"{\"error\":", &text(status, true)[..], b"}\n"].concat()
 }
 
-/// Writes an error as JSON. It has no details, because etcd's errors have none.
+/// Encodes an error as JSON, without details, because etcd's errors have none.
 fn text(status: &Status, in_lines: bool) -> Vec<u8> {
     let mut text = format!("{{\"code\":{}", i32::from(status.code())).into_bytes();
     if !status.message().is_empty() {
@@ -42,7 +42,7 @@ fn text(status: &Status, in_lines: bool) -> Vec<u8> {
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        // "Client closed request", as some proxies have it.
+        // "Client closed request", as some proxies call it.
         Code::Cancelled => StatusCode::from_u16(499).expect("three digits"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,

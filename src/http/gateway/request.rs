@@ -1,4 +1,4 @@
-//! Turns bodies of JSON into bodies of gRPC.
+//! Transcodes JSON request bodies to gRPC bodies, within a memory budget.
 
 use super::super::take_rest;
 use super::json::{self, Ending, Scan, Unreadable};
@@ -17,24 +17,22 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Texts longer than this are read where they can't hold up other requests.
+/// Longer bodies are parsed off the async workers, so that they do not delay other requests.
 const ASIDE_BYTES: usize = 128 << 10;
 
-/// A text may have this many bytes before it needs a place among those that arrive. Most requests
-/// are shorter.
+/// Bodies up to this size, which most are, do not count against the budget.
 const SMALL_BYTES: usize = 64 << 10;
-/// How many bytes all longer texts may take together while they arrive.
+/// Memory budget for all larger bodies while they are received.
 const ARRIVING_BYTES: usize = 128 << 20;
-/// How long a request waits for such a place. It is as long as etcd lets a request wait.
+/// How long a request waits for budget. It equals etcd's request timeout.
 const PATIENCE: Duration = Duration::from_secs(7);
-/// Whoever has a place must go on sending, because others wait for it. The whole text may take this
-/// long, and a second more for every [`BYTES_PER_SEC`] that have come.
+/// A client that holds budget must keep sending, because others may be waiting. Its body may take
+/// this long, plus a second per [`MIN_BYTES_PER_SEC`] received.
 const SENDING: Duration = Duration::from_secs(10);
-/// How fast a client must send a long text at least.
+/// Minimum upload rate for a large body.
 const BYTES_PER_SEC: usize = 64 << 10;
 
-/// The memory for texts that arrive, so that clients who begin many and end none don't
-/// take all of it.
+/// The memory budget for incoming bodies, so that many unfinished uploads cannot exhaust memory.
 #[derive(Clone, Debug)]
 pub struct Arriving(Arc<Semaphore>);
 
@@ -45,30 +43,29 @@ impl Default for Arriving {
 }
 
 impl Arriving {
-    /// Waits until there is a place for a text of this length.
-    async fn place(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
+    /// Waits for budget for a body of this length.
+    async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
         let places = bytes.div_ceil(SMALL_BYTES).min(ARRIVING_BYTES / SMALL_BYTES);
         let place = tokio::time::timeout(PATIENCE, self.0.acquire_many(u32::try_from(places).unwrap_or(u32::MAX))).await;
         place.map_err(|_| Error::TooManyRequests.into()).map(|place| place.expect("never closed"))
     }
 }
 
-/// Returns how long the text of a request may be. Bytes take a third more in JSON, and blanks and
-/// escapes need something, too.
+/// Returns the maximum size of a JSON request. Base64 adds a third, and whitespace and escapes add
+/// more.
 pub fn text_bytes_max(bytes_max: usize) -> usize {
     bytes_max.saturating_mul(2).saturating_add(64 << 10)
 }
 
-/// Reads the only request of a call. An empty body is an empty request, and what follows the first
-/// value doesn't count.
+/// Reads the request of a unary RPC. An empty body is an empty request, and anything after the
+/// first value is ignored.
 ///
 /// # Errors
-/// The body isn't such a request.
+/// The body is not a valid request.
 pub async fn one(mut body: Body, kind: usize, bytes_max: usize, arriving: &Arriving) -> Result<Bytes, Status> {
     let (most, mut place, mut since, mut deadline) = (text_bytes_max(bytes_max), None, None, None);
     let (mut text, mut scan, mut end, mut bytes) = (BytesMut::new(), Scan::default(), None, 0_usize);
-    // A client may not look for an answer before it has sent everything, so all is
-    // taken in any case.
+    // Always drain the body: a client may not read the response until it has sent everything.
     while let Some(frame) = in_time(deadline, body.frame()).await? {
         let Ok(data) = frame.map_err(|error| Status::invalid_argument(error.to_string()))?.into_data() else { continue };
         bytes += data.len();
@@ -76,7 +73,7 @@ pub async fn one(mut body: Body, kind: usize, bytes_max: usize, arriving: &Arriv
             continue;
         }
         if bytes > most {
-            // What is too long is refused, whatever it says.
+            // An oversized body is rejected regardless of its content.
             (text, place, since, deadline) = (BytesMut::new(), None, None, None);
             continue;
         }
@@ -84,7 +81,7 @@ pub async fn one(mut body: Body, kind: usize, bytes_max: usize, arriving: &Arriv
             let announced =
                 body.size_hint().upper().and_then(|rest| usize::try_from(rest).ok()).map_or(most, |rest| bytes.saturating_add(rest));
             let expected = announced.min(most);
-            place = match arriving.place(expected).await {
+            place = match arriving.reserve(expected).await {
                 Ok(place) => Some(place),
                 Err(refused) => {
                     take_rest(body).await;
@@ -111,7 +108,7 @@ async fn in_time<T>(deadline: Option<Instant>, work: impl Future<Output = T>) ->
     match deadline {
         None => Ok(work.await),
         Some(deadline) => {
-            tokio::time::timeout_at(deadline, work).await.map_err(|_| Status::deadline_exceeded("the request takes too long to arrive"))
+            tokio::time::timeout_at(deadline, work).await.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))
         }
     }
 }
@@ -125,7 +122,7 @@ fn read(text: &[u8], kind: usize) -> Result<Bytes, Status> {
     })
 }
 
-/// Makes the head of a message of this size.
+/// Builds the gRPC prefix for a message of this size.
 fn head(length: u32) -> Bytes {
     let mut head = BytesMut::with_capacity(5);
     head.put_u8(0);
@@ -133,33 +130,33 @@ fn head(length: u32) -> Bytes {
     head.freeze()
 }
 
-/// Announces a request that is too large, with about the size that it would have. The service
-/// refuses it for that.
+/// Builds a prefix with the estimated size of an oversized request, which makes the service reject
+/// it.
 fn too_large(text_bytes: usize) -> Bytes {
     head(u32::try_from(text_bytes / 4 * 3).unwrap_or(u32::MAX))
 }
 
-/// The requests of a stream, each read when the service wants it. What isn't one ends them, and the
-/// service isn't told why, as in etcd. If they break off, it is told: whoever sent them has gone.
+/// The requests of a stream, parsed on demand. As in etcd, an invalid one ends the stream without
+/// an error for the service. A transport error is passed on, because the client has disconnected.
 pub struct Many {
     body: Body,
     kind: usize,
     text_bytes_max: usize,
     text: BytesMut,
-    /// How many bytes of the text were scanned.
+    /// Bytes of `text` scanned so far.
     seen: usize,
     scan: Scan,
     ended: bool,
 }
 
 impl Many {
-    /// Reads messages of this kind.
+    /// Reads messages of this type.
     pub fn new(body: Body, kind: usize, bytes_max: usize) -> Self {
         let (text, scan) = (BytesMut::new(), Scan::default());
         Self { body, kind, text_bytes_max: text_bytes_max(bytes_max), text, seen: 0, scan, ended: false }
     }
 
-    /// Returns the next request, if it is whole.
+    /// Returns the next request, if it is complete.
     fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let end = self.scan.read(&self.text[self.seen..]).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let Some(end) = end else {
@@ -194,8 +191,8 @@ impl http_body::Body for Many {
                     None => this.ended = true,
                 },
                 Err(_) => {
-                    // The error may hold keys and values, so it isn't told.
-                    tracing::debug!("a stream of requests ends with something that is none");
+                    // The error may contain keys and values, so it is not logged.
+                    tracing::debug!("invalid request ends a gateway stream");
                     this.ended = true;
                 }
             }

@@ -1,11 +1,12 @@
-//! Tells which path calls which method. The paths are those of `google.api.http` in etcd's
-//! descriptions; RangeStream has none. Our own are below `/v3/rusd/`.
+//! The gateway's routing table, from HTTP paths to gRPC methods. The paths follow the
+//! `google.api.http` annotations in etcd's `.proto` files; RangeStream has none. rusd's extensions
+//! are under `/v3/rusd/`.
 
 use super::schema::{Method, SCHEMA};
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// Services, their methods, and the paths of these below `/v3/`.
+/// Services, their methods, and each method's path under `/v3/`.
 const PATHS: &[(&str, &[(&str, &str)])] = &[
     (
         "etcdserverpb.KV",
@@ -95,12 +96,12 @@ const PATHS: &[(&str, &[(&str, &str)])] = &[
 ];
 
 static METHODS: LazyLock<HashMap<&str, &Method>> = LazyLock::new(|| {
-    let known = |service, name| SCHEMA.method(service, name).expect("the descriptions have all methods");
+    let known = |service, name| SCHEMA.method(service, name).expect("the descriptors have all methods");
     let rows = PATHS.iter().flat_map(|(service, methods)| methods.iter().map(move |(name, path)| (*path, known(service, name))));
     rows.collect()
 });
 
-/// Finds the method of a path, which must be without escapes.
+/// Finds the method for an unescaped path.
 pub fn find(path: &str) -> Option<&'static Method> {
     METHODS.get(path.strip_prefix("/v3/")?).copied()
 }

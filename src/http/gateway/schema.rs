@@ -1,5 +1,5 @@
-//! What etcd's messages and methods look like, from the same descriptors that gRPC
-//! reflection tells.
+//! The protobuf schema for JSON transcoding, built from the descriptors that gRPC reflection
+//! serves.
 
 use crate::pb;
 use http::Uri;
@@ -9,10 +9,10 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// etcd's messages and methods. They are read when the first request comes.
+/// etcd's messages and methods, parsed on the first request.
 pub static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::read(pb::DESCRIPTORS));
 
-/// All messages, enums and methods. A message or enum is named by its index here.
+/// All messages, enums and methods. Messages and enums are referenced by index.
 #[derive(Debug)]
 pub struct Schema {
     pub messages: Vec<Message>,
@@ -24,9 +24,9 @@ pub struct Schema {
 /// A message.
 #[derive(Debug)]
 pub struct Message {
-    /// The fields, in the order in which they are declared.
+    /// The fields, in declaration order.
     pub fields: Vec<Field>,
-    /// The full names of the oneofs, which Go's errors tell.
+    /// The full names of the oneofs, which appear in Go's errors.
     pub oneofs: Vec<String>,
 }
 
@@ -85,7 +85,7 @@ impl FieldKind {
 }
 
 impl Message {
-    /// Finds the field of a name in either spelling.
+    /// Finds a field by its camel case or declared name.
     pub fn field(&self, name: &str) -> Option<(usize, &Field)> {
         let by = |of: fn(&Field) -> &String| self.fields.iter().enumerate().find(|(_, field)| of(field) == name);
         by(|field| &field.json_name).or_else(|| by(|field| &field.name))
@@ -99,7 +99,7 @@ impl Schema {
     }
 
     fn read(descriptors: &[u8]) -> Self {
-        let set = FileDescriptorSet::decode(descriptors).expect("made from our protocols");
+        let set = FileDescriptorSet::decode(descriptors).expect("generated from our .proto files");
         let mut found = Found::default();
         for file in &set.file {
             let package = format!(".{}", file.package());
@@ -113,7 +113,7 @@ impl Schema {
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                 let known = Method {
-                    path: path.parse().expect("letters, dots and slashes"),
+                    path: path.parse().expect("a valid path"),
                     request: found.index(method.input_type()),
                     response: found.index(method.output_type()),
                     takes_many: method.client_streaming(),
@@ -126,7 +126,7 @@ impl Schema {
     }
 }
 
-/// What the descriptors hold, by full names, before the names become indexes.
+/// The descriptors by full name, for resolving names to indexes.
 #[derive(Default)]
 struct Found<'a> {
     messages: Vec<(String, &'a DescriptorProto)>,
@@ -170,7 +170,7 @@ impl<'a> Found<'a> {
             Type::Bytes => FieldKind::Bytes,
             Type::Enum => FieldKind::Enum(self.index(field.type_name())),
             Type::Message => FieldKind::Message(self.index(field.type_name())),
-            other => panic!("the gateway doesn't know the type {other:?} of the field {}", field.name()),
+            other => panic!("unsupported type {other:?} of field {}", field.name()),
         };
         Field {
             number: u32::try_from(field.number()).expect("fields count from one"),
@@ -202,8 +202,8 @@ mod tests {
         assert_eq!(SCHEMA.messages[*operation].oneofs, ["etcdserverpb.RequestOp.request"]);
     }
 
-    /// Answers are written as they are read, so each message must come in the order in which etcd's
-    /// JSON has its fields.
+    /// Responses are transcoded as they are read, so wire order must equal the field order of
+    /// etcd's JSON.
     #[test]
     fn fields_are_declared_by_number_and_numbers_are_never_packed() {
         let mut open: Vec<usize> = SCHEMA.methods.values().map(|method| method.response).collect();

@@ -1,6 +1,6 @@
-//! The gateway over a WebSocket, as grpc-websocket-proxy has it: each text that comes is a request,
-//! and each message of the answer goes out as a text. Browsers can't set headers there, so the
-//! token comes as a protocol (`Bearer, TOKEN`) or as a cookie.
+//! The gateway over WebSocket, compatible with grpc-websocket-proxy: each incoming message is a
+//! request, and each response is sent as a text message. Browsers cannot set headers on a
+//! WebSocket, so the token comes as a subprotocol (`Bearer, TOKEN`) or a cookie.
 
 use super::{Gateway, routes};
 use crate::http::lines;
@@ -28,26 +28,25 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 
-/// A text that belongs to the protocol. Together with the client's key it shows that the server
-/// knows the protocol.
+/// The GUID of the WebSocket handshake, which is hashed with the client's key.
 const MAGIC: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// How long the protocol wants a client's key to be.
+/// Length of `Sec-WebSocket-Key` after decoding.
 const KEY_BYTES: usize = 16;
-/// How large the buffer of a socket is. Many are open at a time, and little comes over each.
+/// Read buffer size. It is small, because many sockets are open and each receives little.
 const READ_BUFFER_BYTES: usize = 4 << 10;
 
-/// Whether a request wants to go on as a WebSocket.
-pub fn is_wanted(headers: &HeaderMap) -> bool {
+/// Whether a request asks for a WebSocket upgrade.
+pub fn is_upgrade(headers: &HeaderMap) -> bool {
     lists(headers, &header::CONNECTION, "upgrade") && lists(headers, &header::UPGRADE, "websocket")
 }
 
-/// Whether one of the words that the header lists is this one.
+/// Whether a comma-separated header contains this token.
 fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|listed| listed.trim().eq_ignore_ascii_case(word))
 }
 
-/// Agrees to a WebSocket. The connection goes on with it after this answer.
+/// Accepts the upgrade. The connection switches protocols after this response.
 pub fn begin(gateway: &Gateway, visit: &Visit, mut request: Request) -> Response {
     let accepted = match accept(&request) {
         Ok(accepted) => accepted,
@@ -62,7 +61,7 @@ pub fn begin(gateway: &Gateway, visit: &Visit, mut request: Request) -> Response
     visit.go_on_with(async move {
         match upgrade.await {
             Ok(connection) => talk(&gateway, &remote, connection, asked).await,
-            Err(error) => tracing::debug!(%error, "a WebSocket didn't begin"),
+            Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
     });
     let upgraded = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, "websocket"), (header::SEC_WEBSOCKET_ACCEPT, accepted.as_str())];
@@ -73,7 +72,7 @@ pub fn begin(gateway: &Gateway, visit: &Visit, mut request: Request) -> Response
     response
 }
 
-/// Returns the answer to the client's key.
+/// Validates the handshake and returns the `Sec-WebSocket-Accept` value.
 fn accept(request: &Request) -> Result<String, StatusCode> {
     if request.method() != Method::GET {
         return Err(StatusCode::METHOD_NOT_ALLOWED);
@@ -90,8 +89,8 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// Makes the request as it would be without the socket, still without its body. Only a token is
-/// taken over from the headers.
+/// Builds the equivalent plain HTTP request, without a body yet. Only the token is copied from the
+/// headers.
 fn asked(request: &Request) -> Request {
     let mut asked = Request::new(Body::empty());
     (*asked.method_mut(), *asked.uri_mut()) = (Method::POST, request.uri().clone());
@@ -111,35 +110,34 @@ fn token(headers: &HeaderMap) -> Option<String> {
     Some(protocol.split_once("Bearer,").map_or_else(String::new, |(_, token)| format!("Bearer {}", token.trim_matches(' '))))
 }
 
-/// Hands texts to the call and its answer back, until either side ends.
+/// Relays messages between the socket and the RPC until either side ends.
 async fn talk(gateway: &Gateway, remote: &Remote, connection: Upgraded, mut asked: Request) {
     let bytes_max = Some(super::request::text_bytes_max(gateway.front.request_bytes_max()));
     let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES).max_message_size(bytes_max).max_frame_size(bytes_max);
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
     let (mut sink, mut texts) = socket.split();
     let (sender, receiver) = mpsc::channel::<Bytes>(1);
-    // A call that takes one request doesn't wait for the end of others.
+    // A method with a single request must not wait for more.
     let takes_one = routes::find(asked.uri().path()).is_some_and(|method| !method.takes_many);
     *asked.body_mut() = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
     let listen = async {
         let mut sender = Some(sender);
-        // The client is read on even if nobody wants more, because only a reader learns that it has
-        // left.
+        // Keep reading even if the RPC wants no more, because only a read detects a disconnect.
         while let Some(Ok(message)) = texts.next().await {
             if !message.is_text() && !message.is_binary() {
                 continue;
             }
             if let Some(open) = &sender {
-                let is_wanted = open.send(message.into_data()).await.is_ok();
-                sender = sender.filter(|_| is_wanted && !takes_one);
+                let is_open = open.send(message.into_data()).await.is_ok();
+                sender = sender.filter(|_| is_open && !takes_one);
             }
         }
     };
     let speak = async {
-        // If the client leaves, `listen` ends, and this with it.
+        // If the client disconnects, `receive` ends and this future is dropped.
         let answer = gateway.call(remote, &CancellationToken::new(), asked).await.into_body();
         if let Err(error) = send(answer, &mut sink).await {
-            tracing::debug!(%error, "a WebSocket broke");
+            tracing::debug!(%error, "WebSocket connection failed");
         }
     };
     tokio::select! {
@@ -148,8 +146,8 @@ async fn talk(gateway: &Gateway, remote: &Remote, connection: Upgraded, mut aske
     }
 }
 
-/// Sends each line as a text, in as many frames as it has pieces, and then the end. After half an
-/// answer there is none.
+/// Sends each line as a text message, one frame per chunk, and then closes the socket. A truncated
+/// response gets no close frame.
 async fn send(mut answer: Body, sink: &mut (impl Sink<Message, Error = Error> + Unpin)) -> Result<(), Error> {
     let mut is_within = false;
     while let Some(frame) = answer.frame().await {
@@ -163,7 +161,7 @@ async fn send(mut answer: Body, sink: &mut (impl Sink<Message, Error = Error> + 
         }
     }
     if is_within {
-        // Only the answers of streams have a newline at their end.
+        // Only streaming responses end with a newline.
         sink.send(piece_of_text(Bytes::new(), false, true)).await?;
     }
     sink.close().await

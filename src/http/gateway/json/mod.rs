@@ -1,13 +1,13 @@
-//! JSON as etcd's gateway speaks it, in one pass each way and without a tree in between.
+//! Streaming JSON/protobuf transcoding for the gateway, in one pass each way and without an
+//! intermediate tree.
 //!
 //! ```text
-//! a client's bytes -> scan (where does the value end, is it JSON?) -> read -> protobuf
-//! protobuf, piece by piece -> write -> JSON, piece by piece
+//! request bytes -> scan (validate JSON, find the end of the value) -> read -> protobuf
+//! protobuf chunks -> write -> JSON chunks
 //! ```
 //!
-//! A library would do for well-formed requests. This is our own because what is wrong with the
-//! others is told in the words of Go's libraries, and because an answer of any size must pass
-//! in little memory.
+//! A library would do for well-formed requests. This is hand-written because errors must match
+//! those of Go's libraries, and responses of any size must need little memory.
 
 mod number;
 mod read;
@@ -34,7 +34,7 @@ mod tests {
     const TXN: &str = r#"{"compare":[{"target":"MOD","key":"YQ==","mod_revision":"-1.0e+2"}], "success":[{"request_put":{"key":"\u0059Q","lease":7,
         "prevKv":false}},{"requestTxn":{"failure":[{},{"request_range":{"key":"YQ==","sort_order":2}}]}}],"failure":null}"#;
 
-    /// Chooses a place in the text, how many bytes go there, and what comes instead.
+    /// Generates a mutation: a position, the number of bytes to remove, and their replacement.
     fn change() -> impl Strategy<Value = (prop::sample::Index, usize, &'static str)> {
         let pieces = [
             "", "", "{", "}", "[", "]", ",", ":", "\"", "\\", "\\u", "\\ud800", "null", "true", "-", "0", "1e9", ".", " ", "\n", "\u{e9}",
@@ -45,7 +45,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(5000))]
-        /// What is JSON is what serde takes for it, and what is read of it is protobuf.
+        /// The scanner agrees with serde on what is valid JSON, and the reader emits valid
+        /// protobuf.
         #[test]
         fn garbled_requests_are_refused_or_read(changes in prop::collection::vec(change(), 1..4)) {
             let mut text = TXN.as_bytes().to_vec();

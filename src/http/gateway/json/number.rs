@@ -1,12 +1,11 @@
-//! Whole numbers, which JSON may write in many ways.
+//! Parses integers in any JSON number notation.
 
 use super::scan::{Ending, Scan};
 
-/// How many digits a number may have if it is written with a positive exponent, as in Go. No type
-/// has more.
+/// Maximum digits of a number with a positive exponent, as in Go. No integer type has more.
 const DIGITS_MAX: usize = 20;
 
-/// Reads a JSON number, if it is whole: `100`, `1e2` and `100.0` are the same.
+/// Parses a JSON number if it is an integer: `100`, `1e2` and `100.0` are equal.
 pub fn whole(number: &str) -> Option<i128> {
     let (negative, size) = number.strip_prefix('-').map_or((false, number), |size| (true, size));
     let (mantissa, exponent) = size.split_once(['e', 'E']).unwrap_or((size, "0"));
@@ -29,7 +28,7 @@ pub fn whole(number: &str) -> Option<i128> {
     Some(if negative { -size } else { size })
 }
 
-/// Reads a whole number from a text, in which 64-bit numbers usually are.
+/// Parses an integer from a JSON string, the usual encoding of 64-bit integers.
 pub fn whole_in_text(text: &str) -> Option<i128> {
     let mut scan = Scan::default();
     let begins = text.starts_with(|first: char| first == '-' || first.is_ascii_digit());

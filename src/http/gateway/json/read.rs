@@ -1,6 +1,6 @@
-//! Reads a request from JSON, by the rules and in the words of Go's `protojson`: names in both
-//! spellings, 64-bit numbers as texts or numbers, bytes in either kind of base64, enums by name or
-//! number. `null` is nothing, and so is what isn't known.
+//! Transcodes a JSON request to protobuf, with the rules and error messages of Go's `protojson`:
+//! snake or camel case names, 64-bit integers as strings or numbers, standard or URL-safe base64,
+//! enums by name or number. `null` and unknown fields are ignored.
 
 use super::super::schema::{Field, FieldKind, SCHEMA};
 use super::number::{whole, whole_in_text};
@@ -14,14 +14,14 @@ use bytes::Bytes;
 use rusd_storage::command::NESTED_MAX;
 use std::borrow::Cow;
 
-/// How many messages may be inside of each other. Only txns go deep, by two messages each.
+/// Maximum message nesting. Only txns nest deeply, by two messages per level.
 const LEVELS_MAX: usize = 2 * NESTED_MAX + 8;
 
-/// Reads a message of this kind, and writes it as it stands in a gRPC body. `json` is one value and
-/// nothing else, which [`Scan`](super::Scan) has found.
+/// Parses a message of the given type and returns it as a length-prefixed gRPC message. `json` is
+/// exactly one value, as delimited by [`Scan`](super::Scan).
 ///
 /// # Errors
-/// It isn't such a message.
+/// It is not a valid message of that type.
 pub fn read(json: &[u8], message: usize) -> Result<Bytes, Unreadable> {
     let mut reader = Reader { json, at: 0, wire: Wire::default() };
     reader.message(message, 0)?;
@@ -34,7 +34,7 @@ struct Reader<'a> {
     wire: Wire,
 }
 
-/// The next thing in the text, and where it stands.
+/// A JSON token and its position.
 struct Token<'a> {
     from: usize,
     to: usize,
@@ -53,8 +53,8 @@ enum What<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Returns what comes next. Blanks, commas and colons say nothing in a value that is known to
-    /// be JSON.
+    /// Returns the remaining input. Whitespace, commas and colons are skipped, because the JSON is
+    /// already validated.
     fn rest(&self) -> &'a [u8] {
         let rest = self.json.get(self.at..).unwrap_or_default();
         let blanks = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b',' | b':')).count();
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         Ok(Token { from, to: self.at, what })
     }
 
-    /// Leaves out a value that nobody knows.
+    /// Skips the value of an unknown field.
     fn skip(&mut self) -> Result<(), Unreadable> {
         let mut open = 0_usize;
         loop {
@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Writes a value that is no message; `None` if it doesn't fit the field.
+    /// Writes a scalar value; `None` if it does not match the field's type.
     fn scalar(&mut self, field: &Field, what: &What<'_>) -> Option<()> {
         let number = || match what {
             What::Number(number) => whole(number),
@@ -215,7 +215,7 @@ impl<'a> Reader<'a> {
         String::from_utf8_lossy(self.json.get(token.from..token.to).unwrap_or_default())
     }
 
-    /// Returns the line and the column of a byte, both counted from one.
+    /// Returns the 1-based line and column of a byte.
     fn place(&self, at: usize) -> (usize, usize) {
         let before = &self.json[..at];
         let line = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Sets a bit. Returns whether it was clear. Messages have far fewer fields than there are bits.
+/// Sets a bit and returns whether it was clear. Messages have far fewer than 64 fields.
 fn mark(bits: &mut u64, index: usize) -> bool {
     let bit = 1_u64.wrapping_shl(u32::try_from(index).unwrap_or(u32::MAX));
     let was_clear = *bits & bit == 0;
@@ -232,12 +232,12 @@ fn mark(bits: &mut u64, index: usize) -> bool {
     was_clear
 }
 
-/// Extends a number as protobuf writes one of 32 bits with a sign.
+/// Sign-extends an `int32`, as protobuf encodes it.
 fn sign_extended(value: i32) -> u64 {
     i64::from(value).cast_unsigned()
 }
 
-/// Makes a decoder that is as generous as Go's, which takes bits that say nothing at the end.
+/// Returns a decoder that, like Go's, accepts trailing bits.
 const fn engine(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
     GeneralPurpose::new(alphabet, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true).with_decode_padding_mode(padding))
 }
@@ -247,8 +247,7 @@ static STANDARD: [GeneralPurpose; 2] =
 static FOR_URLS: [GeneralPurpose; 2] =
     [engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireNone), engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireCanonical)];
 
-/// Adds the bytes of a text in base64 to `bytes`. Which kind it is, the text tells. Line
-/// breaks say nothing.
+/// Decodes base64 into `bytes`, detecting alphabet and padding. Line breaks are ignored.
 fn decode(text: &str, bytes: &mut Vec<u8>) -> Option<()> {
     let alphabet = if text.contains(['-', '_']) { &FOR_URLS } else { &STANDARD };
     let engine = &alphabet[usize::from(text.len().is_multiple_of(4))];

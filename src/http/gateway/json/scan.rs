@@ -1,20 +1,19 @@
-//! Finds the end of a JSON value in bytes that arrive piece by piece, and tells what isn't JSON in
-//! the words of Go's `encoding/json`.
+//! Incremental JSON scanner: finds the end of a value in chunked input, and reports syntax errors
+//! with the messages of Go's `encoding/json`.
 
 use super::text::quote_letter;
 
-/// How many objects and arrays may be inside of each other, as in Go.
+/// Maximum nesting of objects and arrays, as in Go.
 const LEVELS_MAX: usize = 10_000;
 
-/// Follows one value.
+/// Scans one value.
 #[derive(Debug)]
 pub struct Scan {
     open: Vec<Open>,
     step: Step,
 }
 
-/// An object or an array whose end hasn't come yet, with the part of it that comes next or has just
-/// come.
+/// An unclosed object or array, and the current position within it.
 #[derive(Clone, Copy, Debug)]
 enum Open {
     Key,
@@ -26,17 +25,17 @@ enum Open {
 enum Step {
     /// A value comes next.
     Value,
-    /// `[` has come, so an element or the end comes next.
+    /// After `[`: an element or `]` comes next.
     FirstElement,
     /// A key comes next.
     Key,
-    /// `{` has come, so a key or the end comes next.
+    /// After `{`: a key or `}` comes next.
     FirstKey,
     /// A value or a key has just ended.
     After,
     Text,
     Escape,
-    /// An escape lacks so many hexadecimal digits.
+    /// In a `\u` escape, with this many hex digits remaining.
     Hex(u8),
     Minus,
     Zero,
@@ -46,22 +45,22 @@ enum Step {
     Exponent,
     ExponentSign,
     ExponentDigits,
-    /// A word such as `true` lacks these letters; the second text is the whole word.
+    /// In a literal such as `true`: the remaining characters, and the whole literal.
     Word(&'static str, &'static str),
 }
 
-/// How a body ends in which no value has ended.
+/// What the end of the input means if no value was completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// Only blanks came.
+    /// There was only whitespace.
     Nothing,
-    /// A number, which only the end of the body can end.
+    /// A number, which the end of the input completes.
     Value,
-    /// The value isn't whole.
+    /// The value is incomplete.
     Cut,
 }
 
-/// Why something isn't JSON.
+/// A JSON syntax error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid character {letter} {place}")]
 pub struct NotJson {
@@ -80,15 +79,15 @@ impl Default for Scan {
 }
 
 impl Scan {
-    /// Looks at the next bytes. If the value ends in them, returns where.
+    /// Scans the next bytes. Returns the end offset if the value ends in them.
     ///
     /// # Errors
-    /// This isn't JSON.
+    /// The input is not valid JSON.
     pub fn read(&mut self, bytes: &[u8]) -> Result<Option<usize>, NotJson> {
         let mut at = 0;
         while let Some(byte) = bytes.get(at) {
             if self.step == Step::Text {
-                // Most bytes are in long texts, so these are passed at once.
+                // Fast path: most bytes are in long strings.
                 let rest = &bytes[at..];
                 at += rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..0x20)).unwrap_or(rest.len());
                 let Some(byte) = bytes.get(at) else { break };
@@ -104,7 +103,7 @@ impl Scan {
         Ok(None)
     }
 
-    /// Says what it means if nothing follows.
+    /// Classifies the end of the input at this point.
     pub fn ending(&self) -> Ending {
         match self.step {
             _ if !self.open.is_empty() => Ending::Cut,
@@ -114,7 +113,7 @@ impl Scan {
         }
     }
 
-    /// Goes on by one byte. Returns whether the value was over before it.
+    /// Consumes one byte. Returns whether the value ended before it.
     fn take(&mut self, byte: u8) -> Result<bool, NotJson> {
         use Step::*;
         self.step = match (self.step, byte) {
@@ -186,7 +185,8 @@ impl Scan {
         Step::After
     }
 
-    /// Returns the step after a value or key that this byte follows; `None` if the value was all.
+    /// Returns the state for a byte after a value or key; `None` if the top-level value is
+    /// complete.
     fn after(&mut self, byte: u8) -> Result<Option<Step>, NotJson> {
         let Some(open) = self.open.last_mut() else { return Ok(None) };
         let (step, place) = match (*open, byte) {
@@ -213,7 +213,7 @@ impl Scan {
 mod tests {
     use super::*;
 
-    /// Scans a text byte by byte and at once, which must come to the same.
+    /// Scans the input both byte by byte and at once. The results must agree.
     fn scan(text: &str) -> Result<Result<usize, Ending>, String> {
         let mut scan = Scan::default();
         let at_once = scan.read(text.as_bytes()).map(|end| end.ok_or_else(|| scan.ending())).map_err(|error| error.to_string());

@@ -1,16 +1,16 @@
-//! What clients are told of JSON that isn't what it should be, in the words of Go's `protojson`.
+//! Errors for invalid JSON requests, with the messages of Go's `protojson`.
 
-/// Why a value isn't the message that was expected.
+/// Why a JSON value is not a valid message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    /// It is JSON, but something in it doesn't fit. The place is a line and a column.
+    /// An invalid token or value, at a line and column.
     #[error("proto: {}(line {}:{}): {what}", begin(*.syntax), .place.0, .place.1)]
     Unfit { syntax: bool, place: (usize, usize), what: String },
-    /// The text ends in the middle of a letter.
+    /// The input ends in the middle of a character.
     #[error("proto: unexpected EOF")]
     Cut,
-    /// There are too many messages inside of each other, which only txns can be.
-    #[error("too many messages inside of each other")]
+    /// Messages are nested too deeply, which only txns can be.
+    #[error("messages are nested too deeply")]
     TooDeep,
 }
 
@@ -19,7 +19,7 @@ fn begin(syntax: bool) -> &'static str {
 }
 
 impl Unreadable {
-    /// Makes an error for something in a text. The place isn't known yet.
+    /// Creates a syntax error inside a string. The position is filled in later.
     pub(super) fn syntax(what: impl Into<String>) -> Self {
         Self::Unfit { syntax: true, place: (0, 0), what: what.into() }
     }

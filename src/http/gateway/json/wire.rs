@@ -1,24 +1,24 @@
-//! Writes protobuf from front to back, although each message begins with its length, which is known
-//! only at its end. Lengths are kept aside, and put in when all is there.
+//! Single-pass protobuf encoder. A nested message's length prefix is known only at its end, so
+//! lengths are recorded separately and spliced in at the end.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-/// A message in a gRPC body begins with a flag and its length.
+/// A gRPC message starts with a compression flag and its length.
 pub const HEAD_BYTES: usize = 5;
 
-/// A message under way.
+/// A message being encoded.
 #[derive(Debug, Default)]
 pub struct Wire {
     bytes: Vec<u8>,
-    /// Where the lengths belong, in order, with the lengths themselves.
+    /// The offset and value of each length prefix, in order.
     lengths: Vec<(usize, usize)>,
-    /// How many bytes the known lengths take.
+    /// Encoded size of the lengths known so far.
     lengths_bytes: usize,
 }
 
-/// A length that isn't known yet.
-#[must_use = "a length that was opened must be closed"]
+/// A length-delimited field whose length is not yet known.
+#[must_use = "an opened field must be closed"]
 #[derive(Debug)]
 pub struct Open {
     index: usize,
@@ -26,32 +26,32 @@ pub struct Open {
 }
 
 impl Wire {
-    /// Writes a field with a number.
+    /// Writes a varint field.
     pub fn number(&mut self, field: u32, value: u64) {
         encode_key(field, WireType::Varint, &mut self.bytes);
         encode_varint(value, &mut self.bytes);
     }
 
-    /// Begins a field with a length.
+    /// Opens a length-delimited field.
     pub fn open(&mut self, field: u32) -> Open {
         encode_key(field, WireType::LengthDelimited, &mut self.bytes);
         self.lengths.push((self.bytes.len(), 0));
         Open { index: self.lengths.len() - 1, lengths_bytes: self.lengths_bytes }
     }
 
-    /// Returns where the content of the field that was opened last is written.
+    /// Returns the buffer for the content of the innermost open field.
     pub fn content(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Ends a field with a length. Those that were opened after it must have ended.
+    /// Closes a length-delimited field. Fields opened after it must be closed first.
     pub fn close(&mut self, open: Open) {
         let (begin, length) = &mut self.lengths[open.index];
         *length = self.bytes.len() - *begin + self.lengths_bytes - open.lengths_bytes;
         self.lengths_bytes += encoded_len_varint(*length as u64);
     }
 
-    /// Returns the message as it stands in a gRPC body.
+    /// Returns the message with its gRPC length prefix.
     pub fn framed(self) -> Bytes {
         let length = self.bytes.len() + self.lengths_bytes;
         let mut whole = BytesMut::with_capacity(HEAD_BYTES + length);

@@ -1,7 +1,7 @@
-//! Writes answers as JSON while they arrive, in the form of Go's `protojson`: fields by their
-//! declared names, 64-bit numbers as texts, bytes in base64, enums by name. Only the beginning of
-//! what was cut is kept, and a text until it is whole, because it may need escapes. So an answer of
-//! any size takes hardly any memory here.
+//! Transcodes protobuf responses to JSON as they arrive, in the format of Go's `protojson`:
+//! declared field names, 64-bit integers as strings, base64 bytes, enums by name. It buffers only
+//! items split across chunks, and whole strings, which may need escaping. So a response of any size
+//! needs almost no memory here.
 
 use super::super::schema::{Field, FieldKind, Message, SCHEMA};
 use super::wire::HEAD_BYTES;
@@ -9,21 +9,21 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::encoding::WireType;
 
-/// Follows the body of one gRPC answer.
+/// Transcodes one gRPC response body.
 #[derive(Debug)]
 pub struct Writer {
-    /// The kind of all messages.
+    /// Schema index of the response type.
     message: usize,
-    /// A stream's messages are wrapped, and each is a line.
+    /// A stream's messages are wrapped and newline-delimited.
     in_lines: bool,
-    /// How many bytes of the current message were read.
+    /// Bytes consumed of the current message.
     at: usize,
     levels: Vec<Level>,
     step: Step,
-    /// The number that is being read.
+    /// The varint being decoded.
     number: u64,
     shift: u32,
-    /// The beginning of something that a step needs whole.
+    /// The start of an item that is needed in full.
     kept: Vec<u8>,
 }
 
@@ -32,7 +32,7 @@ pub struct Writer {
 struct Level {
     message: &'static Message,
     end: usize,
-    /// The field of the list that is open.
+    /// The repeated field whose array is open.
     list: Option<u32>,
     is_empty: bool,
 }
@@ -43,26 +43,26 @@ enum Step {
     Key,
     Length(Option<&'static Field>),
     Number(Option<&'static Field>),
-    /// A text lacks so many bytes.
+    /// In a string, with this many bytes remaining.
     Text(usize),
-    /// A field of bytes lacks so many.
+    /// In a bytes field, with this many remaining.
     Bytes(usize),
-    /// A field that nobody knows lacks so many bytes.
+    /// In an unknown field, with this many bytes remaining.
     Skip(usize),
 }
 
 impl Writer {
-    /// Creates a writer for messages of this kind.
+    /// Creates a writer for messages of this type.
     pub fn new(message: usize, in_lines: bool) -> Self {
         Self { message, in_lines, at: 0, levels: Vec::new(), step: Step::Head, number: 0, shift: 0, kept: Vec::new() }
     }
 
-    /// Whether a message has begun and not ended.
+    /// Whether a message is partly written.
     pub fn is_within(&self) -> bool {
         !self.levels.is_empty() || !self.kept.is_empty()
     }
 
-    /// Reads the next piece of the body, and adds what it says to `out`.
+    /// Consumes the next chunk of the body and appends its JSON to `out`.
     pub fn write(&mut self, mut piece: &[u8], out: &mut Vec<u8>) {
         while let Some(first) = piece.first() {
             let most = match self.step {
@@ -85,7 +85,7 @@ impl Writer {
         }
     }
 
-    /// Reads the head of a message: a flag, which says that it isn't compressed, and its length.
+    /// Reads a message's prefix: the compression flag (always 0) and its length.
     fn head(&mut self, piece: &[u8], out: &mut Vec<u8>) {
         self.kept.extend_from_slice(piece);
         if let [_, a, b, c, d] = self.kept[..] {
@@ -103,7 +103,7 @@ impl Writer {
         self.step = Step::Key;
     }
 
-    /// Ends the messages that end here.
+    /// Closes the messages that end here.
     fn end_what_is_over(&mut self, out: &mut Vec<u8>) {
         while let Some(level) = self.levels.last().filter(|level| level.end == self.at && matches!(self.step, Step::Key)) {
             out.extend_from_slice(if level.list.is_some() { b"]}" } else { b"}" });
@@ -116,7 +116,7 @@ impl Writer {
         }
     }
 
-    /// Reads one byte of a number: of a key, a length or a value.
+    /// Consumes one byte of a varint: a field key, a length or a value.
     fn varint(&mut self, byte: u8, out: &mut Vec<u8>) {
         self.number |= u64::from(byte & 0x7f).checked_shl(self.shift).unwrap_or(0);
         self.shift += 7;
@@ -193,8 +193,8 @@ impl Writer {
         }
     }
 
-    /// Writes bytes in base64. Three bytes are four letters, so up to two bytes wait for the next
-    /// piece.
+    /// Writes bytes as base64, which encodes groups of three, so up to two bytes wait for the next
+    /// chunk.
     fn bytes(&mut self, piece: &[u8], left: usize, out: &mut Vec<u8>) {
         let missing = if self.kept.is_empty() { 0 } else { 3 - self.kept.len() };
         let (first, rest) = piece.split_at(missing.min(piece.len()));
@@ -215,7 +215,7 @@ impl Writer {
 }
 
 impl Level {
-    /// Writes what stands before a value: a comma, a name, the beginning or end of a list.
+    /// Writes what precedes a value: a comma, the field name, the start or end of an array.
     fn name(&mut self, field: &Field, out: &mut Vec<u8>) {
         if self.list == Some(field.number) {
             return out.push(b',');
@@ -239,12 +239,11 @@ impl Level {
 fn encode(bytes: &[u8], out: &mut Vec<u8>) {
     let begin = out.len();
     out.resize(begin + bytes.len().div_ceil(3) * 4, 0);
-    let written = STANDARD.encode_slice(bytes, &mut out[begin..]).expect("four letters for three bytes");
+    let written = STANDARD.encode_slice(bytes, &mut out[begin..]).expect("the buffer has the encoded size");
     debug_assert_eq!(begin + written, out.len());
 }
 
-/// Writes a text without its quotes. In lines Go escapes what browsers could take for a
-/// piece of a page.
+/// Writes an escaped string without its quotes. In streams Go also escapes HTML characters.
 pub fn escape(text: &str, in_lines: bool, out: &mut Vec<u8>) {
     for letter in text.chars() {
         let short = match letter {
@@ -284,7 +283,7 @@ mod tests {
         frame
     }
 
-    /// What comes out must not depend on where the body is cut.
+    /// Also checks that the output does not depend on chunk boundaries.
     fn json(service: &str, method: &str, messages: &[Vec<u8>], in_lines: bool) -> String {
         let (kind, body) = (SCHEMA.method(service, method).expect("a method").response, messages.concat());
         let mut texts: Vec<String> = [1, 2, 3, 7, 64, body.len()]
