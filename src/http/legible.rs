@@ -484,7 +484,7 @@ mod tests {
             let payload: Vec<u8> = (0..size).map(|_| random() as u8 & [0xff, 0x7f, 0x41][random() as usize % 3]).collect();
             let mut bytes = [PREFACE, &frame(HEADERS, random() as u8, 1, &payload)].concat();
             let mut frames = Frames { preface: PREFACE, left: 0 };
-            assert_eq!(frames.mend(&mut bytes), Some(PREFACE.len() + HEAD_BYTES + size), "a whole frame is never kept back");
+            assert_eq!(frames.mend(&mut bytes), Some(PREFACE.len() + HEAD_BYTES + size), "a whole frame is never held back");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Encodes and decodes gRPC messages. A large one takes milliseconds, in which its thread would
-//! answer nobody else. So that work is done aside: the runtime moves the thread's other tasks to
-//! another thread.
+//! The protobuf codec for gRPC. A large message takes milliseconds, which would block its async
+//! worker, so it is processed with `aside`: the runtime moves the worker's other tasks to another
+//! thread.
 
 use bytes::Buf;
 use prost::Message;
@@ -10,17 +10,17 @@ use tonic::Status;
 use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBuf};
 use tonic_prost::ProstDecoder;
 
-/// A message of at least this size is decoded aside. A txn of that size may have ten
-/// thousand operations.
+/// Messages of at least this size are decoded as blocking work. A txn of that size may have 10,000
+/// operations.
 const READ_ASIDE_BYTES: usize = 128 << 10;
-/// A message of at least this size is encoded aside. The limit is higher, because answers are
-/// longer as a rule.
+/// Messages of at least this size are encoded as blocking work. The threshold is higher, because
+/// responses are usually larger.
 const WRITE_ASIDE_BYTES: usize = 512 << 10;
 
-/// The size that the two buffers of a call begin with; they grow as a message needs it. tonic's own
-/// 8 KiB are more than a thread of the allocator keeps at hand, so each would take a lock.
+/// Initial size of an RPC's two buffers, which grow on demand. tonic's default of 8 KiB exceeds the
+/// allocator's thread cache, so each would take a lock.
 const BUFFER_BYTES: usize = 1 << 10;
-/// A stream hands its messages to the connection once it has this many bytes, tonic's default.
+/// A stream flushes its messages to the connection at this size, which is tonic's default.
 const GATHERED_BYTES: usize = 32 << 10;
 
 /// The codec of a method that sends `T` and receives `U`.
@@ -46,7 +46,7 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> codec::
     }
 }
 
-/// Writes messages.
+/// Encodes messages.
 pub struct Encoder<T>(PhantomData<T>);
 
 impl<T: Message> codec::Encoder for Encoder<T> {
@@ -55,7 +55,7 @@ impl<T: Message> codec::Encoder for Encoder<T> {
 
     fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let length = message.encoded_len();
-        // With the length known beforehand, the buffer takes no more memory than needed.
+        // Reserve the exact length, so that the buffer does not over-allocate.
         buffer.reserve(length);
         if length >= WRITE_ASIDE_BYTES {
             aside(|| write(message, buffer));
@@ -70,12 +70,12 @@ impl<T: Message> codec::Encoder for Encoder<T> {
     }
 }
 
-/// Encodes the message and drops it. To drop a message of many keys takes as long as to encode it.
+/// Encodes the message and drops it. With many keys, dropping takes as long as encoding.
 fn write(message: impl Message, buffer: &mut EncodeBuf<'_>) {
     message.encode_raw(buffer);
 }
 
-/// Reads messages.
+/// Decodes messages.
 pub struct Decoder<U>(ProstDecoder<U>);
 
 impl<U: Message + Default> codec::Decoder for Decoder<U> {

@@ -1,6 +1,6 @@
-//! Why a request is refused for its form alone, before anything else looks at it.
+//! Request validation errors, which depend on the request alone and are checked first.
 
-/// A malformed request. Texts and codes are in `grpc::status`.
+/// A malformed request. Messages and codes are in `grpc::status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// A key is missing.

@@ -1,9 +1,8 @@
-//! Turns etcd's requests into commands. They are checked once, in etcd's order, and moved
-//! without copying.
+//! Validates etcd's requests and converts them to commands, without copying.
 //!
-//! The order decides which text a client sees when several things are wrong: the number of
-//! operations, the keys of the compares, the operations of success and then of failure, depth
-//! first, and last the keys written twice.
+//! The checks run in etcd's order, which decides the error when several apply: the number of
+//! operations, the keys of the compares, the success and then the failure operations (depth first),
+//! and finally duplicate keys.
 
 use super::Refusal;
 use super::etcdserverpb as pb;
@@ -75,7 +74,7 @@ impl TryFrom<pb::DeleteRangeRequest> for DeleteRange {
     }
 }
 
-/// Checks a whole txn and turns it into a command. `ops_max` is `--max-txn-ops`.
+/// Validates a whole txn and converts it to a command. `ops_max` is `--max-txn-ops`.
 pub fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<Txn, Refusal> {
     let txn = txn_of(request, ops_max, 0)?;
     written_twice(&txn.success)?;
@@ -83,8 +82,8 @@ pub fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<Txn, Refusal> {
     Ok(txn)
 }
 
-/// Converts the txn at one level. A nested txn may use what its parent's longest list leaves of the
-/// limit. That bounds the number of levels, too; if the limit was raised, [`NESTED_MAX`] does.
+/// Converts one level of a txn. A nested txn gets the limit minus its parent's longest list. That
+/// also bounds the depth; if the limit was raised, [`NESTED_MAX`] does.
 fn txn_of(request: pb::TxnRequest, ops_max: usize, level: usize) -> Result<Txn, Refusal> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(ops_left) = ops_max.checked_sub(ops).filter(|_| level <= NESTED_MAX) else {
@@ -112,8 +111,8 @@ fn operation_of(op: pb::RequestOp, ops_max: usize, level: usize) -> Result<Opera
     Ok(Operation { operation: Some(operation) })
 }
 
-/// Converts a compare. Its target says what is compared. If the union holds something else, the
-/// value counts as zero, as with Go's getters.
+/// Converts a compare. If the union does not match the target, the value is zero, as with Go's
+/// getters.
 fn compare_of(request: pb::Compare) -> Compare {
     use pb::compare::{CompareTarget, TargetUnion};
     let target = match CompareTarget::try_from(request.target) {
@@ -164,22 +163,21 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Refuses a key put twice, or put and deleted, in one branch. A nested txn's branches exclude each
-/// other, so both may put a key.
+/// Rejects a key that is put twice, or put and deleted, in one branch. A nested txn's branches are
+/// exclusive, so both may put a key.
 ///
-/// Deletes of this level are known first, then nested txns in order, then the puts of this level:
-/// a nested delete collides with puts of later siblings and of this level, not with puts of
-/// earlier siblings.
+/// This level's deletes are collected first, then nested txns in order, then this level's puts. So
+/// a nested delete conflicts with puts of later siblings and of this level, but not of earlier
+/// siblings.
 ///
-/// Where two sets meet, only the smaller one is walked. So each write is looked at a few times, and
-/// not again at every level above it, nor for every other write.
+/// Set operations iterate over the smaller set, so each write is visited a few times, not once per
+/// level or once per other write.
 fn written_twice(operations: &[Operation]) -> Result<Writes<'_>, Refusal> {
     use operation::Operation::{DeleteRange, Put, Txn};
     let mut writes = Writes::default();
     let each = || operations.iter().filter_map(|operation| operation.operation.as_ref());
     for operation in each() {
-        // A delete up to the end of the key space is an empty interval to etcd, so it
-        // collides with nothing.
+        // etcd treats an open-ended delete as an empty interval, so it conflicts with nothing.
         if let DeleteRange(delete) = operation
             && delete.range_end[..] != [0]
         {
@@ -256,7 +254,7 @@ mod tests {
         let compares = vec![pb::Compare { key: "k".into(), ..Default::default() }; 129];
         let request = pb::TxnRequest { compare: compares, success: vec![], failure: vec![] };
         assert_eq!(txn(request, 128), Err(Refusal::TooManyOps));
-        // What the outer level uses is gone for the inner one.
+        // The outer level's operations count against the inner level's limit.
         let outer = |inner| [gets(99), vec![nested(gets(inner), vec![])]].concat();
         assert_eq!(check(outer(28), vec![]), Ok(()));
         assert_eq!(check(outer(29), vec![]), Err(Refusal::TooManyOps));
@@ -310,7 +308,7 @@ mod tests {
         assert_eq!(check(vec![put("a")], vec![put("a")]), Ok(()), "then and else exclude each other");
     }
 
-    /// The same rules, but each put is compared with each other write.
+    /// A reference model that compares all writes pairwise.
     mod model {
         use super::super::*;
         use rusd_storage::mvcc::in_range;
@@ -384,7 +382,7 @@ mod tests {
         }
     }
 
-    /// These are as many writes as a request holds. To compare each with each would take minutes.
+    /// As many writes as fit in a request. A pairwise check would take minutes.
     #[test]
     fn a_hundred_thousand_writes_are_compared_at_once() {
         let key = |number: usize| Bytes::from(number.to_be_bytes()[4..].to_vec());
@@ -395,7 +393,7 @@ mod tests {
             };
             (from..from + 63).map(write).map(op).collect::<Vec<_>>()
         };
-        // This needs one level more, because no level has room for all of them.
+        // One more level is needed, because no single level may hold them all.
         let txns = |from: usize, deletes: bool| (0..32).map(|at| nested(writes(from + at * 64, deletes), vec![])).collect::<Vec<_>>();
         let all = |more: Vec<pb::RequestOp>| {
             let deletes = (0..16).map(|at| nested(txns(at * 2048, true), txns((at + 100) * 2048, true)));

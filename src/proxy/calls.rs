@@ -1,9 +1,7 @@
-//! `rusd grpc-proxy start`: passes the calls of all clients on to members that live,
-//! and keeps nothing.
+//! `rusd grpc-proxy start`: a stateless proxy that forwards RPCs to live members.
 //!
-//! etcd's proxy also keeps answers and joins watches of the same keys into one. That saves work
-//! only where a cluster is the bottleneck, and a proxy that answers from memory may answer with old
-//! values. So this one doesn't.
+//! etcd's proxy also caches responses and coalesces watches. That only helps where the cluster is
+//! the bottleneck, and a cache may return stale values, so this one does neither.
 
 use super::endpoints::{NoRecords, Sought, host_and_port};
 use super::members::{Members, pass};
@@ -27,31 +25,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long open calls may go on when the proxy is to end.
+/// How long open RPCs may continue during shutdown.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// What the flags say.
+/// The configuration from the flags.
 #[derive(Clone, Debug)]
 pub struct Proxy {
-    /// How clients are served. To them a proxy is a member, so this is the configuration of one.
+    /// Client-facing settings. To clients the proxy looks like a member, so this is a member's
+    /// configuration.
     pub clients: Config,
-    /// Where the members are.
+    /// How to find the members.
     pub members: Sought,
-    /// TLS with the members, if the flags speak of it.
+    /// TLS settings for connections to members, if configured.
     pub to_members: Option<Settings>,
-    /// When silent members are asked whether they are there.
+    /// Keepalive settings for connections to members.
     pub questions: Questions,
-    /// `--endpoints-auto-sync-interval`: the members are asked so often who they
-    /// are; 0 means never.
+    /// `--endpoints-auto-sync-interval`: how often the member list is refreshed; 0 means never.
     pub sync_interval: Duration,
-    /// `--advertise-client-url`, which clients get that ask for the members; if it is empty, they
-    /// get the members.
+    /// `--advertise-client-url`, which MemberList returns. If it is empty, MemberList returns the
+    /// real members.
     pub advertised: String,
     /// `--namespace`.
     pub namespace: Option<Namespace>,
 }
 
-/// Why no proxy starts.
+/// Why the proxy cannot start.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ProxyError {
@@ -89,11 +87,10 @@ pub struct Bound {
     sync_interval: Duration,
 }
 
-/// Returns the address that `--listen-addr` names. Without a host it is every address
-/// of this machine.
+/// Resolves `--listen-addr`. Without a host it means all interfaces.
 ///
 /// # Errors
-/// There is no such host, or no such port.
+/// The host cannot be resolved, or the port is invalid.
 pub async fn listen_address(text: &str) -> Result<SocketAddr, ProxyError> {
     let (host, _) = host_and_port(text).ok_or_else(|| ProxyError::Address(text.into(), "missing port in address"))?;
     let port = text.rsplit(':').next().unwrap_or_default();
@@ -101,16 +98,16 @@ pub async fn listen_address(text: &str) -> Result<SocketAddr, ProxyError> {
     if !host.is_empty() {
         return Ok(dns::address(&host, port).await?);
     }
-    // An IPv6 port takes IPv4 connections, too, but a machine may have no IPv6.
+    // An IPv6 socket also accepts IPv4, but the machine may lack IPv6.
     let has_v6 = std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
     Ok(if has_v6 { (Ipv6Addr::UNSPECIFIED, port).into() } else { (Ipv4Addr::UNSPECIFIED, port).into() })
 }
 
 impl Proxy {
-    /// Finds the members and binds the ports.
+    /// Discovers the members and binds the ports.
     ///
     /// # Errors
-    /// The flags can't be, or a port can't be had.
+    /// The flags are invalid, or a port cannot be bound.
     pub async fn bind(self) -> Result<Bound, ProxyError> {
         let clients = Config { listen_peer_urls: Vec::new(), ..self.clients };
         let ports = Ports::bind(&clients, &Secured::new(&clients)?)?;
@@ -138,10 +135,10 @@ impl Proxy {
 }
 
 impl Bound {
-    /// Serves until it is told to stop.
+    /// Serves until `stop` is cancelled.
     ///
     /// # Errors
-    /// The runtime can't watch a port.
+    /// A listener cannot be registered with the runtime.
     pub async fn serve(self, stop: CancellationToken) -> std::io::Result<()> {
         let Self { ports, clients, members, sync_interval } = self;
         let (pages, keep_alive) = (pages::router(members.clone()), clients.keep_alive);

@@ -1,4 +1,4 @@
-//! Where the members serve their clients: as a user says, or as the SRV records of a domain do.
+//! Endpoint discovery: the members' client URLs, from flags or DNS SRV records.
 
 use crate::config::text::{quote, system_text};
 use rusd_transport::dns::{self, LookupError, Server};
@@ -6,27 +6,26 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// How long a server may take to show that it is there.
+/// Timeout for validating a discovered endpoint.
 const REACHED: Duration = Duration::from_secs(5);
 
-/// What the flags say.
+/// The configuration from the flags.
 #[derive(Clone, Debug, Default)]
 pub struct Sought {
     /// `--endpoints`.
     pub endpoints: Vec<String>,
-    /// `--discovery-srv`; empty if there is no domain to ask.
+    /// `--discovery-srv`; empty without SRV discovery.
     pub domain: String,
     /// `--discovery-srv-name`.
     pub cluster: String,
-    /// `--insecure-discovery`: whether servers count that don't speak TLS, or aren't
-    /// there at the moment.
+    /// `--insecure-discovery`: whether to accept endpoints that lack TLS or are unreachable.
     pub takes_any: bool,
-    /// The CA file. As with etcd it only has to be there: certificates are checked by
-    /// whoever speaks TLS.
+    /// The CA file. As in etcd, it only has to be readable here; certificates are verified in the
+    /// TLS handshake.
     pub trusted_ca: Option<PathBuf>,
 }
 
-/// There is no record.
+/// Both SRV lookups failed.
 #[derive(Debug, thiserror::Error)]
 #[error("dns lookup errors: {secure} and {plain}")]
 pub struct NoRecords {
@@ -35,8 +34,8 @@ pub struct NoRecords {
 }
 
 impl Sought {
-    /// Returns the servers in the records with their URLs. There are none without a domain, or if
-    /// none of them is good enough.
+    /// Returns the servers in the SRV records, with their URLs. Empty without a domain, or if none
+    /// passes validation.
     ///
     /// # Errors
     /// The domain has no such records.
@@ -62,7 +61,7 @@ impl Sought {
         Ok(found)
     }
 
-    /// Keeps the servers that speak TLS, by their record, and take a connection.
+    /// Keeps the servers whose record specifies TLS and that accept a connection.
     async fn validated(&self, found: Vec<(String, Server)>) -> Vec<(String, Server)> {
         let (mut good, mut errors) = (Vec::new(), Vec::new());
         if let Some(path) = &self.trusted_ca {
@@ -86,7 +85,7 @@ impl Sought {
     }
 }
 
-/// Says why a server isn't good enough, if it isn't.
+/// Checks that a server uses TLS and is reachable.
 async fn reach(url: &str, server: &Server) -> Result<(), String> {
     if !url.starts_with("https:") {
         return Err(format!("{} is insecure", quote(url)));

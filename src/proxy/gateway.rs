@@ -1,8 +1,7 @@
-//! `rusd gateway start`: passes connections on to whichever member takes them, byte for byte.
-//! Clients then need one address only.
+//! `rusd gateway start`: a TCP (layer 4) proxy that forwards each connection to a reachable member,
+//! so that clients need only one address.
 //!
-//! It checks what etcd's gateway checks, in its words. A side that ends its connection ends the
-//! other one, too.
+//! Its checks and messages are those of etcd's gateway. When one side closes, so does the other.
 
 use super::endpoints::{NoRecords, Sought, host_and_port};
 use super::pool::{self, Pool};
@@ -15,25 +14,25 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, BufReader, copy_buf};
 use tokio::net::{TcpListener, TcpStream};
 
-/// How much is passed on at a time.
+/// Copy buffer size.
 const PIECE_BYTES: usize = 32 << 10;
-/// How long servers are left alone if the flag says 0.
+/// Retry delay for unreachable endpoints if the flag is 0.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(5 * 60);
-/// Pause after the kernel had no connection to give, for want of files or memory.
+/// Delay after `accept` fails for lack of file descriptors or memory.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What the flags say.
+/// The configuration from the flags.
 #[derive(Clone, Debug)]
 pub struct Gateway {
     /// `--listen-addr`.
     pub listen: String,
-    /// Where the members are.
+    /// How to find the members.
     pub members: Sought,
     /// `--retry-delay`.
     pub retry_delay: Duration,
 }
 
-/// Why no gateway starts.
+/// Why the gateway cannot start.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum GatewayError {
@@ -65,10 +64,10 @@ pub struct Bound {
 }
 
 impl Gateway {
-    /// Finds the members and binds the port.
+    /// Discovers the members and binds the port.
     ///
     /// # Errors
-    /// The flags can't be, or the port can't be had.
+    /// The flags are invalid, or the port cannot be bound.
     pub async fn bind(&self) -> Result<Bound, GatewayError> {
         let found = self.members.servers().await?;
         let servers = match found.is_empty() {
@@ -97,7 +96,7 @@ impl Gateway {
     }
 }
 
-/// Returns the server of an endpoint, which may be a URL.
+/// Parses an endpoint, which may be a URL.
 fn server(endpoint: &str) -> Result<Server, GatewayError> {
     let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest.split('/').next().unwrap_or_default());
     let (host, port) = host_and_port(rest).ok_or_else(|| GatewayError::Endpoint(rest.into()))?;
@@ -105,7 +104,7 @@ fn server(endpoint: &str) -> Result<Server, GatewayError> {
 }
 
 impl Bound {
-    /// Serves for ever.
+    /// Serves forever.
     pub async fn serve(self) {
         let pool = self.pool.clone();
         tokio::spawn(async move { pool.watch().await });
@@ -117,7 +116,7 @@ impl Bound {
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    tracing::error!(%error, "no connection can be accepted at the moment");
+                    tracing::error!(%error, "failed to accept a connection; retrying");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -125,16 +124,16 @@ impl Bound {
     }
 }
 
-/// Passes on what both sides say, until one of them has nothing more to say.
+/// Copies bytes in both directions until either side closes.
 async fn pass(mut client: TcpStream, pool: &Pool) {
     let Some(mut member) = pool.connect().await else { return };
     if let Err(error) = pool::prepare(&client) {
-        tracing::debug!(%error, "a connection keeps the system's settings");
+        tracing::debug!(%error, "failed to set socket options; using the system defaults");
     }
     let ((from_client, mut to_client), (from_member, mut to_member)) = (client.split(), member.split());
     let mut questions = BufReader::with_capacity(PIECE_BYTES, from_client);
     let mut answers = BufReader::with_capacity(PIECE_BYTES, from_member);
-    // An error means that a side is gone, and then there is nobody to tell.
+    // An error only means that one side has disconnected.
     let _ = tokio::select! {
         ended = copy_buf(&mut questions, &mut to_member) => ended,
         ended = copy_buf(&mut answers, &mut to_client) => ended,

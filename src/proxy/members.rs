@@ -1,4 +1,4 @@
-//! The members behind a gRPC proxy, and how a call gets to one of them and its answer back.
+//! The gRPC proxy's upstream: forwards each RPC to a member and streams the response back.
 
 use super::namespace::Namespace;
 use super::ways::{Ways, gone};
@@ -23,20 +23,20 @@ use tower::ServiceExt;
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
-/// What all calls share.
+/// State shared by all RPCs.
 pub struct Members {
     pub(super) ways: Ways,
     pub(super) dialer: Dialer,
     pub(super) metrics: Arc<Metrics>,
-    /// The answer to who asks for the members, if it is the proxy.
+    /// The MemberList entry, if the proxy advertises itself.
     pub(super) advertised: Option<Member>,
     pub(super) namespace: Option<Namespace>,
 }
 
-/// Passes one call on, and counts it.
+/// Forwards one RPC and records its metrics.
 pub(super) async fn pass(State(members): State<Arc<Members>>, request: Request) -> Response {
-    // A web page could send gRPC over HTTP/1. A request without a path would end the
-    // channel to the member.
+    // A web page could send gRPC over HTTP/1. A request without a path would break the channel to
+    // the member.
     let has_path = request.uri().path().starts_with('/');
     let kind = if request.version() == Version::HTTP_2 { transport::content_type(request.headers()) } else { ContentType::Other };
     match kind {
@@ -52,7 +52,7 @@ pub(super) async fn pass(State(members): State<Arc<Members>>, request: Request) 
 }
 
 impl Members {
-    /// Passes one call on, as it is if it may be. Only its pieces are ever here.
+    /// Forwards one RPC, unchanged where possible, and then without buffering.
     async fn call(&self, mut request: http::Request<Body>) -> http::Response<Body> {
         if let Some(proxy) = self.advertised.as_ref().filter(|_| request.uri().path() == MEMBER_LIST) {
             return list(proxy.clone(), request).await;
@@ -66,7 +66,8 @@ impl Members {
         }
         match channel.oneshot(request).await {
             Ok(mut answer) => {
-                // An answer that is only a refusal has it in its head. That is how it is counted.
+                // A trailers-only response has its status in the headers. Expose it for the
+                // metrics.
                 let refusal = Status::from_header_map(answer.headers());
                 refusal.map(|status| answer.extensions_mut().insert(status));
                 answer.map(|body| Body::new(Answer(Some(body))))
@@ -76,8 +77,8 @@ impl Members {
     }
 }
 
-/// Answers that the proxy is the only member, so that clients that ask for members stay with it,
-/// as with etcd's.
+/// Lists the proxy as the only member, as etcd's proxy does, so that clients that sync their
+/// endpoints keep using it.
 async fn list(proxy: Member, request: http::Request<Body>) -> http::Response<Body> {
     let answer = tower::service_fn(move |_: tonic::Request<MemberListRequest>| {
         let members = vec![proxy.clone()];
@@ -86,7 +87,7 @@ async fn list(proxy: Member, request: http::Request<Body>) -> http::Response<Bod
     tonic::server::Grpc::new(pb::Codec::default()).unary(answer, request).await
 }
 
-/// The body of an answer. If the member goes away before its end, the client is told so.
+/// A response body that ends with an error status if the member disconnects.
 struct Answer(Option<Body>);
 
 impl http_body::Body for Answer {
@@ -99,7 +100,7 @@ impl http_body::Body for Answer {
             Some(Err(error)) => {
                 self.0 = None;
                 let mut trailers = http::HeaderMap::new();
-                // Any text can be written into a header here, for what can't is escaped.
+                // This cannot fail, because the message is percent-encoded.
                 gone(error).add_header(&mut trailers).ok().map(|()| Ok(Frame::trailers(trailers)))
             }
             frame => frame.and_then(Result::ok).map(Ok),

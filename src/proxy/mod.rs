@@ -1,11 +1,11 @@
-//! What stands between clients and a cluster, and is no member itself.
+//! Proxies between clients and a cluster. They are not members.
 //!
 //! | | `rusd gateway start` | `rusd grpc-proxy start` |
 //! |---|---|---|
-//! | passes on | connections, byte for byte | calls |
-//! | TLS | is the client's with the member | ends here, and begins anew towards the member |
-//! | a client learns | the members' own URLs, if it asks for them | the proxy's |
-//! | can be limited to keys with a prefix | no | yes |
+//! | forwards | TCP connections (layer 4) | RPCs (layer 7) |
+//! | TLS | passed through | terminated, and re-established to the member |
+//! | MemberList returns | the members' own URLs | the proxy's URL |
+//! | can restrict clients to a prefix | no | yes |
 
 pub mod calls;
 pub mod endpoints;

@@ -1,14 +1,15 @@
-//! `--namespace`: clients see only the keys that begin with a prefix, and see them without it.
-//! Messages that name keys are read, changed and written again; all others pass as they are.
+//! Key namespacing (`--namespace`): the proxy adds a prefix to the keys in requests and strips it
+//! from responses, so clients see only that prefix. Messages with keys are decoded and re-encoded;
+//! all others pass unchanged.
 //!
-//! As with etcd's proxy, locks, elections and the permissions of roles name keys in full.
+//! As in etcd's proxy, locks, elections and role permissions use full keys.
 
 use super::ways::gone;
 use crate::grpc::prefix_end;
 use crate::grpc::transport::{self, Reading};
 use crate::pb;
 use crate::pb::etcdserverpb::request_op::Request as Op;
-use crate::pb::etcdserverpb::response_op::Response as Done;
+use crate::pb::etcdserverpb::response_op::Response as OpResponse;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::*;
 use crate::pb::inspect::{PrefixesRequest, PrefixesResponse, SearchRequest, SearchResponse};
@@ -26,7 +27,7 @@ use tonic::server::StreamingService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The prefix, and how large messages may be, which are whole in memory while they are changed.
+/// The prefix, and size limits for messages, which are fully buffered for rewriting.
 #[derive(Clone, Debug)]
 pub struct Namespace {
     prefix: Arc<[u8]>,
@@ -34,16 +35,16 @@ pub struct Namespace {
     answer_bytes_max: usize,
 }
 
-/// Changes a message on its way.
+/// Rewrites a message in transit.
 type Change<T> = fn(&Namespace, &mut T);
 
 impl Namespace {
-    /// All keys that begin with this prefix.
+    /// Creates the namespace of this prefix.
     pub fn new(prefix: &str, request_bytes_max: usize, answer_bytes_max: usize) -> Self {
         Self { prefix: prefix.as_bytes().into(), request_bytes_max, answer_bytes_max }
     }
 
-    /// Calls a method that names keys. The request comes back if it is for another one.
+    /// Forwards an RPC whose messages have keys. Returns the request if it is for any other method.
     pub async fn call(&self, channel: Channel, request: http::Request<Body>) -> Result<http::Response<Body>, http::Request<Body>> {
         Ok(match request.uri().path() {
             "/etcdserverpb.KV/Range" => self.pass(channel, request, Self::range, Self::ranged).await,
@@ -54,17 +55,17 @@ impl Namespace {
             "/etcdserverpb.Watch/Watch" => self.pass(channel, request, Self::watch, Self::watched).await,
             "/etcdserverpb.Lease/LeaseTimeToLive" => self.pass(channel, request, unchanged::<LeaseTimeToLiveRequest>, Self::lease).await,
             "/rusd.inspect.Inspect/Prefixes" => self.pass(channel, request, Self::prefixes, Self::divided).await,
-            "/rusd.inspect.Inspect/Search" => self.pass(channel, request, Self::search, Self::found).await,
-            // They tell of everybody's keys.
+            "/rusd.inspect.Inspect/Search" => self.pass(channel, request, Self::search, Self::strip_search).await,
+            // These would expose keys outside the namespace.
             "/rusd.inspect.Inspect/Clients" => Status::permission_denied("not within a namespace").into_http(),
             path if path.starts_with("/rusd.limits.") => Status::permission_denied("not within a namespace").into_http(),
             _ => return Err(request),
         })
     }
 
-    /// Passes a call on. On the wire a message is a stream of one, so every method is served as one
-    /// that streams both ways.
-    async fn pass<Q, A>(&self, channel: Channel, request: http::Request<Body>, ask: Change<Q>, answer: Change<A>) -> http::Response<Body>
+    /// Forwards an RPC. On the wire a unary message is a stream of one, so every method is served
+    /// as a bidirectional stream.
+    async fn pass<Q, A>(&self, channel: Channel, request: http::Request<Body>, ask: Change<Q>, rewrite_response: Change<A>) -> http::Response<Body>
     where
         Q: Message + Default + Send + Sync + 'static,
         A: Message + Default + Send + Sync + 'static,
@@ -72,7 +73,7 @@ impl Namespace {
         let Some(path) = request.uri().path_and_query().cloned() else {
             return Status::unimplemented("no path").into_http();
         };
-        let method = Method { namespace: self.clone(), channel, path, ask, answer };
+        let method = Method { namespace: self.clone(), channel, path, ask, rewrite_response };
         let grpc = tonic::server::Grpc::new(pb::Codec::<A, Q>::default()).accept_compressed(Gzip);
         grpc.max_decoding_message_size(self.request_bytes_max).max_encoding_message_size(usize::MAX).streaming(method, request).await
     }
@@ -85,13 +86,13 @@ impl Namespace {
         self.key(key);
         match &end[..] {
             [] => {}
-            // All keys from here on: those of the namespace.
+            // An open-ended range stops at the end of the namespace.
             [0] => *end = prefix_end(&self.prefix),
             _ => self.key(end),
         }
     }
 
-    /// An empty key is a mistake that the member tells of, so it stays empty.
+    /// An empty key stays empty, so that the member rejects it.
     fn range(&self, request: &mut RangeRequest) {
         if !request.key.is_empty() {
             self.interval(&mut request.key, &mut request.range_end);
@@ -122,7 +123,7 @@ impl Namespace {
         }
     }
 
-    /// A watch of an empty key is one of all keys, so here it gets the prefix, too.
+    /// A watch with an empty key covers all keys, so it gets the prefix too.
     fn watch(&self, request: &mut WatchRequest) {
         if let Some(RequestUnion::CreateRequest(create)) = &mut request.request_union {
             self.interval(&mut create.key, &mut create.range_end);
@@ -146,7 +147,7 @@ impl Namespace {
         }
     }
 
-    fn found(&self, answer: &mut SearchResponse) {
+    fn strip_search(&self, answer: &mut SearchResponse) {
         let keys = answer.found.iter_mut().map(|found| &mut found.key).chain([&mut answer.next]);
         keys.filter(|key| key.starts_with(&self.prefix)).for_each(|key| key.advance(self.prefix.len()));
     }
@@ -176,10 +177,10 @@ impl Namespace {
     fn txn_done(&self, answer: &mut TxnResponse) {
         for op in answer.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
             match op {
-                Done::ResponseRange(range) => self.ranged(range),
-                Done::ResponsePut(put) => self.was_put(put),
-                Done::ResponseDeleteRange(delete) => self.deleted(delete),
-                Done::ResponseTxn(txn) => self.txn_done(txn),
+                OpResponse::ResponseRange(range) => self.ranged(range),
+                OpResponse::ResponsePut(put) => self.was_put(put),
+                OpResponse::ResponseDeleteRange(delete) => self.deleted(delete),
+                OpResponse::ResponseTxn(txn) => self.txn_done(txn),
             }
         }
     }
@@ -189,7 +190,7 @@ impl Namespace {
         kvs.for_each(|kv| self.shown(kv));
     }
 
-    /// A lease may have keys of others, too.
+    /// A lease may also have keys outside the namespace.
     fn lease(&self, answer: &mut LeaseTimeToLiveResponse) {
         answer.keys.retain(|key| key.starts_with(&self.prefix));
         answer.keys.iter_mut().for_each(|key| key.advance(self.prefix.len()));
@@ -198,13 +199,13 @@ impl Namespace {
 
 fn unchanged<T>(_: &Namespace, _: &mut T) {}
 
-/// A method whose messages are changed.
+/// A method whose messages are rewritten.
 struct Method<Q, A> {
     namespace: Namespace,
     channel: Channel,
     path: PathAndQuery,
     ask: Change<Q>,
-    answer: Change<A>,
+    rewrite_response: Change<A>,
 }
 
 impl<Q, A> StreamingService<Q> for Method<Q, A>
@@ -217,17 +218,17 @@ where
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Q>>) -> Self::Future {
-        let (namespace, ask, answer, path) = (self.namespace.clone(), self.ask, self.answer, self.path.clone());
+        let (namespace, ask, rewrite_response, path) = (self.namespace.clone(), self.ask, self.rewrite_response, self.path.clone());
         let member = tonic::client::Grpc::new(self.channel.clone()).max_encoding_message_size(usize::MAX);
         let mut member = member.max_decoding_message_size(namespace.answer_bytes_max);
         Box::pin(async move {
             let (mut metadata, extensions, mut messages) = request.into_parts();
-            // These are about the connection to the client.
+            // These apply only to the client's connection.
             for name in ["grpc-encoding", "grpc-accept-encoding"] {
                 metadata.remove(name);
             }
             let first = messages.message().await.map_err(for_client)?;
-            // A client that breaks off later has nothing more to ask.
+            // A later error just ends the request stream.
             let others = messages.scan((), |(), message| std::future::ready(message.ok()));
             let asking = namespace.clone();
             let messages = futures::stream::iter(first).chain(others).map(move |mut message| {
@@ -238,7 +239,7 @@ where
             let answers = member.streaming(Request::from_parts(metadata, extensions, messages), path, pb::Codec::<Q, A>::default()).await;
             Ok(answers.map_err(for_client)?.map(|answers| {
                 let changed = answers.map_err(for_client).map_ok(move |mut message| {
-                    answer(&namespace, &mut message);
+                    rewrite_response(&namespace, &mut message);
                     message
                 });
                 changed.boxed()
@@ -247,7 +248,7 @@ where
     }
 }
 
-/// Returns what a client is told, in grpc-go's words if a message can't be read.
+/// Converts an error for the client, with grpc-go's message for decode errors.
 fn for_client(status: Status) -> Status {
     transport::unreadable(&status, Reading::Request).unwrap_or_else(|| gone(status))
 }

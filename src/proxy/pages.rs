@@ -1,5 +1,5 @@
-//! The pages of the gRPC proxy. `/health` and `/metrics` are about the cluster, those below
-//! `/proxy` about the proxy itself, as with etcd's.
+//! The gRPC proxy's HTTP endpoints. As in etcd's proxy, `/health` and `/metrics` describe the
+//! cluster, and those under `/proxy` the proxy itself.
 
 use super::members::Members;
 use crate::http::{health, squeezed};
@@ -15,16 +15,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// How long a member may take to answer.
+/// Timeout of a health check.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long a member may take to send its metrics.
+/// Timeout for fetching a member's metrics.
 const SCRAPE: Duration = Duration::from_secs(10);
 const PAGE: &str = "text/plain; version=0.0.4";
-/// What a member answers to who doesn't say who it is, if there are users. It says nothing
-/// of the cluster.
+/// A member's error for an anonymous request when authentication is enabled. It implies nothing
+/// about the cluster's health.
 const WHO_ASKS: &str = "etcdserver: user name is empty";
 
-/// Serves all pages.
+/// Serves all endpoints.
 pub fn router(members: Arc<Members>) -> Router {
     Router::new()
         .route("/health", get(is_healthy))
@@ -34,8 +34,7 @@ pub fn router(members: Arc<Members>) -> Router {
         .with_state(members)
 }
 
-/// Reads a key, as etcd's proxy does. Through this page the whole way is tried: the proxy, a
-/// member, a quorum.
+/// Reads a key, as etcd's proxy does. This checks the whole path: proxy, member and quorum.
 async fn is_healthy(State(members): State<Arc<Members>>) -> Response {
     let request = RangeRequest { key: "a".into(), keys_only: true, ..Default::default() };
     let mut member = KvClient::new(members.ways.next());
@@ -48,7 +47,7 @@ async fn is_healthy(State(members): State<Arc<Members>>) -> Response {
     })
 }
 
-/// Shows the metrics of a member.
+/// Returns a member's metrics.
 async fn of_member(State(members): State<Arc<Members>>, headers: HeaderMap) -> Response {
     match page(&members, "/metrics", SCRAPE).await {
         Some(text) => squeezed::page(&headers, PAGE, text),
@@ -56,7 +55,7 @@ async fn of_member(State(members): State<Arc<Members>>, headers: HeaderMap) -> R
     }
 }
 
-/// Shows the metrics of this process, calls of clients among them.
+/// Returns this process's metrics, including client RPCs.
 async fn of_proxy(State(members): State<Arc<Members>>, headers: HeaderMap) -> Response {
     squeezed::page(&headers, PAGE, members.metrics.render_alone())
 }

@@ -1,5 +1,5 @@
-//! The servers behind a gateway. One that doesn't take a connection is left alone for a while,
-//! then tried again.
+//! The TCP gateway's endpoint pool: load balancing and failover. An endpoint that fails to connect
+//! is deactivated, and retried after a delay.
 
 use rand::RngExt;
 use rusd_transport::dns::{self, Server};
@@ -10,16 +10,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Pause between two TCP probes of a silent connection, as in Go.
+/// TCP keepalive interval, as in Go.
 const PROBE: Duration = Duration::from_secs(15);
-/// How long a server may take to accept. The system itself would wait for two minutes, and the
-/// client with it.
+/// Connect timeout. The kernel's own would keep the client waiting for two minutes.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// With so many others a server without weight is chosen once, if there are some that have one (RFC
-/// 2782: a very small chance).
+/// Among weighted servers, one with weight 0 is chosen once in this many times (RFC 2782: "a very
+/// small chance").
 const RARELY: u32 = 100;
 
-/// All servers.
+/// All endpoints.
 #[derive(Debug)]
 pub struct Pool {
     members: Vec<Target>,
@@ -27,7 +26,7 @@ pub struct Pool {
     interval: Duration,
 }
 
-/// One of them.
+/// One endpoint.
 #[derive(Debug)]
 struct Target {
     server: Server,
@@ -47,13 +46,13 @@ pub fn address(server: &Server) -> String {
 }
 
 impl Pool {
-    /// All servers are taken to be there. One that isn't is tried again after each `interval`.
+    /// All endpoints start active. Inactive ones are retried every `interval`.
     pub fn new(servers: Vec<Server>, interval: Duration) -> Self {
         let members = servers.into_iter().map(|server| Target { server, is_active: true.into() }).collect();
         Self { members, turn: AtomicUsize::new(0), interval }
     }
 
-    /// Connects to a server; `None` if none of them is there.
+    /// Connects to an endpoint; `None` if none is reachable.
     pub async fn connect(&self) -> Option<TcpStream> {
         while let Some(member) = self.choose() {
             match connect(&member.server).await {
@@ -67,8 +66,8 @@ impl Pool {
         None
     }
 
-    /// Chooses by RFC 2782: only those with the lowest priority count, and among them the weights.
-    /// Those without weights take turns.
+    /// Selects by RFC 2782: lowest priority first, then by weight. Endpoints without weights are
+    /// used round-robin.
     fn choose(&self) -> Option<&Target> {
         let active = || self.members.iter().filter(|member| member.is_active.load(Ordering::Relaxed));
         let first = active().map(|member| member.server.priority).min()?;
@@ -76,7 +75,7 @@ impl Pool {
             active().filter(|member| member.server.priority == first).partition(|member| member.server.weight > 0);
         let mut random = rand::rng();
         if heavy.is_empty() || (!light.is_empty() && random.random_range(0..RARELY) == 0) {
-            // Another task may have found the last one gone meanwhile.
+            // Another task may have deactivated the last one meanwhile.
             return light.get(self.turn.fetch_add(1, Ordering::Relaxed) % light.len().max(1)).copied();
         }
         let all: u32 = heavy.iter().map(|member| u32::from(member.server.weight)).sum();
@@ -89,7 +88,7 @@ impl Pool {
         })
     }
 
-    /// Tries those that weren't there, for ever.
+    /// Retries inactive endpoints forever.
     pub async fn watch(&self) {
         loop {
             tokio::time::sleep(self.interval).await;
@@ -119,8 +118,7 @@ async fn connect(server: &Server) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Small writes aren't delayed, and a connection doesn't outlive a side that went away
-/// without a word.
+/// Sets `TCP_NODELAY`, and TCP keepalive to detect a dead peer.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE).with_interval(PROBE))
@@ -141,7 +139,7 @@ mod tests {
         Pool::new(servers.iter().enumerate().map(server).collect(), Duration::from_secs(1))
     }
 
-    /// How often each server is chosen of 10,000 times.
+    /// Counts how often each server is chosen in 10,000 picks.
     fn chosen(pool: &Pool) -> BTreeMap<u16, u32> {
         let mut times = BTreeMap::new();
         (0..10_000).filter_map(|_| pool.choose()).for_each(|member| *times.entry(member.server.port).or_default() += 1);

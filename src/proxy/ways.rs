@@ -1,6 +1,5 @@
-//! The ways to the members: one connection to each, and calls take turns. While a member isn't
-//! there, its connection leads to another one. The members themselves may be asked who they are,
-//! from time to time.
+//! Round-robin load balancer with one connection per member. While a member is down, its connection
+//! fails over to another. The endpoints can be synced periodically from the member list.
 
 use crate::identity::remote;
 use crate::pb::etcdserverpb::cluster_client::ClusterClient;
@@ -18,24 +17,24 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, TimeoutExpired};
 
-/// How long a member may take to accept a connection, as in etcd's proxy.
+/// Connect timeout, as in etcd's proxy.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Pause between two looks whether members are back.
+/// How often unreachable members are probed for failback.
 const RETURN: Duration = Duration::from_secs(5);
-/// grpc-go doesn't ask more often, and members end connections on which they are asked too often.
+/// grpc-go's minimum keepalive interval. Members close connections that ping too often.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
-/// When a member that says nothing is asked whether it is there.
+/// HTTP/2 keepalive settings for connections to members.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Questions {
-    /// How long a server may be silent before it is asked whether it is there; 10 s at least.
+    /// Idle time before a ping; at least 10 s.
     pub interval: Duration,
-    /// How long the answer may take.
+    /// Timeout for the ping's acknowledgement.
     pub timeout: Duration,
-    /// Whether it is asked, too, while no call is open.
+    /// Whether to ping while no RPC is open.
     pub when_idle: bool,
 }
 
-/// All ways.
+/// Balances RPCs across the members.
 pub struct Ways {
     ways: RwLock<Arc<Vec<Way>>>,
     turn: AtomicUsize,
@@ -48,17 +47,17 @@ struct Way {
     channel: Mutex<Channel>,
 }
 
-/// How a member is reached.
+/// How to connect to a member.
 struct Route {
     dialer: Dialer,
-    /// The member's own URL, and after it those of the others.
+    /// The member's own URL, then the fallbacks.
     urls: Vec<String>,
-    /// Whether the connection leads to another member.
+    /// Whether the connection goes to another member.
     is_detour: AtomicBool,
 }
 
 impl Ways {
-    /// The ways to all these URLs. They are connected when they are used.
+    /// Creates a balancer for these URLs. It connects lazily.
     pub fn new(dialer: &Dialer, urls: &[String], questions: Questions) -> Self {
         let endpoint = Endpoint::from_static("http://localhost")
             .initial_stream_window_size(PROXY_STREAM_WINDOW_BYTES)
@@ -68,12 +67,12 @@ impl Ways {
             .http2_keep_alive_interval(questions.interval.max(SILENCE_MIN))
             .keep_alive_timeout(questions.timeout)
             .keep_alive_while_idle(questions.when_idle);
-        let ways = Self { ways: RwLock::default(), turn: AtomicUsize::new(0), endpoint, dialer: dialer.clone().for_clients() };
-        ways.lead_to(urls);
-        ways
+        let balancer = Self { ways: RwLock::default(), turn: AtomicUsize::new(0), endpoint, dialer: dialer.clone().for_clients() };
+        balancer.lead_to(urls);
+        balancer
     }
 
-    /// From now on calls go to these URLs. Those that are open stay where they are.
+    /// Sends new RPCs to these URLs. Open RPCs are unaffected.
     fn lead_to(&self, urls: &[String]) {
         let way = |first| {
             let mut urls = urls.to_vec();
@@ -84,19 +83,19 @@ impl Ways {
         *self.ways.write() = Arc::new((0..urls.len()).map(way).collect());
     }
 
-    /// The URLs to which calls go.
+    /// Returns the current endpoints.
     pub fn urls(&self) -> Vec<String> {
         self.ways.read().first().map(|way| way.route.urls.clone()).unwrap_or_default()
     }
 
-    /// Returns the way whose turn it is.
+    /// Returns the next channel, round-robin.
     pub fn next(&self) -> Channel {
         let (turn, ways) = (self.turn.fetch_add(1, Ordering::Relaxed), self.ways.read().clone());
         ways[turn % ways.len()].channel.lock().clone()
     }
 
-    /// Asks the members who they are, for ever, and leads to all that have started and vote. With
-    /// an interval of 0 they are never asked.
+    /// Periodically sets the endpoints to those of all started voters. An interval of 0 disables
+    /// this. Never returns.
     pub async fn follow(&self, interval: Duration) {
         if interval.is_zero() {
             return std::future::pending().await;
@@ -107,23 +106,23 @@ impl Ways {
             match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
                 Ok(urls) if urls.is_empty() || same(&urls, &self.urls()) => {}
                 Ok(urls) => {
-                    tracing::info!(endpoints = urls.join(","), "the members have changed");
+                    tracing::info!(endpoints = urls.join(","), "endpoints changed");
                     self.lead_to(&urls);
                 }
-                Err(status) => tracing::warn!(error = status.message(), "no member says who the members are"),
+                Err(status) => tracing::warn!(error = status.message(), "failed to sync endpoints from the member list"),
             }
         }
     }
 
-    /// Returns where members serve clients, in their own words.
+    /// Returns the voters' advertised client URLs.
     async fn members(&self) -> Result<Vec<String>, Status> {
         let answer = ClusterClient::new(self.next()).member_list(MemberListRequest { linearizable: true }).await?;
         let members = answer.into_inner().members.into_iter().filter(|member| !member.name.is_empty() && !member.is_learner);
         Ok(remote::urls_of(&members.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(), false))
     }
 
-    /// Leads ways back to their members when these have returned, for ever. Calls that are open
-    /// stay where they are.
+    /// Moves connections back to their own members once those recover. Open RPCs are unaffected.
+    /// Never returns.
     pub async fn watch(&self) {
         loop {
             tokio::time::sleep(RETURN).await;
@@ -132,17 +131,17 @@ impl Ways {
                 if way.route.reach(&way.route.urls[0]).await.is_ok() {
                     way.route.is_detour.store(false, Ordering::Relaxed);
                     *way.channel.lock() = way.route.channel(&self.endpoint);
-                    tracing::info!(url = way.route.urls[0], "a member is back");
+                    tracing::info!(url = way.route.urls[0], "member reachable again");
                 }
             }
         }
     }
 }
 
-/// Returns what a client is told whose call has broken, with the status of a server that goes away:
-/// clients then know that they may ask again.
+/// Maps a transport failure to the status of an unavailable server, so that clients know that they
+/// may retry.
 pub(super) fn gone(status: Status) -> Status {
-    // Only what this process has noticed itself has a source. All else is a member's answer.
+    // Only local errors have a source. Any other status came from a member.
     match std::error::Error::source(&status) {
         None => status,
         Some(_) if status.message() == TimeoutExpired(()).to_string() => Status::deadline_exceeded("context deadline exceeded"),
@@ -171,7 +170,7 @@ impl Route {
                 Ok(stream) => {
                     let was_detour = self.is_detour.swap(at > 0, Ordering::Relaxed);
                     if at > 0 && !was_detour {
-                        tracing::warn!(url = self.urls[0], error = %last, instead = url, "a member can't be reached; its calls go to another one");
+                        tracing::warn!(url = self.urls[0], error = %last, instead = url, "member unreachable; failing over to another member");
                     }
                     return Ok(stream);
                 }
@@ -189,12 +188,13 @@ impl Route {
         tokio::time::timeout(PATIENCE, reached).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Whether calls are answered there. A member that starts takes connections long before.
+    /// Checks that the member serves RPCs. A starting member accepts connections long before it
+    /// does.
     async fn ask(&self, url: &str) -> io::Result<()> {
         let endpoint = Endpoint::from_static("http://localhost");
         let channel = remote::channel(&endpoint, self.dialer.clone(), vec![url.to_owned()], PATIENCE);
         match MaintenanceClient::new(channel).status(StatusRequest {}).await {
-            // Whoever refuses serves, too.
+            // An error response also shows that it is serving.
             Err(status) if std::error::Error::source(&status).is_some() => Err(io::Error::other(status)),
             _ => Ok(()),
         }
