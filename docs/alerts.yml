@@ -1,6 +1,6 @@
 # Alert rules for Prometheus. The first group has the names and thresholds of etcd's own rules, and works with an etcd, too; the second needs
 # rusd. The job that scrapes the members must have "etcd" in its name, and its targets must have the label "instance" (Prometheus adds it).
-# What each alert means and what to do: docs/operations.md, "When an alert fires". `make alerts` tries them on real clusters.
+# What each alert means and what to do: docs/monitoring.md, "Alerts". `make alerts` tries them on real clusters.
 groups:
   - name: etcd
     rules:
@@ -24,7 +24,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: An etcd cluster has lost its majority.
+          summary: An etcd cluster has lost quorum.
           description: 'Only {{ $value }} members of {{ $labels.job }} are left. Nothing can be written.'
       - alert: etcdNoLeader
         expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
@@ -32,7 +32,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A member of an etcd cluster knows no leader.
+          summary: A member of an etcd cluster has no leader.
           description: '{{ $labels.instance }} of {{ $labels.job }} has no leader. It can neither write nor read reliably.'
       - alert: etcdHighNumberOfLeaderChanges
         expr: increase(max without (instance) (etcd_server_leader_changes_seen_total{job=~".*etcd.*"})[15m:1m]) >= 4
@@ -63,7 +63,7 @@ groups:
           severity: critical
         annotations: *failed_requests
       - alert: etcdGRPCRequestsSlow
-        # Only members with --metrics=extensive tell this.
+        # Only members with --metrics=extensive export this metric.
         expr: |
           histogram_quantile(0.99, sum without (grpc_type) (rate(grpc_server_handling_seconds_bucket{job=~".*etcd.*", grpc_type="unary", grpc_method!="Defragment"}[5m])))
             > 0.15
@@ -79,8 +79,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The members of an etcd cluster answer each other slowly.
-          description: '{{ $labels.instance }} of {{ $labels.job }} waits {{ $value }} s for answers of member {{ $labels.To }}.'
+          summary: Peer round-trip time in an etcd cluster is high.
+          description: '{{ $labels.instance }} of {{ $labels.job }} waits {{ $value }} s for responses from member {{ $labels.To }}.'
       - alert: etcdHighNumberOfFailedProposals
         expr: rate(etcd_server_proposals_failed_total{job=~".*etcd.*"}[15m]) > 5
         for: 15m
@@ -185,7 +185,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Watchers of an etcd cluster hear of changes late.
+          summary: Watchers of an etcd cluster receive events late.
           description: 'One of a hundred watch events of {{ $labels.instance }} of {{ $labels.job }} comes {{ $value }} s late. Its log names the client.'
       - alert: rusdCertificateEnds
         expr: rusd_certificate_expiry_seconds{job=~".*etcd.*"} < 14 * 24 * 60 * 60
@@ -193,8 +193,8 @@ groups:
         labels:
           severity: warning
         annotations: &old_certificate
-          summary: The certificate of an etcd member ends soon.
-          description: 'The certificate that {{ $labels.instance }} of {{ $labels.job }} shows ({{ $labels.side }}) ends in {{ $value | humanizeDuration }}.'
+          summary: The certificate of an etcd member expires soon.
+          description: 'The certificate that {{ $labels.instance }} of {{ $labels.job }} presents ({{ $labels.side }}) expires in {{ $value | humanizeDuration }}.'
       - alert: rusdCertificateEnds
         expr: rusd_certificate_expiry_seconds{job=~".*etcd.*"} < 2 * 24 * 60 * 60
         for: 10m

@@ -237,7 +237,7 @@ try:
 
     mistyped = [word.replace("/etcd/data", "/etcd/dta") for word in cluster.template["spec"]["containers"][0]["args"]]
     refused = cluster.pods["rusd-1"].execute("rusd", "join", *mistyped)
-    assert refused.returncode == 1 and "runs already" in refused.stderr, refused
+    assert refused.returncode == 1 and "is already running" in refused.stderr, refused
     assert cluster.members() == ["rusd-0", "rusd-1", "rusd-2"], cluster.members()
     say("a wrong --data-dir doesn't replace a member that runs")
 
@@ -253,7 +253,7 @@ try:
     cluster.objects["ConfigMap", RELEASE]["data"]["RUSD_FOUNDED"] = "true"
     lost.start()
     time.sleep(5)
-    assert lost.process.poll() is None and "no new one is founded" in open(lost.log).read(), open(lost.log).read()[-2000:]
+    assert lost.process.poll() is None and "a new one is not bootstrapped" in open(lost.log).read(), open(lost.log).read()[-2000:]
     for pod in cluster.pods.values():
         if pod is not lost:
             pod.start()

@@ -152,7 +152,7 @@ fn work(matches: &ArgMatches, owners: &[Owner]) -> Result<String, CertsError> {
             return Err(CertsError::NoCertificate { certificate: files.certificate, found });
         }
         let key = key_in(&files.key)?;
-        write(&files.certificate, &Authority::found(&key, days("ca-days"))?)?;
+        write(&files.certificate, &Authority::create(&key, days("ca-days"))?)?;
         // Writing to a String can't fail.
         let _ = writeln!(said, "{}: created a new CA. Keep {} away from the members", files.certificate.display(), files.key.display());
     } else if !files.key.exists() {

@@ -291,7 +291,7 @@ mod tests {
         let flags = Flags::read(&arguments, &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
         let stored = Stored::of_new_cluster("a", &config.initial_cluster, &config.initial_cluster_token).expect("a is in it");
-        crate::identity::found(&directory.path().join("member"), &stored).expect("it saves");
+        crate::identity::create(&directory.path().join("member"), &stored).expect("it saves");
         let answer = Ok(Reply { cluster_id: stored.cluster_id, is_rusd: true, ..Reply::default() });
         let asked = [Asked { name: "b".into(), url: "http://127.0.0.1:2".into(), answer }];
         let found = check(&Patient::new(flags, config), &asked).await;

@@ -52,7 +52,7 @@ async fn systemd_is_told_why_a_founder_waits() {
     loop {
         let message = hear().await;
         assert!(message.starts_with("EXTEND_TIMEOUT_USEC=30000000\nSTATUS="), "{message}");
-        if message.contains("waiting for a majority") {
+        if message.contains("waiting for a quorum") {
             assert!((1..3).all(|other| message.contains(&cluster.members[other].peer_url())), "{message}");
             break;
         }

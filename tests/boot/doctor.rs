@@ -84,7 +84,7 @@ async fn running_members_are_well_and_stay_so() {
         assert_eq!(report.wrong(), Vec::<String>::new());
         let said =
             |name: &str, word: &str| report.findings.iter().any(|(about, finding)| about == name && finding.to_string().contains(word));
-        assert!(said("ports", "served by the running member") && said("others", "m0 and m2 answer"), "{:#?}", report.findings);
+        assert!(said("ports", "served by the running member") && said("others", "m0 and m2 respond"), "{:#?}", report.findings);
     }
     cluster.client(1).put("k", "v").await.expect("it still serves");
     assert!(cluster.terminate(1).await.success());
@@ -107,7 +107,7 @@ async fn flags_that_would_keep_a_member_from_starting_get_their_right_value() {
             "timing",
             &["--heartbeat-interval=100 --election-timeout=1000"],
         ),
-        (&[format!("--listen-metrics-urls=http://127.0.0.1:{port}")], "ports", &["has port", "listen-metrics-urls"]),
+        (&[format!("--listen-metrics-urls=http://127.0.0.1:{port}")], "ports", &["is in use by", "listen-metrics-urls"]),
         (std::slice::from_ref(&empty), "cluster", &["has already been bootstrapped", "rusd replace"]),
         (&[format!("--data-dir={}", cluster.members[1].data_dir.display())], "cluster", &["belongs to member", &own]),
         (
@@ -157,7 +157,7 @@ async fn certificates_are_tried_as_others_would_try_them() {
     let cases: [(&[String], &[&str]); 4] = [
         (&pair(&authority, "elsewhere.crt", "elsewhere.key"), &["subjectAltName=IP:127.0.0.1"]),
         (&pair(&authority, "m.crt", "elsewhere.key"), &["openssl pkey"]),
-        (&pair(&stranger, "m.crt", "m.key"), &["--peer-trusted-ca-file doesn't vouch"]),
+        (&pair(&stranger, "m.crt", "m.key"), &["--peer-trusted-ca-file has no CA"]),
         (&pair(&authority, "none.crt", "m.key"), &["none.crt", "ls -l"]),
     ];
     for (flags, words) in cases {
@@ -167,7 +167,7 @@ async fn certificates_are_tried_as_others_would_try_them() {
     cluster.members[0].flags = vec![format!("--listen-peer-urls={plain}")];
     cluster.initial_cluster = cluster.peers();
     let empty = format!("--data-dir={}", cluster.root().join("empty").display());
-    Report::of(&cluster, 0, &[empty]).expect("others", &["it speaks TLS, and the URL says http"]);
+    Report::of(&cluster, 0, &[empty]).expect("others", &["it uses TLS, but the URL has scheme http"]);
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ async fn a_slow_disk_is_measured() {
     cluster.members[0].environment = shim.environment(cluster.root());
     shim.slow(Duration::from_millis(600));
     let report = Report::of(&cluster, 0, &[]);
-    report.expect("disk", &["loses its place", "--election-timeout="]);
+    report.expect("disk", &["would lose leadership", "--election-timeout="]);
     assert_eq!(report.code, Some(1));
 }
 
@@ -192,8 +192,8 @@ async fn running_etcds_are_examined_and_left_alone() {
     cluster.start_all();
     cluster.wait_all().await;
     let report = Report::of(&cluster, 1, &[]);
-    report.expect("data", &["an etcd runs on", "--rusd-take-over"]);
-    report.expect("others", &["m0", "is an etcd", "Come from etcd"]);
+    report.expect("data", &["etcd is running on", "--rusd-take-over"]);
+    report.expect("others", &["m0", "is an etcd", "docs/migration.md"]);
     for measured in ["disk", "clock"] {
         assert!(report.findings.iter().any(|(about, _)| about == measured), "{:#?}", report.findings);
     }

@@ -167,7 +167,7 @@ async fn a_process_that_waits_beside_another_goes_on_in_its_place() {
     cluster.client(0).put("k", "v").await.expect("a put");
     let log = cluster.root().join("second");
     let mut second = Process::spawn(cluster.command(0), &log);
-    second.wait_line("another process has the data directory; this one goes on when that has ended").await;
+    second.wait_line("another process has the data directory locked; waiting for it to exit").await;
     for _ in 0..20 {
         // Each has a connection of its own, and none of them may reach the process that waits.
         assert_eq!(cluster.client(0).get("k").await.expect("a read"), Some(b"v".to_vec()));

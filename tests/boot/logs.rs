@@ -44,9 +44,9 @@ async fn a_full_disk_under_the_log_stops_nobody() {
     for flags in [&["--log-outputs=stderr,/dev/full"][..], &["--log-outputs=stdout,/dev/full", "--enable-log-rotation"]] {
         let mut cluster = Cluster::running(1, flags).await;
         Client::patient(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
-        let complaint = cluster.members[0].process().wait_line("the log file can't be written; its lines are lost until it can").await;
+        let complaint = cluster.members[0].process().wait_line("log file write failed; lines are dropped until it is writable again").await;
         assert_eq!((&complaint["path"], &complaint["error"]), (&"/dev/full".into(), &"no space left on device".into()));
-        let complaints = cluster.log(0).matches("the log file can't be written").count();
+        let complaints = cluster.log(0).matches("log file write failed").count();
         assert_eq!(complaints, 1, "once is enough");
         assert!(cluster.terminate(0).await.success());
     }

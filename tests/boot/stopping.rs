@@ -23,7 +23,7 @@ async fn a_second_signal_ends_the_waiting_and_loses_nothing() {
 
         let process = cluster.members[leader].process();
         process.signal(libc::SIGINT);
-        let waits = "still shutting down: waiting for clients to end their calls";
+        let waits = "still shutting down: waiting for client requests to finish";
         eventually("it says what it waits for", || async { process.log().contains(waits).then_some(()) }).await;
         process.signal(libc::SIGINT);
         assert_eq!(process.wait().await.code(), Some(0), "{count} members");

@@ -111,7 +111,7 @@ async fn a_certificate_is_told_of_before_its_end_at_its_end_and_when_it_is_renew
     }
     assert_eq!(ended["level"], "error");
     authority.sign("member");
-    line(&cluster, 0, "this certificate counts now").await;
+    line(&cluster, 0, "a valid certificate is in use").await;
     assert_eq!(cluster.log(0).matches("certificate has expired").count(), 1, "once a day is enough");
 }
 
@@ -165,12 +165,12 @@ async fn a_full_quota_names_the_commands_that_help() {
     for _ in 0..34 {
         client.put("k", vec![b'v'; 100_000]).await.expect("there is room");
     }
-    let warned = line(&cluster, 0, "the database is getting full").await;
+    let warned = line(&cluster, 0, "database is approaching its quota").await;
     while client.put("k", vec![b'v'; 100_000]).await.is_ok() {}
     let told = line(&cluster, 0, "no space for further writes").await;
     let text = told["msg"].as_str().expect("a text");
-    assert!(text.contains("--quota-backend-bytes") && text.contains(" 4.0 MB") && !text.contains("disk"), "{text}");
-    assert!(warned["msg"].as_str().is_some_and(|text| text.contains("4.0 MB")), "{warned}");
+    assert!(text.contains("--quota-backend-bytes") && text.contains(" 3.8 MiB") && !text.contains("disk"), "{text}");
+    assert!(warned["msg"].as_str().is_some_and(|text| text.contains("3.8 MiB")), "{warned}");
     let commands: Vec<&str> = text.split('`').filter(|part| part.starts_with("etcdctl ")).collect();
     assert_eq!(commands.len(), 3, "{text}");
     for command in commands {

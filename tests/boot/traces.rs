@@ -180,6 +180,6 @@ async fn without_a_collector_the_member_serves() {
         ["--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:1", "--distributed-tracing-sampling-rate=1000000"];
     let mut cluster = Cluster::running(1, &flags).await;
     Client::patient(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
-    cluster.members[0].process().wait_line("spans can't be sent; they are lost until they can").await;
+    cluster.members[0].process().wait_line("span export failed; dropping spans until the collector is reachable").await;
     assert!(cluster.terminate(0).await.success());
 }

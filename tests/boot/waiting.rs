@@ -19,7 +19,7 @@ async fn told(cluster: &Cluster, member: usize, begin: &str, fits: impl Fn(&str)
 async fn the_first_founder_names_the_others() {
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.start(1);
-    let text = told(&cluster, 1, "waiting for a majority of the cluster: 1 of 3 members can be reached, 2 are needed", |_| true).await;
+    let text = told(&cluster, 1, "waiting for a quorum: 1 of 3 voters reachable, 2 needed", |_| true).await;
     for other in [0, 2] {
         let named = format!("m{other} at {}: connection refused", cluster.members[other].peer_url());
         assert!(text.contains(&named), "{named:?} in {text}");
@@ -35,7 +35,7 @@ async fn a_restarted_member_without_a_leader_names_the_others() {
         assert!(cluster.terminate(member).await.success());
     }
     cluster.start(2);
-    let text = told(&cluster, 2, "waiting for a majority of the cluster: 1 of 3 members", |_| true).await;
+    let text = told(&cluster, 2, "waiting for a quorum: 1 of 3 voters", |_| true).await;
     assert!(text.contains("m0 at ") && text.contains("m1 at "), "{text}");
     cluster.start(0);
     cluster.wait_ready(2).await;
@@ -52,17 +52,17 @@ async fn whatever_is_found_instead_of_a_member_is_named() {
     let nobody = format!("http://127.0.0.1:{}", ports::free());
     let without_tls = other.members[0].peer_url().replace("http:", "https:");
     let others = [
-        ("etcd", etcd.members[0].peer_url(), "an etcd answers"),
+        ("etcd", etcd.members[0].peer_url(), "the peer is etcd"),
         ("other", other.members[0].peer_url(), "it belongs to another cluster"),
-        ("client-port", other.members[0].client_url(), "no member answers, but something else"),
-        ("without-tls", without_tls, "it speaks no TLS, and its URL says https"),
+        ("client-port", other.members[0].client_url(), "the service at this URL is not a cluster member"),
+        ("without-tls", without_tls, "it does not use TLS, but its URL is https"),
         ("down", nobody, "connection refused"),
     ];
     let mut cluster = Cluster::prepare(1, &[]);
     let named = others.iter().map(|(name, url, _)| format!("{name}={url}"));
     cluster.initial_cluster = named.chain([cluster.peers()]).collect::<Vec<_>>().join(",");
     cluster.start(0);
-    let text = told(&cluster, 0, "waiting for a majority of the cluster: 1 of 6 members can be reached, 4 are needed", |_| true).await;
+    let text = told(&cluster, 0, "waiting for a quorum: 1 of 6 voters reachable, 4 needed", |_| true).await;
     for (name, url, said) in others {
         assert!(text.contains(&format!("{name} at {url}: {said}")), "{name} in {text}");
     }

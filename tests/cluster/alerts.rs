@@ -61,7 +61,7 @@ const LINES: &[Line] = &[
     line(Fault::LeaderDies, "info", "peer became active", &["peer-id"]),
     line(Fault::MajorityDies, "warn", "prober detected unhealthy status", &["round-tripper-name", "remote-peer-id", "rtt", "error"]),
     line(Fault::MajorityDies, "warn", "stepped down to follower since quorum is not active", &[]),
-    line(Fault::MajorityDies, "warn", "no majority: 1 of 3 members can be reached, 2 are needed", &["missing"]),
+    line(Fault::MajorityDies, "warn", "quorum lost, no majority: 1 of 3 voters reachable, 2 needed", &["missing"]),
     line(Fault::MajorityDies, "warn", "waiting for ReadIndex response took too long, retrying", &["retry-timeout"]),
     line(
         Fault::MajorityDies,

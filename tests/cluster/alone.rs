@@ -82,12 +82,12 @@ async fn a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again() {
     cluster.kill(survivor);
     insist("a majority is left", || async { cluster.client(second).put("two", "of three").await }).await;
     cluster.start(survivor);
-    must_refuse(&mut cluster, survivor, "the majority isn't lost").await;
+    must_refuse(&mut cluster, survivor, "quorum is not lost").await;
     // After a power cut it may be the first that is up. What the others have acknowledged without
     // it must not be lost by that.
     [second, third].into_iter().for_each(|member| cluster.kill(member));
     cluster.start(survivor);
-    eventually("a warning", || async { cluster.log(survivor).contains("isn't carried out again").then_some(()) }).await;
+    eventually("a warning", || async { cluster.log(survivor).contains("was already applied and is ignored").then_some(()) }).await;
     cluster.start(second);
     cluster.wait_ready(survivor).await;
     let client = cluster.client(survivor);
@@ -123,7 +123,7 @@ async fn forcing_by_mistake_is_refused() {
     cluster.kill(empty);
     cluster.members[empty].flags.push(FORCE.into());
     cluster.start(empty);
-    must_refuse(&mut cluster, empty, &format!("member {id:x} has no vote")).await;
+    must_refuse(&mut cluster, empty, &format!("member {id:x} is a learner")).await;
 
     // The only voter may use the flag, which drops the learner.
     cluster.members[0].flags.push(FORCE.into());

@@ -173,7 +173,7 @@ async fn a_member_that_checks_itself_finds_damage() {
     // These are all frames that can exist.
     engine.replace_state(None, (0..4096).map(FrameId).collect());
     let error = failure.wait_for(Option::is_some).await.expect("it lives").clone().expect("it has failed").to_string();
-    assert!(error.contains("it is gone. See first that its disk is mounted"), "{error}");
+    assert!(error.contains("it is missing. First check that its disk is mounted"), "{error}");
     checking.await.expect("a store that is out of service isn't checked any more");
     assert_eq!(measures.checks.failures.get(), 1);
 }
@@ -210,7 +210,7 @@ async fn a_healthy_cluster_never_has_the_alarm() {
     for kind in ["Full", "Compaction"] {
         eventually("a check of all three", || async {
             let equal =
-                |line: &str| line.contains("the members have the same history") && line.contains("\"members\":3") && line.contains(kind);
+                |line: &str| line.contains("corruption check passed: hashes match") && line.contains("\"members\":3") && line.contains(kind);
             // Only the leader checks, and another member may lead by now.
             (0..3).any(|member| cluster.log(member).lines().any(equal)).then_some(())
         })
@@ -218,6 +218,6 @@ async fn a_healthy_cluster_never_has_the_alarm() {
     }
     for member in 0..3 {
         assert_eq!(alarms(&cluster.client(member)).await, Some(Vec::new()));
-        assert!(!cluster.log(member).contains("members have different histories"), "{}", cluster.log(member));
+        assert!(!cluster.log(member).contains("hash mismatch between members"), "{}", cluster.log(member));
     }
 }

@@ -8,7 +8,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::time::Duration;
 
-const SENTENCE: &str = "the leader's process has ended";
+const SENTENCE: &str = "leader is down (peer port closed)";
 
 /// Waits for a leader other than `old`.
 async fn successor(cluster: &Cluster, old: usize) -> usize {

@@ -106,7 +106,7 @@ async fn two_foundings_do_not_merge() {
     }
     [0, 2].into_iter().for_each(|member| cluster.start(member));
     for member in [0, 2] {
-        eventually("a rejection", || async { cluster.log(member).contains("different histories of this cluster").then_some(()) }).await;
+        eventually("a rejection", || async { cluster.log(member).contains("different incarnations of this cluster").then_some(()) }).await;
     }
     for (member, key) in [(0, "first"), (2, "second")] {
         [0, 2].into_iter().for_each(|member| cluster.kill(member));
@@ -157,7 +157,7 @@ async fn a_pod_that_took_itself_for_a_founder_joins_at_its_next_start() {
     cluster.initial_cluster = cluster.peers();
     as_pod(&mut cluster, new, new);
     cluster.start(new);
-    must_end(&mut cluster, new, "belongs to a cluster already").await;
+    must_end(&mut cluster, new, "already belongs to a cluster").await;
     as_pod(&mut cluster, new, 0);
     cluster.start(new);
     must_have(&cluster, &[0, new], &["kept"]).await;
@@ -179,7 +179,7 @@ async fn pods_without_data_found_nothing_while_a_founder_is_absent() {
     (1..3).for_each(|member| wipe(&mut cluster, member));
     (1..3).for_each(|member| cluster.start(member));
     for member in 1..3 {
-        eventually("a wait", || async { cluster.log(member).contains("waiting for all founders").then_some(()) }).await;
+        eventually("a wait", || async { cluster.log(member).contains("waiting for all initial members").then_some(()) }).await;
     }
     cluster.start(0);
     let survivor = cluster.client(0);

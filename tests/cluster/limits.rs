@@ -105,7 +105,7 @@ async fn no_limit_is_set_before_all_members_know_limits() {
         eventually("a version", || async { (!client.status().await.ok()?.storage_version.is_empty()).then_some(()) }).await;
     }
     let refused = limit(&cluster, "set /a/ --size=1GiB");
-    assert!(refused.code == Some(1) && refused.stderr.contains("of an older release that knows no limits"), "{refused:?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("an older release without support for limits"), "{refused:?}");
     cluster.terminate(2).await;
     announce(&mut cluster, "1-4");
     cluster.start(2);
@@ -125,10 +125,10 @@ async fn wrong_words_are_explained() {
         ("set /a/", "--size or --writes is missing"),
         ("set /a/ --size=much", "--size takes a size such as 1GiB"),
         ("set /a/ --in-flight=1", "--in-flight is for a user"),
-        ("set --size=1GiB", "say whose limit it is"),
-        ("set --client=here --in-flight=1", "a client is named by its IP address"),
+        ("set --size=1GiB", "missing subject of the limit"),
+        ("set --client=here --in-flight=1", "a client limit requires an IP address"),
         ("remove /a/", "limit not found"),
-        ("list /a/", "one word too many"),
+        ("list /a/", "unexpected argument"),
     ] {
         let ended = limit(&cluster, words);
         assert!(matches!(ended.code, Some(1 | 2)) && ended.stderr.contains(why), "{words}: {ended:?}");

@@ -5,11 +5,11 @@ use crate::cluster::operator::{QUICK, insist};
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 
-const LOST: &str = "no majority: 1 of 3 members can be reached, 2 are needed to write or to elect a leader";
+const LOST: &str = "quorum lost, no majority: 1 of 3 voters reachable, 2 needed to write or elect a leader";
 
 /// How often a member has told of a majority that is back.
 fn returned(cluster: &Cluster, member: usize) -> usize {
-    cluster.log(member).matches("the majority is back after ").count()
+    cluster.log(member).matches("quorum restored after ").count()
 }
 
 #[tokio::test(flavor = "multi_thread")]

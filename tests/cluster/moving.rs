@@ -127,7 +127,7 @@ async fn a_leader_that_is_told_to_stop_hands_over() {
         let begin = Instant::now();
         let status = cluster.terminate(leader).await;
         println!("ended after {:?} with {status:?}", begin.elapsed());
-        assert!(cluster.log(leader).contains("handed leadership over"), "{}", cluster.log(leader));
+        assert!(cluster.log(leader).contains("transferred leadership"), "{}", cluster.log(leader));
         let next = cluster.wait_leader().await;
         assert_ne!(next, leader);
         cluster.start(leader);
@@ -165,7 +165,7 @@ async fn members_may_live_at_socket_files() {
     let follower = (0..3).find(|member| ![dead, leader].contains(member)).expect("the third");
     Client::patient(&cluster.members[follower].client_url()).put("k", "v").await.expect("a put by way of the new leader");
     assert!(
-        cluster.log(leader).contains("the leader's process has ended") || cluster.log(follower).contains("the leader's process has ended")
+        cluster.log(leader).contains("leader is down (peer port closed)") || cluster.log(follower).contains("leader is down (peer port closed)")
     );
     cluster.start(dead);
     cluster.wait_ready(dead).await;
@@ -192,5 +192,5 @@ async fn who_has_no_successor_stops_at_once() {
     }
     assert!(cluster.terminate(leader).await.success());
     let log = cluster.log(leader);
-    assert!(log.contains("leadership wasn't handed over") && !log.contains("leader transfer took too long"), "{log}");
+    assert!(log.contains("leader transfer failed") && !log.contains("leader transfer took too long"), "{log}");
 }

@@ -96,6 +96,6 @@ async fn a_transfer_that_waits_on_a_dead_connection_gives_way() {
     let held = mouth.progress(vote).await.expect("an answer").map(|held| held.revision);
     assert_eq!(held, Some(2));
     let status = waiting.await.expect("the call ends").expect_err("another sender is to go on");
-    assert_eq!((status.code(), status.message()), (Code::Aborted, "its sender, or the next one, begins anew"));
+    assert_eq!((status.code(), status.message()), (Code::Aborted, "superseded by a new snapshot transfer"));
     unharmed(&mut cluster, revision, &before).await;
 }

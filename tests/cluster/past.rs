@@ -36,7 +36,7 @@ async fn a_key_tells_what_has_become_of_it() {
         let client = Client::patient(&cluster.members[0].client_url());
         client.lease.clone().lease_grant(LeaseGrantRequest { id: 77, ttl: 50_000 }).await.expect("a lease");
         let ended = ask(&cluster, &["history", "/k"]);
-        assert_eq!((ended.code, &ended.stdout[..]), (Some(0), "Nothing has happened to the key \"/k\".\n"), "{name}");
+        assert_eq!((ended.code, &ended.stdout[..]), (Some(0), "No changes to the key \"/k\".\n"), "{name}");
         let first = client.put("/k", "a: 1\nb: 2").await.expect("a put");
         client.put("/k2", "a neighbour").await.expect("a put");
         let second = client.put("/k", "a: 1\nb: 3").await.expect("a put");
@@ -60,7 +60,7 @@ async fn a_key_tells_what_has_become_of_it() {
         // The change before the compaction isn't known any more, only what it has made of the key.
         compact(&client, second).await;
         let ended = ask(&cluster, &["history", "/k"]);
-        let expected = format!("What was before revision {second} is compacted, and only in backups.\nrevision {second}");
+        let expected = format!("History before revision {second} is compacted; only backups have it.\nrevision {second}");
         assert!(ended.code == Some(0) && ended.stdout.starts_with(&expected), "{name}: {ended:?}");
         assert!(ended.stdout.contains("version 2, 9 B\n  + a: 1\n  + b: 3\nrevision") && ended.stdout.contains(": deleted\n"), "{ended:?}");
         let history = object(&cluster, &["history", "/k"]);
@@ -95,10 +95,10 @@ async fn two_revisions_are_compared() {
         let words = ["diff", &revisions[0], &revisions[1], "/c/"];
         let ended = ask(&cluster, &words);
         for part in [
-            "created \"/c/\\x1b[31mred\", 6 B (not text), revision",
+            "created \"/c/\\x1b[31mred\", 6 B (binary), revision",
             "  + 00000000  1b 5b 32 4a 00 ff ",
             "changed \"/c/anew\", 1 B -> 1 B, revision",
-            "deleted and created anew, the same value\n",
+            "deleted and recreated, value unchanged\n",
             "deleted \"/c/gone\", 1 B\n  - x\n",
             "written 2 times\n  - {\"replicas\":2}\n  + {\"replicas\":4}\n",
             "1 created, 2 changed, 1 deleted.\n",
@@ -114,8 +114,8 @@ async fn two_revisions_are_compared() {
         // What can't be compared is said.
         for (words, code, part) in [
             (&["diff", "/c/"][..], 2, "--from=N, or --before=5m"),
-            (&["diff", "/c/", "--from=9000"], 1, "there is no revision 9000 yet"),
-            (&["diff", "/c/", &revisions[0], "--to=1"], 2, "the older one belongs to --from"),
+            (&["diff", "/c/", "--from=9000"], 1, "revision 9000 is in the future"),
+            (&["diff", "/c/", &revisions[0], "--to=1"], 2, "--to=1 is older than --from="),
         ] {
             let ended = ask(&cluster, words);
             assert!(ended.code == Some(code) && ended.stderr.contains(part), "{name}, {words:?}: {ended:?}");

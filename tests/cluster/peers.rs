@@ -238,7 +238,7 @@ async fn strangers_are_refused() {
     }
     let status = honest.client.clone().ping(PingRequest {}).await.expect_err("it doesn't say who it is");
     assert_eq!(status.code(), Code::Unauthenticated);
-    eventually("a line", || async { cluster.log(VICTIM).contains("does not say which peer").then_some(()) }).await;
+    eventually("a line", || async { cluster.log(VICTIM).contains("without an identity header").then_some(()) }).await;
     unharmed(&mut cluster, revision, &before).await;
 }
 
@@ -269,28 +269,28 @@ async fn malformed_appends_are_refused() {
     let cases = [
         ("no vote", AppendRequest { vote: None, ..append(&me, vec![]) }),
         ("an entry without position", append(&me, vec![Entry { position: None, ..entry(older) }])),
-        ("entries don't follow one another", append(&me, vec![entry(position(9))])),
-        ("entries don't follow one another", append(&me, vec![entry(position(6)), entry(position(6))])),
-        ("entries don't follow one another", append(&me, vec![entry(older)])),
+        ("entries are not contiguous", append(&me, vec![entry(position(9))])),
+        ("entries are not contiguous", append(&me, vec![entry(position(6)), entry(position(6))])),
+        ("entries are not contiguous", append(&me, vec![entry(older)])),
         (
-            "a log position that nobody gets to",
+            "log position out of range",
             AppendRequest { previous: Some(position(u64::MAX)), ..append(&me, vec![entry(position(0))]) },
         ),
         (
-            "orders of somebody who doesn't lead",
+            "sender is not a leader",
             AppendRequest { vote: Some(Vote { committed: false, ..false_vote(&me) }), ..append(&me, vec![]) },
         ),
-        ("an entry is newer than its leader", append(&me, vec![entry(newer)])),
+        ("entry term is greater than the leader's", append(&me, vec![entry(newer)])),
         ("an inconsistent membership", append(&me, vec![Entry { membership: Some(inconsistent), ..entry(position(6)) }])),
     ];
     for (why, message) in cases {
         let status = mouth.heartbeat(message.clone()).await.expect_err(why);
         assert_eq!((status.code(), status.message()), (Code::InvalidArgument, format!("malformed peer message: {why}").as_str()));
         assert!(!mouth.append(message).await.unwrap_or(false), "{why}: a stream of it was answered");
-        let line = format!("ended an append stream: malformed peer message: {why}");
+        let line = format!("closed an append stream: malformed peer message: {why}");
         eventually(&line, || async { cluster.log(VICTIM).contains(&line).then_some(()) }).await;
     }
-    eventually("a line", || async { cluster.log(VICTIM).contains("refused a heartbeat: malformed").then_some(()) }).await;
+    eventually("a line", || async { cluster.log(VICTIM).contains("rejected a heartbeat: malformed").then_some(()) }).await;
     let status = mouth.vote(VoteRequest::default()).await.expect_err("no vote");
     assert_eq!(status.code(), Code::InvalidArgument);
     unharmed(&mut cluster, revision, &before).await;
@@ -333,15 +333,15 @@ async fn malformed_snapshots_are_refused() {
     let empty = image(b"", crc32c(b""));
     let (nonsense, size) = (image(b"\xff\xff\xff", crc32c(b"\xff\xff\xff")), empty.len());
     let cases = [
-        (Code::InvalidArgument, "begins with its head", vec![]),
-        (Code::InvalidArgument, "begins with its head", vec![end(0, 0)]),
+        (Code::InvalidArgument, "must begin with its header", vec![]),
+        (Code::InvalidArgument, "must begin with its header", vec![end(0, 0)]),
         (Code::InvalidArgument, "no vote", vec![Some(Part::Head(SnapshotHead { vote: None, ..head(&me) }))]),
-        (Code::ResourceExhausted, "make room", vec![Some(Part::Head(SnapshotHead { bytes: u64::MAX, ..head(&me) }))]),
+        (Code::ResourceExhausted, "free some space", vec![Some(Part::Head(SnapshotHead { bytes: u64::MAX, ..head(&me) }))]),
         (Code::Aborted, "ended early", vec![begin()]),
         (Code::InvalidArgument, "an unknown snapshot part", vec![begin(), None]),
         (Code::InvalidArgument, "out of order", vec![begin(), begin()]),
         (Code::InvalidArgument, "out of order", vec![begin(), end(5, 5)]),
-        (Code::DataLoss, "damaged on its way", vec![begin(), damaged]),
+        (Code::DataLoss, "chunk checksum mismatch", vec![begin(), damaged]),
         (Code::Internal, "order of chunks", vec![begin(), chunk(vec![])]),
         (Code::Internal, "order of chunks", vec![begin(), chunk(vec![2; 100])]),
         (Code::Internal, "image", vec![begin(), chunk(image(b"xyz", 1))]),

@@ -9,7 +9,7 @@ use std::fs;
 use std::process::Command;
 
 /// What it prints once the member may start.
-const MAY_START: &str = "On the machine of ";
+const MAY_START: &str = "On the host of ";
 
 /// Three members that have a key, of rusd and of etcd.
 async fn both() -> [(Cluster, &'static str); 2] {
@@ -67,7 +67,7 @@ async fn a_dead_member_comes_back_by_one_command() {
     for (mut cluster, name) in both().await {
         let before = members(&cluster.client(0)).await.expect("a list");
         let refused = ended(&cluster, &["replace", "m2"]);
-        assert!(refused.code == Some(1) && refused.stderr.contains("m2 answers at"), "{name}: {refused:?}");
+        assert!(refused.code == Some(1) && refused.stderr.contains("m2 is still running at"), "{name}: {refused:?}");
         assert_eq!(members(&cluster.client(0)).await.expect("a list"), before, "{name}: nothing was changed");
 
         cluster.kill(2);
@@ -77,7 +77,7 @@ async fn a_dead_member_comes_back_by_one_command() {
         let by_hand = format!("`rusd add m2 --peer-urls={} ", cluster.members[2].peer_url());
         assert!(replacing.log().contains(&by_hand), "{name}: {}", replacing.log());
         // Without an answer from the member it says every few seconds what it waits for.
-        eventually("it says for what it waits", || async { replacing.log().contains("it hasn't started yet").then_some(()) }).await;
+        eventually("it says for what it waits", || async { replacing.log().contains("not started yet").then_some(()) }).await;
         if name == "etcd" {
             let printed = replacing.log();
             set(&mut cluster, 2, &printed);
@@ -85,7 +85,7 @@ async fn a_dead_member_comes_back_by_one_command() {
         // A rusd has the flags that it always had.
         cluster.start(2);
         let status = replacing.wait().await;
-        assert!(status.success() && replacing.log().contains("m2 has caught up, and votes"), "{name}: {}", replacing.log());
+        assert!(status.success() && replacing.log().contains("m2 has caught up and is a voter"), "{name}: {}", replacing.log());
         cluster.wait_ready(2).await;
         all_vote(&cluster, name).await;
         let after = members(&cluster.client(0)).await.expect("a list");
@@ -106,8 +106,8 @@ async fn a_new_member_comes_by_one_command() {
         cluster.start(member);
         // The same command again goes on with it.
         let again = ended(&cluster, &["add", "m3", &url]);
-        assert!(again.code == Some(0) && again.stderr.contains("m3 was added already"), "{name}: {again:?}");
-        assert!(again.stdout.contains("m3 has caught up, and votes"), "{name}: {again:?}");
+        assert!(again.code == Some(0) && again.stderr.contains("m3 has already been added"), "{name}: {again:?}");
+        assert!(again.stdout.contains("m3 has caught up and is a voter"), "{name}: {again:?}");
         cluster.wait_ready(member).await;
         all_vote(&cluster, name).await;
     }
@@ -127,11 +127,11 @@ async fn who_can_not_be_replaced_is_left_alone() {
     // The cluster would refuse these URLs only after m2 is removed.
     let taken = format!("--peer-urls={}", cluster.members[1].peer_url());
     let refused = ended(&cluster, &["replace", "m2", &taken]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("m1 is at"), "{refused:?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("m1 already uses"), "{refused:?}");
     assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 3, "m2 is still a member");
     cluster.kill(1);
     let refused = ended(&cluster, &["replace", "m2"]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("1 of 3 voters answer, 2 are needed"), "{refused:?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("1 of 3 voters reachable, 2 needed"), "{refused:?}");
     cluster.start(1);
     cluster.wait_ready(1).await;
     assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 3);

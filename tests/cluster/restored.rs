@@ -65,7 +65,7 @@ async fn old_lists_of_members_found_no_second_cluster() {
     let list = |url: &str| format!("--initial-cluster={},x={url}", cluster.peers());
     let (old, other) = (list("http://127.0.0.1:1"), list("http://127.0.0.1:2"));
     let refused = restore(&cluster, 0, &backup, &[&old]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("the backup doesn't know x. "), "{refused:?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("the backup has no member x. "), "{refused:?}");
     let forced = restore_with(&cluster, 0, &["--other-members"], &backup, &[&old, "--force-new-cluster"]);
     assert!(forced.code == Some(2) && forced.stderr.contains("would remove the others"), "{forced:?}");
     assert!(!cluster.members[0].data_dir.join("member.before-restore").exists(), "nothing was changed");
@@ -179,7 +179,7 @@ async fn a_second_restore_reuses_neither_revisions_nor_terms() {
     assert_eq!(advised, "--bump-revision=3000000000");
     // A host without data can't check anything, and still skips the terms.
     fs::remove_dir_all(&cluster.members[0].data_dir).expect("it was there");
-    assert!(restore(&cluster, &[&advised]).stdout.contains("can't tell which revisions"));
+    assert!(restore(&cluster, &[&advised]).stdout.contains("has no record of the revisions"));
     must_advance(serve(&mut cluster).await);
 
     // Without a jump the operator accepts old revisions. The term still rises.
@@ -217,5 +217,5 @@ async fn without_a_data_dir_only_an_existing_member_is_restored() {
     assert!(!default.exists());
     fs::rename(&cluster.members[0].data_dir, &default).expect("it was there");
     let done = restore();
-    assert!(done.code == Some(0) && done.stdout.contains("/m0.etcd is that of m0"), "{done:?}");
+    assert!(done.code == Some(0) && done.stdout.contains("Restored m0 in /") && done.stdout.contains("/m0.etcd at revision"), "{done:?}");
 }

@@ -185,7 +185,7 @@ async fn of_an_etcd_its_members_are_seen() {
     let member = &seen["members"][0];
     assert_eq!((&member["role"], &member["behind_entries"]), (&"leader".into(), &0.into()), "{seen:#}");
     assert!(member["answer_millis"].is_f64() && member["calls_per_second"].is_f64(), "{seen:#}");
-    assert!(seen["notes"].to_string().contains("only members of rusd tell it"), "{seen:#}");
+    assert!(seen["notes"].to_string().contains("not supported by etcd members"), "{seen:#}");
     let ended = ask(&cluster, &["--sort=name"]);
     assert!(ended.code == Some(2) && ended.stderr.contains("size, growth, writes"), "{ended:?}");
 }

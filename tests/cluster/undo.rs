@@ -101,14 +101,14 @@ async fn what_was_deleted_or_changed_comes_back() {
         // Nobody says yes.
         let ended = undo(&cluster, &["--prefix=/config/", &revision]);
         assert!(ended.code == Some(1) && ended.stderr.contains("nothing was changed"), "{name}: {ended:?}");
-        assert!(ended.stdout.contains("4 deleted since: comes back") && ended.stdout.contains("deleted \"/config/a\", 10 B"), "{ended:?}");
+        assert!(ended.stdout.contains("4 deleted since: will be restored") && ended.stdout.contains("deleted \"/config/a\", 10 B"), "{ended:?}");
         // One key by its name, and then the others.
         assert_eq!(told(&undo(&cluster, &["/config/c", &revision, "--yes", "-wjson"]))[1]["written"], 1, "{name}");
         assert_eq!(told(&undo(&cluster, &["--prefix=/config/", &revision, "--yes", "-wjson"]))[1]["written"], 4, "{name}");
         // Without its lease a key would stay for ever, so somebody has to ask for that.
         assert_eq!(client.get("/config/over").await.expect("a read"), None, "{name}");
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--skip-expired"]);
-        assert!(ended.code == Some(0) && ended.stdout.contains("their leases are over: 1."), "{name}: {ended:?}");
+        assert!(ended.code == Some(0) && ended.stdout.contains("their leases have expired: 1."), "{name}: {ended:?}");
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--with-expired", "-wjson"]);
         assert_eq!(told(&ended)[1]["written"], 1, "{name}");
         let mut expected = before.clone();
@@ -119,7 +119,7 @@ async fn what_was_deleted_or_changed_comes_back() {
         assert_eq!(leases, [77], "{name}: the other lease is over");
         // Repeated, it finds nothing but the new key, and deletes that if it should.
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes"]);
-        assert!(ended.code == Some(0) && ended.stdout.contains("1 created since: stays"), "{name}: {ended:?}");
+        assert!(ended.code == Some(0) && ended.stdout.contains("1 created since: will be kept"), "{name}: {ended:?}");
         assert_eq!(undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--delete-new"]).code, Some(0), "{name}");
         assert_eq!(texts(&client, "/config/").await, before, "{name}");
         assert_eq!(client.get("/elsewhere").await.expect("a read"), Some(b"x".to_vec()), "{name}");
@@ -186,13 +186,13 @@ async fn a_key_that_is_changed_meanwhile_is_left_alone() {
         let mut child = command.spawn().expect("it starts");
         let (mut asked, mut stderr) = (Vec::new(), std::io::BufReader::new(child.stderr.take().expect("piped")));
         stderr.read_until(b')', &mut asked).expect("a question");
-        assert!(String::from_utf8_lossy(&asked).contains("Do it? (yes/no)"), "{name}");
+        assert!(String::from_utf8_lossy(&asked).contains("Proceed? (yes/no)"), "{name}");
         client.put("k/b", "now").await.expect("a put");
         child.stdin.take().expect("piped").write_all(b"yes\n").expect("it reads");
         let mut said = String::new();
         child.stdout.take().expect("piped").read_to_string(&mut said).expect("text");
         assert!(child.wait().expect("it ends").success(), "{name}: {said}");
-        assert!(said.contains("left alone: \"k/b\" was changed meanwhile") && said.contains("2 keys done, 1 left alone"), "{name}: {said}");
+        assert!(said.contains("skipped: \"k/b\" was modified concurrently") && said.contains("2 keys done, 1 skipped"), "{name}: {said}");
         assert_eq!(texts(&client, "k/").await, ["k/a=then", "k/b=now", "k/c=then"], "{name}");
     }
 }
@@ -209,16 +209,16 @@ async fn after_a_compaction_a_backup_has_them() {
         // Who doesn't know the revision is told the last deletions.
         let ended = undo(&cluster, &["--prefix=/config/"]);
         assert!(
-            ended.code == Some(2) && ended.stdout.contains(&format!("--to-revision={then} brings back \"/config/a\" and 1 more")),
+            ended.code == Some(2) && ended.stdout.contains(&format!("--to-revision={then} restores \"/config/a\" and 1 more")),
             "{ended:?}"
         );
         let newest = client.put("x", "y").await.expect("a put");
         client.kv.clone().compact(CompactionRequest { revision: newest, physical: true }).await.expect("compacted");
         let ended = undo(&cluster, &["--prefix=/config/", &format!("--to-revision={then}"), "--yes"]);
-        let sentence = format!("revision {then} was compacted: the oldest that is still there is {newest}");
+        let sentence = format!("revision {then} was compacted: the oldest available revision is {newest}");
         assert!(ended.code == Some(1) && ended.stderr.contains(&sentence) && ended.stderr.contains("snapshot get"), "{name}: {ended:?}");
         let ended = undo(&cluster, &["x", &format!("--to-revision={}", newest + 5)]);
-        assert!(ended.code == Some(1) && ended.stderr.contains("there is no revision"), "{name}: {ended:?}");
+        assert!(ended.code == Some(1) && ended.stderr.contains("is in the future"), "{name}: {ended:?}");
         let get = |more: &[&str]| run(command(&cluster, &[&["snapshot", "get", &backup, "--prefix=/config/"], more].concat()), PATIENCE);
         assert_eq!(get(&[]).stdout, "/config/a\n1\n/config/b\n2\n", "{name}");
         assert_eq!(told(&get(&["--put", "--yes", "-wjson"]))[1]["written"], 2, "{name}");
@@ -264,9 +264,9 @@ async fn users_bring_back_what_they_may_write() {
 async fn members_know_which_revision_they_had_when() {
     let [(etcd, _), (cluster, _)] = both().await;
     let ended = undo(&etcd, &["--prefix=", "--before=1s"]);
-    assert!(ended.code == Some(1) && ended.stderr.contains("etcd doesn't note it"), "{ended:?}");
+    assert!(ended.code == Some(1) && ended.stderr.contains("etcd does not record them"), "{ended:?}");
     let ended = undo(&cluster, &["--prefix=", "--before=1000h"]);
-    assert!(ended.code == Some(1) && ended.stderr.contains("only since they were started"), "{ended:?}");
+    assert!(ended.code == Some(1) && ended.stderr.contains("only since they started"), "{ended:?}");
     let client = Client::patient(&cluster.members[0].client_url());
     let then = client.put("a", "1").await.expect("a put");
     let url = cluster.members[0].client_url();

@@ -44,7 +44,7 @@ async fn a_removal_leaves_no_voter_pending_that_a_majority_needs() {
     cluster.kill(2);
     insist_removed(&cluster, cluster.wait_leader().await, removed).await;
     // The promotion is an entry of its own, which follows the removal.
-    let is_promoted = || (0..2).any(|member| cluster.log(member).contains("a new member votes from now on"));
+    let is_promoted = || (0..2).any(|member| cluster.log(member).contains("promoted a pending voter early"));
     eventually("the promotion", || async { is_promoted().then_some(()) }).await;
     put(&cluster, 0, "kept").await;
     wait_equal(&cluster, &[0, 1]).await;

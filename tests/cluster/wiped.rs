@@ -91,7 +91,7 @@ async fn a_replaced_member_joins_with_the_flags_that_it_always_had() {
     cluster.wait_ready(2).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
     assert_eq!(id_of(&cluster, 2, 2).await, new);
-    assert!(new != id && cluster.log(2).contains("a running cluster waits for a member with these peer URLs"), "{}", cluster.log(2));
+    assert!(new != id && cluster.log(2).contains("a running cluster has an unstarted member with these peer URLs"), "{}", cluster.log(2));
 }
 
 /// All members are started at once, and the replaced one is first. It can ask nobody, and must not
@@ -106,7 +106,7 @@ async fn a_replaced_member_that_could_ask_nobody_joins_later() {
     let new = insist_added(&cluster, 0, 2, false).await;
     [0, 1].iter().for_each(|member| cluster.kill(*member));
     cluster.start(2);
-    eventually("it waits", || async { cluster.log(2).contains("waiting for a majority").then_some(()) }).await;
+    eventually("it waits", || async { cluster.log(2).contains("waiting for a quorum").then_some(()) }).await;
     [0, 1].iter().for_each(|member| cluster.start(*member));
     cluster.wait_all().await;
     wait_equal(&cluster, &[0, 1, 2]).await;

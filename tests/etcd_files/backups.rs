@@ -59,6 +59,6 @@ async fn a_directory_that_cant_be_written_hurts_nobody() {
     std::fs::write(&file, "x").expect("it writes");
     let mut cluster = Cluster::running(1, &[&format!("--rusd-backup-dir={}/below", file.display()), "--rusd-backup-interval=1s"]).await;
     assert_eq!(cluster.members[0].program, rusd());
-    cluster.members[0].process().wait_line("no backup was written").await;
+    cluster.members[0].process().wait_line("backup failed").await;
     cluster.client(0).put("a", "b").await.expect("it goes on");
 }

@@ -240,7 +240,7 @@ async fn an_etcd_near_the_last_revision_is_taken_over() {
     cluster.members[0].program = rusd();
     cluster.start_all();
     assert!(!cluster.members[0].process().wait().await.success());
-    assert!(cluster.log(0).contains("hardly any revision is left to this database"), "{}", cluster.log(0));
+    assert!(cluster.log(0).contains("revision space nearly exhausted in this database"), "{}", cluster.log(0));
     cluster.members[0].program = tool("etcd");
     cluster.start_all();
     cluster.wait_all().await;

@@ -91,7 +91,7 @@ async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
     let mut flipped = good.clone();
     flipped[3000] ^= 4;
     cluster.members[0].program = rusd();
-    for (content, sentence) in [(Some(flipped), "is damaged at byte"), (None, "there is no log of etcd in")] {
+    for (content, sentence) in [(Some(flipped), "is damaged at byte"), (None, "no etcd WAL in")] {
         match &content {
             Some(content) => std::fs::write(&segment, content).expect("it writes"),
             None => std::fs::remove_file(&segment).expect("it removes"),

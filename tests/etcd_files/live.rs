@@ -9,7 +9,7 @@ use crate::harness::process::Process;
 use crate::harness::rusd;
 use rusd::pb::etcdserverpb::DefragmentRequest;
 
-const PREPARED: &str = "prepared to go on in the place of the etcd on this data dir: stop it now, and don't start it again";
+const PREPARED: &str = "ready to take over from the etcd on this data dir: stop it now, and don't start it again";
 
 /// Starts the rusd of a member beside its etcd, and waits until it is prepared.
 async fn prepared(cluster: &Cluster, member: usize) -> Process {
@@ -49,7 +49,7 @@ async fn change(harshly: bool) {
             let message = if member > 0 {
                 "ready to serve client requests"
             } else {
-                "took over the data of an etcd; they are set aside as they were"
+                "took over the data of an etcd; the original is moved aside unchanged"
             };
             cluster.members[member].process().wait_line(message).await;
             cluster.kill(member);

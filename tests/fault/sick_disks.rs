@@ -120,7 +120,7 @@ fn a_leader_on_a_slow_disk_hands_over() {
         }
         let trial = Trial::begin(&world, LOAD);
         let slow = Cell::new(world.wait_leader().await);
-        let told = |member: &usize| world.cluster.log(*member).contains("this leader's disk is sick, handing leadership over");
+        let told = |member: &usize| world.cluster.log(*member).contains("this leader's disk is sick; transferring leadership");
         let sick = eventually("a hand-over", || async {
             // The leader notices the slow disk only after some syncs. If it loses an election
             // before that, it never hands over, so the next leader gets the slow disk.
@@ -154,7 +154,7 @@ fn a_leader_whose_disk_hangs_hands_over() {
         let puts = (0..30).map(|number| client.put(format!("other/hanging/{number}"), vec![b'v'; 1 << 20]));
         let taken = futures::future::join_all(puts).await.iter().filter(|put| put.is_ok()).count();
         println!("{taken} of 30 puts of a mebibyte were taken by a leader whose disk hangs");
-        let told = || world.cluster.log(leader).contains("this leader's disk is sick, handing leadership over");
+        let told = || world.cluster.log(leader).contains("this leader's disk is sick; transferring leadership");
         eventually("a hand-over", || async { told().then_some(()) }).await;
         let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != leader) }).await;
         world.wait_writes(next).await;

@@ -162,7 +162,7 @@ async fn too_many_results_or_searches_are_refused() {
     let (port, asked) = (cluster.members[0].client_port, channel(&url, PATIENCE));
     for limit in [-1, 1001] {
         let refused = begin(&asked, SearchRequest { limit, ..Default::default() }, None).await.expect_err("too many");
-        assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, "a search gives up to 1000 results"));
+        assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, "invalid limit: a search returns up to 1000 results"));
     }
     fill(&client, long_keys()).await;
     // These wait for clients that don't read on, each on a connection of its own.

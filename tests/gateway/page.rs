@@ -58,7 +58,7 @@ async fn the_page_comes_with_strict_headers_and_only_once() {
     assert_eq!(about, serde_json::json!({"version": env!("CARGO_PKG_VERSION"), "name": name, "edit": true}));
     assert_eq!(open("/ui/").send(port).await.status, 307);
     let nothing = open("/ui/nothing.js").send(port).await;
-    assert!(nothing.status == 404 && nothing.body.contains("To look around in a browser: /ui\n"), "{nothing:?}");
+    assert!(nothing.status == 404 && nothing.body.contains("Web UI: /ui\n"), "{nothing:?}");
 }
 
 /// Without TLS and users only this machine gets the page. A proxy on it asks for others.

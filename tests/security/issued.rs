@@ -48,7 +48,7 @@ async fn members_and_clients_meet_with_what_is_made() {
         let mut cluster = Cluster::prepare(2, &[]);
         let pki: PathBuf = cluster.root().join("pki");
         let made = certs(&pki, &OWNERS);
-        assert!(made.code == Some(0) && made.stdout.contains("member-0.crt: for localhost, 127.0.0.1, ::1, until "), "{made:?}");
+        assert!(made.code == Some(0) && made.stdout.contains("member-0.crt: for localhost, 127.0.0.1, ::1, valid until"), "{made:?}");
         cluster.members.iter_mut().for_each(|member| member.program = program.clone());
         secure(&mut cluster, &pki);
         cluster.start_all();
@@ -79,9 +79,9 @@ fn no_key_is_ever_written_over() {
     }
     // Called again it changes nothing, and with other hosts it says so.
     let again = certs(&pki, &OWNERS);
-    assert!(again.code == Some(0) && again.stdout.matches("stays, until").count() == 3, "{again:?}");
+    assert!(again.code == Some(0) && again.stdout.matches("kept, valid until").count() == 3, "{again:?}");
     let other = certs(&pki, &["--member=0=10.0.0.1"]);
-    assert!(other.code == Some(1) && other.stderr.contains("--renew makes a new one"), "{other:?}");
+    assert!(other.code == Some(1) && other.stderr.contains("--renew reissues it"), "{other:?}");
     assert_eq!(files(&pki), before);
     // Renewed, only certificates change, and not that of the CA.
     assert_eq!(certs(&pki, &["--renew", "--days=7"]).code, Some(0));

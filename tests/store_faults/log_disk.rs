@@ -123,7 +123,7 @@ async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
     std::fs::rename(&disk, &elsewhere).expect("unmounted");
     let ended = run(cluster.command(0), PATIENCE);
     refusal("with a late disk", &ended, &["newest writes"]);
-    assert!(ended.stderr.contains("isn't carried out again"), "{}", ended.stderr);
+    assert!(ended.stderr.contains("was already applied and is ignored"), "{}", ended.stderr);
     std::fs::rename(&elsewhere, &disk).expect("mounted again");
     for flags in [forced, flags] {
         cluster.members[0].flags = flags;

@@ -25,7 +25,7 @@ async fn an_etcds_log_alone_is_left_as_it_is() {
     cluster.members[0].program = crate::harness::rusd();
     let log = directory.join("member/wal").display().to_string();
     let ended = run(cluster.command(0), PATIENCE);
-    refusal("an etcd's log", &ended, &[&log, "belongs to an etcd whose database isn't there", "choose another --data-dir"]);
+    refusal("an etcd's log", &ended, &[&log, "belongs to an etcd whose database is missing", "choose another --data-dir"]);
     assert_eq!(differences(&before, &tree(&directory)), Vec::<String>::new());
     std::fs::rename(&elsewhere, &database).expect("moved back");
     cluster.members[0].program = etcd;

@@ -7,14 +7,9 @@ use crate::source::{folder_of, product};
 use std::collections::BTreeMap;
 
 /// Where it can't be otherwise, and why.
-const ALLOWED: [[&str; 2]; 7] = [
-    // The tree names each command, and two commands read it: one prints all flags, one takes
-    // commands from stdin.
-    ["ctl/src/commands", "ctl/src/tree"],
+const ALLOWED: [[&str; 2]; 5] = [
     // What all connections share has the transfers that broke, and a transfer needs a connection.
     ["network/src/channel", "network/src/transfer"],
-    // A job may bring a new journal, and a journal writes jobs down.
-    ["storage/src/engine/journal", "storage/src/engine/queue"],
     // openraft's traits want each of them in the other.
     ["storage/src/raft/responder", "storage/src/raft/types"],
     // TLS makes streams, and a stream knows the certificate that TLS has verified.

@@ -355,7 +355,7 @@ async fn a_clients_certificate_makes_no_member_of_it() {
         files
     };
     let key = PrivateKey::new().expect("a key");
-    let ca = write("ca", tls::Authority::found(&key, 2).expect("a CA"), &key);
+    let ca = write("ca", tls::Authority::create(&key, 2).expect("a CA"), &key);
     let authority = tls::Authority::open(&ca).expect("it reads");
     let pair = |name: &str, hosts: &[&str]| {
         let (key, hosts) = (PrivateKey::new().expect("a key"), hosts.iter().map(ToString::to_string).collect());

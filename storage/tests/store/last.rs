@@ -81,7 +81,7 @@ async fn the_last_revision_is_written_and_nothing_after_it() {
 async fn a_store_beyond_the_last_revision_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let error = jumped(directory.path(), i64::MAX).expect_err("beyond the last");
-    assert!(error.to_string().contains("a store ends at revision 9223372036854775806"), "{error}");
+    assert!(error.to_string().contains("it exceeds the maximum revision 9223372036854775806"), "{error}");
 }
 
 #[tokio::test]

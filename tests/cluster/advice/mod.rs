@@ -84,7 +84,7 @@ async fn without_a_majority_the_one_with_data_goes_on_first() {
         fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
     }
     let said = last_words(&mut cluster, 1).await;
-    assert!(said.contains("must go on alone first (--force-new-cluster)"), "{said}");
+    assert!(said.contains("first start a member that has its data with --force-new-cluster"), "{said}");
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
     cluster.start(0);
@@ -112,7 +112,7 @@ async fn a_flag_that_is_no_longer_needed_is_taken_out() {
     cluster.members[0].flags.push(FORCE.into());
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert!(cluster.log(0).contains("take the flag out"), "{}", cluster.log(0));
+    assert!(cluster.log(0).contains("remove the flag"), "{}", cluster.log(0));
     cluster.kill(0);
     cluster.members[0].flags.clear();
     cluster.start(0);
@@ -127,7 +127,7 @@ async fn a_removed_member_comes_back() {
     let id = id_of(&cluster, 0, 2).await;
     insist_removed(&cluster, 0, id).await;
     assert_eq!(cluster.members[2].process().wait().await.code(), Some(0));
-    assert!(cluster.log(2).contains("To take part again"), "{}", cluster.log(2));
+    assert!(cluster.log(2).contains("To rejoin"), "{}", cluster.log(2));
     cluster.kill(2);
     let said = last_words(&mut cluster, 2).await;
     assert!(said.contains("data-dir used by this member must be removed"), "{said}");
@@ -165,7 +165,7 @@ async fn the_only_member_that_is_damaged_is_restored() {
     cluster.kill(0);
     fs::write(cluster.members[0].data_dir.join("member/identity.json"), "{}").expect("it writes");
     let said = last_words(&mut cluster, 0).await;
-    assert!(said.contains("restore from a backup if no majority is left without it"), "{said}");
+    assert!(said.contains("restore from a backup if there is no quorum without it"), "{said}");
     restore(&mut cluster, &backup);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -188,7 +188,7 @@ async fn an_etcd_without_its_database_is_restored() {
     let (database, disk) = (cluster.members[0].data_dir.join("member/snap/db"), cluster.root().join("disk"));
     fs::rename(&database, &disk).expect("unmounted");
     let said = last_words(&mut cluster, 0).await;
-    assert!(said.contains("See first that its disk is mounted") && said.contains("restore a snapshot to an empty --data-dir"), "{said}");
+    assert!(said.contains("Check that its disk is mounted") && said.contains("restore a snapshot to an empty --data-dir"), "{said}");
     restore(&mut cluster, &backup);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -243,7 +243,7 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
     let said = last_words(&mut cluster, 0).await;
-    assert!(said.contains("start without the flag. If they are not to go on, stop them first"), "{said}");
+    assert!(said.contains("start without the flag. To remove them anyway, stop them first"), "{said}");
     cluster.members[0].flags.retain(|flag| flag != FORCE);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -255,7 +255,7 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     let right = cluster.members[0].data_dir.clone();
     cluster.members[0].data_dir.set_extension("wrong");
     let said = last_words(&mut cluster, 0).await;
-    assert!(said.contains("holds none. See that its disk is mounted and that --data-dir is right"), "{said}");
+    assert!(said.contains("holds none. Check that its disk is mounted and that --data-dir is right"), "{said}");
     cluster.members[0].data_dir = right;
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -273,7 +273,7 @@ async fn in_the_place_of_a_learner_a_voter_goes_on() {
     (0..2).for_each(|member| cluster.kill(member));
     cluster.members[learner].flags.push(FORCE.into());
     let said = last_words(&mut cluster, learner).await;
-    assert!(said.contains("take the data dir of a member that voted"), "{said}");
+    assert!(said.contains("use the data dir of a voter"), "{said}");
     cluster.members[0].flags.push(FORCE.into());
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -336,7 +336,7 @@ async fn a_member_that_was_set_back_goes_on_if_it_is_alone() {
     copy(&image, &data_dir);
     last_words(&mut cluster, 2).await;
     let file = fs::read_to_string(data_dir.join("member/SET-BACK")).expect("it is marked");
-    assert!(file.contains("With --force-new-cluster this member starts nevertheless"), "{file}");
+    assert!(file.contains("With --force-new-cluster this member still starts"), "{file}");
     (0..2).for_each(|member| cluster.kill(member));
     cluster.members[2].flags.push(FORCE.into());
     cluster.start(2);
@@ -451,7 +451,7 @@ async fn a_backup_is_unpacked_or_copied_once_more() {
     let restoring = |file: &Path| shell(&format!("{} snapshot restore {} --data-dir new", rusd().display(), file.display()));
     let refused = restoring(&short);
     assert!(
-        refused.code == Some(1) && refused.stderr.contains("is cut short") && refused.stderr.contains("Copy it once more"),
+        refused.code == Some(1) && refused.stderr.contains("is truncated") && refused.stderr.contains("Copy it once more"),
         "{refused:?}"
     );
     let refused = restoring(&packed);

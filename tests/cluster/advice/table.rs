@@ -7,16 +7,16 @@ use std::path::Path;
 /// that does it and ends with a healthy cluster.
 const FOLLOWED: &[(&str, &str)] = &[
     ("is mounted, and that --data-dir is right", "cluster/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again"),
-    ("must go on alone first (--force-new-cluster)", "cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first"),
+    ("first start a member that has its data with --force-new-cluster", "cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first"),
     ("replace it (rusd replace {id:x})", "cluster/advice/mod.rs a_member_that_has_lost_its_data_is_replaced"),
-    ("take the flag out", "cluster/advice/mod.rs a_flag_that_is_no_longer_needed_is_taken_out"),
-    ("To take part again, it must be added first", "cluster/advice/mod.rs a_removed_member_comes_back"),
+    ("remove the flag", "cluster/advice/mod.rs a_flag_that_is_no_longer_needed_is_taken_out"),
+    ("To rejoin, it must be added first", "cluster/advice/mod.rs a_removed_member_comes_back"),
     ("data-dir used by this member must be removed", "cluster/advice/mod.rs a_removed_member_comes_back"),
     ("found data inconsistency with peers", "cluster/advice/mod.rs a_member_that_differs_is_replaced"),
     ("Replace this member (rusd replace NAME)", "cluster/wiped.rs a_damaged_member_is_told_the_same"),
     ("or restore from a backup", "cluster/advice/mod.rs the_only_member_that_is_damaged_is_restored"),
     ("Restore all members, including those that are done", "cluster/restored.rs a_second_restore_reuses_neither_revisions_nor_terms"),
-    ("belongs to an etcd whose database isn't there", "cluster/advice/mod.rs an_etcd_without_its_database_is_restored"),
+    ("belongs to an etcd whose database is missing", "cluster/advice/mod.rs an_etcd_without_its_database_is_restored"),
     ("start this etcd once more", "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more"),
     ("start the etcd once more", "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more"),
     ("Save a snapshot, and restore it with `rusd snapshot restore`", "etcd_files/round.rs data_go_there_and_back_unchanged"),
@@ -26,40 +26,40 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     ("stop it now, and don't start it again", "etcd_files/live.rs members_change_under_load"),
     ("restore it with the etcdutl of that version", "etcd_files/upgrade.rs a_cluster_goes_to_the_etcd_before"),
-    ("or take another member that has its data", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
-    ("If they are not to go on, stop them first", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
-    ("take the data dir of a member that voted", "cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on"),
+    ("or use another member that has its data", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
+    ("To remove them anyway, stop them first", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
+    ("use the data dir of a voter", "cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on"),
     ("belong to another history of this cluster", "cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on"),
     ("If the data here are the right ones", "cluster/advice/mod.rs of_two_histories_the_old_one_goes_on"),
-    ("so this member founds none; start it again", "cluster/incarnations.rs a_pod_that_took_itself_for_a_founder_joins_at_its_next_start"),
+    ("does not bootstrap one; start it again", "cluster/incarnations.rs a_pod_that_took_itself_for_a_founder_joins_at_its_next_start"),
     (
         "split brain: the data of member",
         "cluster/incarnations.rs a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others_return",
     ),
-    ("Stop all that shouldn't count", "cluster/histories.rs who_was_restored_from_another_backup_ends"),
-    ("and the leader has others in their place", "cluster/advice/mod.rs what_only_one_remembers_is_given_up"),
+    ("Stop those whose data should not be used", "cluster/histories.rs who_was_restored_from_another_backup_ends"),
+    ("and the leader's log conflicts with them", "cluster/advice/mod.rs what_only_one_remembers_is_given_up"),
     ("If its data are the right ones", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
     ("so keep a copy of this data dir", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
     ("has lost entries that it had acknowledged", "cluster/histories.rs who_was_set_back_ends_until_it_is_replaced"),
     ("Without this file it starts and votes", "cluster/advice/mod.rs a_member_that_was_set_back_goes_on_if_it_is_alone"),
-    ("under another id now, which it has taken; start it again", "cluster/wiped.rs a_replaced_member_that_could_ask_nobody_joins_later"),
-    ("Start it again, it builds the index anew", "cluster/advice/mod.rs a_member_builds_its_index_anew_and_compares"),
+    ("but failed to restart itself; start it again", "cluster/wiped.rs a_replaced_member_that_could_ask_nobody_joins_later"),
+    ("Start it again to rebuild the index", "cluster/advice/mod.rs a_member_builds_its_index_anew_and_compares"),
     ("Start it with the version of rusd that wrote it", "store_faults/control.rs later_formats_are_refused"),
     ("Stop it first, or choose another --data-dir", "store_faults/owners.rs a_directory_in_use_is_refused_and_its_holder_goes_on"),
-    ("Give it the --data-dir of its own", "store_faults/owners.rs another_members_directory_is_refused"),
-    ("give each member a --name of its own", "boot/registry.rs members_with_the_same_name_are_refused"),
+    ("Give it its own --data-dir", "store_faults/owners.rs another_members_directory_is_refused"),
+    ("give each member a unique --name", "boot/registry.rs members_with_the_same_name_are_refused"),
     ("mount it with locks", "store_faults/shares.rs a_share_without_locks_is_refused"),
     ("start with the --wal-dir where it is", "store_faults/log_disk.rs a_log_that_is_away_is_waited_for"),
-    ("it goes on with all that it has", "store_faults/log_disk.rs without_a_lost_log_the_only_member_goes_on_with_the_rest"),
+    ("to continue with the remaining data", "store_faults/log_disk.rs without_a_lost_log_the_only_member_goes_on_with_the_rest"),
     ("once without the flag, and then with it", "cluster/alone.rs a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again"),
     ("Make room on that disk", "store_faults/system.rs a_full_disk_is_told_at_the_start_and_costs_nothing"),
-    ("make room, it is tried again", "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones"),
+    ("free some space, the transfer is retried", "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones"),
     ("Let the server write there", "store_faults/system.rs a_read_only_data_dir_is_refused"),
     ("Move the file away", "store_faults/system.rs a_file_for_a_data_dir_is_refused"),
     ("no space for further writes: {why}, then `etcdctl alarm disarm`", "space/quota.rs a_quota_is_kept_and_left_as_with_etcd"),
     ("this member's disk is full. Make room on it", "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones"),
     ("add its successor to the file", "../transport/tests/handshakes.rs renewed_files_count_from_the_next_connection_on"),
-    ("chooses another port", "cluster/advice/mod.rs a_taken_port_is_replaced"),
+    ("selects another port", "cluster/advice/mod.rs a_taken_port_is_replaced"),
     ("` unpacks it", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
     ("Copy it once more", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
     ("Take an earlier backup", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
@@ -87,26 +87,26 @@ const TELLING: &[&str] = &[
     "start the ",
     "stop it",
     "stop the",
-    "stop all",
+    "stop all", "stop those",
     "once more",
     "is mounted",
     "mount it",
     "choose another",
-    "chooses another",
+    "selects another",
     "make room",
     "let the server",
-    "take the flag",
-    "take the data",
+    "remove the flag", "free some space",
+    "use the data dir of",
     "take an earlier",
     "keep a copy",
     "move the file",
     "unpacks it",
-    "of its own",
+    "its own --data-dir", "a unique --name",
     "alarm disarm",
 ];
 
 /// These say what has happened.
-const FACTS: &[&str] = &["the others are removed for ever", "was carried out here"];
+const FACTS: &[&str] = &["the others are permanently removed", "was applied here"];
 
 /// What servers say. Whoever types a command has its help, and `src/config` says what
 /// to write instead.
@@ -187,7 +187,7 @@ fn each_advice_is_followed_by_a_test() {
 fn nobody_deletes_data_before_looking_at_the_disk() {
     let sentences = telling();
     let sentence = |part: &str| sentences.iter().find(|(_, text)| text.contains(part)).map(|(_, text)| text.clone()).expect(part);
-    for part in ["Replace this member (rusd replace NAME)", "has forgotten what it promised the others", "whose database isn't there"] {
+    for part in ["Replace this member (rusd replace NAME)", "has lost its votes and log", "whose database is missing"] {
         let text = sentence(part);
         let lost =
             text.find("Replace this").or_else(|| text.find("If its data dir was lost")).or_else(|| text.find("restore a")).expect(part);
