@@ -7,7 +7,7 @@ mod allocator;
 mod copying;
 
 fn main() -> std::process::ExitCode {
-    let (hash, date, is_changed) = rusd_stamp::commit!();
+    let (hash, date, is_changed) = rusd_build_info::commit!();
     rusd::names::Commit::tell(hash, date, is_changed);
     match rusd_ctl::words(std::env::args_os()) {
         Some(words) => rusd_ctl::main(words, std::env::vars_os()),

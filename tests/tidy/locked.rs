@@ -1,4 +1,4 @@
-//! The crates in `substitutes/` do only what two dependencies need. Whoever else used them would
+//! The crates in `patches/` do only what two dependencies need. Whoever else used them would
 //! get less than the name promises: a condition variable that wakes one waiter where all were asked
 //! for, or a histogram without tables.
 

@@ -7,7 +7,7 @@
 //! | `circles` | no two neighbouring modules use each other |
 //! | `sizes` | how long files and functions may be |
 //! | `unused` | what is `pub`, and nobody uses |
-//! | `locked` | who may depend on the crates in `substitutes/` |
+//! | `locked` | who may depend on the crates in `patches/` |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 
 mod circles;

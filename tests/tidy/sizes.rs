@@ -10,7 +10,7 @@ const FUNCTION_LINES_MAX: usize = 100;
 const COMMENT_COLUMNS_MAX: usize = 100;
 
 const TESTS: [&str; 8] =
-    ["tests", "benches", "ctl/tests", "storage/tests", "storage/examples", "transport/tests", "etcdfiles/tests", "substitutes"];
+    ["tests", "benches", "ctl/tests", "storage/tests", "storage/examples", "transport/tests", "etcdfiles/tests", "patches"];
 
 #[test]
 fn files_and_functions_fit_into_a_head() {

@@ -8,7 +8,7 @@
 //! | source of the commit | who has it |
 //! |---|---|
 //! | the variable `RUSD_GIT_SHA` | whoever packages rusd and knows it |
-//! | `stamp/commit.txt` | an archive that `git archive`, or a forge, has made |
+//! | `build-info/commit.txt` | an archive that `git archive`, or a forge, has made |
 //! | `.cargo_vcs_info.json` | a package that cargo has made |
 //! | git, or the log that it keeps of each commit | a clone |
 //!
@@ -52,7 +52,7 @@ fn find(root: &Path) -> Commit {
         return Commit { sha, ..Commit::default() };
     }
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap_or_default();
-    let told = of_archive(&read("stamp/commit.txt")).or_else(|| of_package(&read(".cargo_vcs_info.json")));
+    let told = of_archive(&read("build-info/commit.txt")).or_else(|| of_package(&read(".cargo_vcs_info.json")));
     // Somebody may keep an unpacked archive in a repository of his own, whose commits say
     // nothing of ours.
     told.or_else(|| root.join(".git").exists().then(|| of_clone(root))).unwrap_or_default()
@@ -145,7 +145,7 @@ mod tests {
     fn a_clone_names_its_last_commit_and_an_archive_its_own() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         assert!(!find(&root).sha.is_empty() || !root.join(".git").exists());
-        let text = std::fs::read_to_string(root.join("stamp/commit.txt")).expect("it is there");
+        let text = std::fs::read_to_string(root.join("build-info/commit.txt")).expect("it is there");
         assert!(text.starts_with("$Format:%H %ct$") || of_archive(&text).is_some(), "{text}");
     }
 }
