@@ -1,6 +1,5 @@
-//! What `etcdctl` knows of etcd's API: the messages alone. Answers also learn to write themselves
-//! as Go writes them in JSON: fields have the names of the `.proto` files, those that hold nothing
-//! are left out, bytes are base64.
+//! Code generation for the built-in `etcdctl`: messages only. Responses also serialize to JSON as
+//! in Go: `.proto` field names, zero values omitted, bytes in base64.
 
 use prost_types::field_descriptor_proto::{Label, Type};
 use std::error::Error;
@@ -9,14 +8,14 @@ use std::path::Path;
 /// The fields that a header has in etcd 3.7.
 const HEADER_FIELDS: i32 = 4;
 
-/// Writes the types into `out`.
-pub fn make(out: &Path, protocols: &Path) -> Result<(), Box<dyn Error>> {
+/// Generates the messages into `out`.
+pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
     let files = ["etcdserverpb/rpc.proto", "rusd/inspect.proto", "rusd/limits.proto"];
-    let set = protox::compile(files, [protocols.join("etcd").as_path(), protocols])?;
+    let set = protox::compile(files, [protos.join("etcd").as_path(), protos])?;
     let mut builder = tonic_prost_build::configure().out_dir(out).build_client(false).build_server(false);
-    // Only etcd's answers are printed as they are.
+    // Only etcd's responses are printed as JSON.
     for file in set.file.iter().filter(|file| !file.package().starts_with("rusd.")) {
-        for message in file.message_type.iter().filter(|message| is_answer(message.name())) {
+        for message in file.message_type.iter().filter(|message| is_response(message.name())) {
             let path = format!(".{}.{}", file.package(), message.name());
             builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
             for field in &message.field {
@@ -38,9 +37,9 @@ pub fn make(out: &Path, protocols: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Whether a message is an answer, or part of one. `ResponseOp` holds one of several things, so its
-/// JSON is written by hand.
-fn is_answer(name: &str) -> bool {
+/// Whether a message is a response or part of one. `ResponseOp` is a oneof and has a custom
+/// serializer.
+fn is_response(name: &str) -> bool {
     name.ends_with("Response")
         || ["ResponseHeader", "KeyValue", "Event", "Member", "AlarmMember", "DowngradeInfo", "Permission", "LeaseStatus"].contains(&name)
 }

@@ -1,12 +1,12 @@
-//! What members say to each other.
+//! Code generation for the peer protocol.
 
 use prost::Message as _;
 use std::error::Error;
 use std::path::Path;
 
-/// Writes the types, the service and its descriptors into `out`.
-pub fn make(out: &Path, protocols: &Path) -> Result<(), Box<dyn Error>> {
-    let descriptors = protox::compile(["rusd/peer.proto"], [protocols])?;
+/// Generates the messages, the service and its descriptors into `out`.
+pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
+    let descriptors = protox::compile(["rusd/peer.proto"], [protos])?;
     std::fs::write(out.join("peer_descriptor.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .out_dir(out)

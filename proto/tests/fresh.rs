@@ -1,35 +1,29 @@
-//! The generated files in the repository are those that the protocols give today. With
-//! `RUSD_REWRITE=1` they are written anew instead.
+//! The checked-in generated code matches the `.proto` files. `RUSD_REWRITE=1` regenerates it.
 
-use rusd_proto::Made;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-const ADVICE: &str = "run `RUSD_REWRITE=1 cargo test -p rusd-proto`";
+const REMEDY: &str = "run `RUSD_REWRITE=1 cargo test -p rusd-proto`";
 
 #[test]
-fn generated_files_follow_their_protocols() {
-    for made in rusd_proto::make().expect("the protocols are valid") {
-        let folder = rusd_proto::root().join(made.folder);
+fn generated_files_are_up_to_date() {
+    let protos = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for (name, generate) in rusd_proto::CHECKED_IN {
+        let directory = protos.join("..").join(name);
         if std::env::var_os("RUSD_REWRITE").is_some() {
-            rewrite(&folder, &made);
+            let _ = fs::remove_dir_all(&directory);
+            fs::create_dir_all(&directory).expect("a directory");
+            generate(&directory, protos).expect("valid .proto files");
         }
-        let there = fs::read_dir(&folder).expect("a folder of generated files").flatten();
-        let there: BTreeSet<String> = there.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
-        let expected: BTreeSet<String> = made.files.iter().map(|(name, _)| name.clone()).collect();
-        assert_eq!(there, expected, "in {}: {ADVICE}", made.folder);
-        for (name, bytes) in made.files {
-            let is_fresh = fs::read(folder.join(&name)).is_ok_and(|found| found == bytes);
-            assert!(is_fresh, "{}/{name} is out of date: {ADVICE}", made.folder);
-        }
+        let fresh = tempfile::tempdir().expect("a directory");
+        generate(fresh.path(), protos).expect("valid .proto files");
+        assert!(files(&directory) == files(fresh.path()), "{name} is out of date: {REMEDY}");
     }
 }
 
-fn rewrite(folder: &Path, made: &Made) {
-    let _ = fs::remove_dir_all(folder);
-    fs::create_dir_all(folder).expect("a folder");
-    for (name, bytes) in &made.files {
-        fs::write(folder.join(name), bytes).expect("a file");
-    }
+fn files(directory: &Path) -> BTreeMap<OsString, Vec<u8>> {
+    let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry"));
+    entries.map(|entry| (entry.file_name(), fs::read(entry.path()).expect("a file"))).collect()
 }

@@ -1,17 +1,20 @@
-//! What clients call: etcd's API, with its services.
+//! Code generation for the client API: etcd's services and rusd's extensions.
 
 use prost::Message as _;
 use std::error::Error;
 use std::path::Path;
 
-/// Writes the types, the services and their descriptors into `out`.
-pub fn make(out: &Path, protocols: &Path) -> Result<(), Box<dyn Error>> {
-    let etcds = ["etcdserverpb/rpc.proto", "v3lockpb/v3lock.proto", "v3electionpb/v3election.proto", "health/health.proto"];
-    let files = etcds.into_iter().chain(["rusd/inspect.proto", "rusd/limits.proto"]);
-    let mut set: prost_types::FileDescriptorSet = protox::compile(files, [protocols.join("etcd").as_path(), protocols])?;
+/// The `.proto` files of rusd's own client services.
+pub const EXTENSIONS: [&str; 2] = ["rusd/inspect.proto", "rusd/limits.proto"];
+
+/// Generates the messages, the services and their descriptors into `out`.
+pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
+    let etcd_files = ["etcdserverpb/rpc.proto", "v3lockpb/v3lock.proto", "v3electionpb/v3election.proto", "health/health.proto"];
+    let files = etcd_files.into_iter().chain(EXTENSIONS);
+    let mut set: prost_types::FileDescriptorSet = protox::compile(files, [protos.join("etcd").as_path(), protos])?;
     std::fs::write(out.join("etcd.descriptors.bin"), set.encode_to_vec())?;
-    // Nested transactions are read by a type of ours. The descriptors that were written above stay
-    // as etcd has them.
+    // Nested transactions decode into a depth-limited type. The descriptors for reflection, written
+    // above, stay identical to etcd's.
     let nested = (".etcdserverpb.NestedTxn", "crate::pb::NestedTxn");
     for file in set.file.iter_mut().filter(|file| file.package() == "etcdserverpb") {
         for field in file.message_type.iter_mut().flat_map(|message| &mut message.field).filter(|field| field.name() == "request_txn") {

@@ -1,0 +1,123 @@
+//! Go's `strconv` for integers and booleans, and the size format of etcd's tools.
+
+use crate::quote::quote;
+
+/// Go's `strconv.NumError`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("strconv.{function}: parsing {}: {kind}", quote(.input))]
+pub struct NumError<T> {
+    function: &'static str,
+    input: String,
+    /// Why parsing failed.
+    pub kind: NumErrorKind,
+    /// The value that Go returns with the error. etcdctl uses it where it ignores the error.
+    pub value: T,
+}
+
+/// Why a string is not a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NumErrorKind {
+    /// Go's `strconv.ErrSyntax`.
+    #[error("invalid syntax")]
+    Syntax,
+    /// Go's `strconv.ErrRange`.
+    #[error("value out of range")]
+    Range,
+}
+
+/// Go's `strconv.ParseInt` for 64 bits. With base 0 a prefix such as `0x` selects the base.
+pub fn parse_int(input: &str, base: u32) -> Result<i64, NumError<i64>> {
+    let error = |kind, value| NumError { function: "ParseInt", input: input.into(), kind, value };
+    let is_negative = input.starts_with('-');
+    let out_of_range = || error(NumErrorKind::Range, if is_negative { i64::MIN } else { i64::MAX });
+    match magnitude(input.strip_prefix(['-', '+']).unwrap_or(input), base).map(i128::from) {
+        Ok(size) => i64::try_from(if is_negative { -size } else { size }).map_err(|_| out_of_range()),
+        Err(NumErrorKind::Range) => Err(out_of_range()),
+        Err(kind) => Err(error(kind, 0)),
+    }
+}
+
+/// Go's `strconv.ParseUint` for 64 bits.
+pub fn parse_uint(input: &str, base: u32) -> Result<u64, NumError<u64>> {
+    magnitude(input, base).map_err(|kind| {
+        let value = if kind == NumErrorKind::Range { u64::MAX } else { 0 };
+        NumError { function: "ParseUint", input: input.into(), kind, value }
+    })
+}
+
+/// Go's `strconv.ParseBool`.
+pub fn parse_bool(input: &str) -> Result<bool, NumError<bool>> {
+    match input {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err(NumError { function: "ParseBool", input: input.into(), kind: NumErrorKind::Syntax, value: false }),
+    }
+}
+
+fn magnitude(input: &str, base: u32) -> Result<u64, NumErrorKind> {
+    let (digits, radix, is_prefixed) = match (base, input.as_bytes()) {
+        (_, []) => return Err(NumErrorKind::Syntax),
+        (0, [b'0', b'x' | b'X', _, ..]) => (&input[2..], 16, true),
+        (0, [b'0', b'b' | b'B', _, ..]) => (&input[2..], 2, true),
+        (0, [b'0', b'o' | b'O', _, ..]) => (&input[2..], 8, true),
+        (0, [b'0', ..]) => (input, 8, false),
+        (0, _) => (input, 10, false),
+        _ => (input, base, false),
+    };
+    let mut number = 0_u64;
+    for digit in digits.chars().filter(|digit| base != 0 || *digit != '_') {
+        let digit = digit.to_digit(radix).ok_or(NumErrorKind::Syntax)?;
+        let shifted = number.checked_mul(radix.into());
+        number = shifted.and_then(|number| number.checked_add(digit.into())).ok_or(NumErrorKind::Range)?;
+    }
+    // An underscore is valid only between two digits or after the prefix.
+    let is_misplaced = digits.ends_with('_') || digits.contains("__") || (digits.starts_with('_') && !is_prefixed);
+    if is_misplaced { Err(NumErrorKind::Syntax) } else { Ok(number) }
+}
+
+/// Formats a size in SI units as etcd's tools do: `20 kB`, `2.1 GB`.
+pub fn format_size(size: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    if size < 10 {
+        return format!("{size} B");
+    }
+    let power = size.ilog10() / 3;
+    let value = (size as f64 / 1000f64.powi(power.cast_signed()) * 10.0 + 0.5).floor() / 10.0;
+    let unit = UNITS[power as usize];
+    if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_explicit_base_allows_no_prefix_and_no_underscore() {
+        assert_eq!(parse_int("7f", 16), Ok(127));
+        assert_eq!(parse_int("-9223372036854775808", 10), Ok(i64::MIN));
+        for input in ["", "0x7f", "1_0"] {
+            let error = parse_int(input, 16).expect_err(input);
+            assert_eq!(error.to_string(), format!("strconv.ParseInt: parsing {input:?}: invalid syntax"));
+        }
+        let error = parse_uint("-1", 10).expect_err("it has a sign");
+        assert_eq!(error.to_string(), r#"strconv.ParseUint: parsing "-1": invalid syntax"#);
+    }
+
+    #[test]
+    fn an_overflow_carries_the_nearest_value() {
+        let error = parse_int("9223372036854775808", 10).expect_err("too large");
+        let message = r#"strconv.ParseInt: parsing "9223372036854775808": value out of range"#;
+        assert_eq!((error.value, error.to_string().as_str()), (i64::MAX, message));
+        assert_eq!(parse_int("-99999999999999999999", 0).expect_err("too small").value, i64::MIN);
+        assert_eq!(parse_uint("99999999999999999999", 0).expect_err("too large").value, u64::MAX);
+    }
+
+    #[test]
+    fn sizes_match_etcds_tools() {
+        let sizes = [(0, "0 B"), (9, "9 B"), (1500, "1.5 kB"), (20_480, "20 kB"), (98_304, "98 kB"), (999_999, "1000 kB")];
+        let large = [(1_500_000, "1.5 MB"), (9_999_999, "10 MB"), (2_147_483_648, "2.1 GB")];
+        for (size, expected) in sizes.into_iter().chain(large) {
+            assert_eq!(format_size(size), expected);
+        }
+    }
+}
