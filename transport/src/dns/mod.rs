@@ -1,22 +1,15 @@
-//! Finds hosts, and the servers of a service: SRV records, which the system's resolver doesn't look
-//! up. Who is asked, how often and with which domains a name is completed, `/etc/resolv.conf` says.
-//! The errors are Go's, since they end up in etcd's sentences.
+//! DNS: host lookups, and the SRV and PTR lookups that the system resolver does not offer.
 //!
-//! | file | what |
-//! |---|---|
-//! | `message.rs` | a question and its answer, as bytes |
-//! | `resolv_conf.rs` | the system's settings |
-//!
-//! This is less than a resolver: no cache, no DNSSEC, two kinds of records. It is asked a few
-//! times in a process's life. The crates for DNS would add more code to compile than the
-//! whole of rusd has.
+//! A minimal stub resolver, configured by `/etc/resolv.conf`, without a cache or DNSSEC: a process
+//! makes only a few queries. Errors use Go's wording, because they appear in etcd's messages.
 
+mod config;
 mod message;
-mod resolv_conf;
 
 use crate::words;
-use message::{PTR, Question, Reply, SRV};
-use resolv_conf::ResolvConf;
+use message::{Query, Reply};
+use config::ResolvConf;
+use simple_dns::TYPE;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,7 +21,7 @@ const HOSTS: &str = "/etc/hosts";
 /// A server of a service, as an SRV record names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// The host, with a dot at its end, which means that it is complete.
+    /// The host, fully qualified, with a trailing dot.
     pub host: String,
     /// The port.
     pub port: u16,
@@ -38,7 +31,7 @@ pub struct Server {
     pub weight: u16,
 }
 
-/// Why a name leads nowhere.
+/// A failed lookup.
 #[derive(Debug, thiserror::Error)]
 #[error("lookup {name} on {server}: {failure}")]
 pub struct LookupError {
@@ -62,12 +55,12 @@ enum Failure {
 /// Returns the servers in the records `_SERVICE._tcp.DOMAIN`, those with the lowest priority first.
 ///
 /// # Errors
-/// There is no such record, or no DNS server tells.
+/// There is no such record, or no DNS server responds.
 pub async fn servers(service: &str, domain: &str) -> Result<Vec<Server>, LookupError> {
-    let (settings, name) = (ResolvConf::of_this_machine().await, format!("_{service}._tcp.{domain}"));
+    let (settings, name) = (ResolvConf::load().await, format!("_{service}._tcp.{domain}"));
     let mut last = (settings.servers[0], Failure::NoSuchHost);
     for complete in settings.complete(&name) {
-        match ask_all(&settings, &complete, SRV).await {
+        match query_servers(&settings, &complete, TYPE::SRV).await {
             Ok(mut found) => {
                 found.sort_by_key(|server| server.priority);
                 return Ok(found);
@@ -78,12 +71,12 @@ pub async fn servers(service: &str, domain: &str) -> Result<Vec<Server>, LookupE
     Err(LookupError { name, server: last.0, failure: last.1 })
 }
 
-/// Asks one DNS server after the other. That a name doesn't exist counts at once, whoever says so.
-async fn ask_all(settings: &ResolvConf, name: &str, kind: u16) -> Result<Vec<Server>, (SocketAddr, Failure)> {
+/// Queries the DNS servers in turn. NXDOMAIN from any of them is final.
+async fn query_servers(settings: &ResolvConf, name: &str, kind: TYPE) -> Result<Vec<Server>, (SocketAddr, Failure)> {
     let mut last = (settings.servers[0], Failure::NoSuchHost);
     for server in (0..settings.attempts).flat_map(|_| &settings.servers) {
-        let asked = ask(*server, name, kind, settings.only_tcp);
-        match tokio::time::timeout(settings.timeout, asked).await.unwrap_or(Err(Failure::Timeout)) {
+        let pending = query_server(*server, name, kind, settings.only_tcp);
+        match tokio::time::timeout(settings.timeout, pending).await.unwrap_or(Err(Failure::Timeout)) {
             Ok(found) => return Ok(found),
             Err(failure) => last = (*server, failure),
         }
@@ -94,51 +87,49 @@ async fn ask_all(settings: &ResolvConf, name: &str, kind: u16) -> Result<Vec<Ser
     Err(last)
 }
 
-async fn ask(server: SocketAddr, name: &str, kind: u16, only_tcp: bool) -> Result<Vec<Server>, Failure> {
-    let question = Question::new(rand::random(), name, kind).ok_or(Failure::NoSuchHost)?;
-    let mut reply = if only_tcp { Reply::TooLong } else { over_udp(server, &question).await? };
-    if reply == Reply::TooLong {
-        reply = over_tcp(server, &question).await?;
+async fn query_server(server: SocketAddr, name: &str, kind: TYPE, only_tcp: bool) -> Result<Vec<Server>, Failure> {
+    let query = Query::new(rand::random(), name, kind).ok_or(Failure::NoSuchHost)?;
+    let mut reply = if only_tcp { Reply::Truncated } else { over_udp(server, &query).await? };
+    if reply == Reply::Truncated {
+        reply = over_tcp(server, &query).await?;
     }
     match reply {
         Reply::Servers(found) => Ok(found),
         Reply::NoSuchHost => Err(Failure::NoSuchHost),
-        Reply::TooLong | Reply::Misbehaving => Err(Failure::Misbehaving),
+        Reply::Truncated | Reply::Misbehaving => Err(Failure::Misbehaving),
     }
 }
 
-async fn over_udp(server: SocketAddr, question: &Question) -> io::Result<Reply> {
+async fn over_udp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
-    socket.send(question.bytes()).await?;
-    let mut answer = [0; 4096];
+    socket.send(query.bytes()).await?;
+    let mut response = [0; 4096];
     loop {
-        let length = socket.recv(&mut answer).await?;
-        // Whoever guesses the port can send something, so what isn't the answer to this question
-        // is passed over.
-        if let Some(reply) = question.reply(&answer[..length]) {
+        let length = socket.recv(&mut response).await?;
+        // Datagrams can be spoofed, so anything that does not match the query is ignored.
+        if let Some(reply) = query.reply(&response[..length]) {
             return Ok(reply);
         }
     }
 }
 
-async fn over_tcp(server: SocketAddr, question: &Question) -> io::Result<Reply> {
+async fn over_tcp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
     let mut stream = TcpStream::connect(server).await?;
-    let length = u16::try_from(question.bytes().len()).expect("a name has 255 bytes at most");
-    stream.write_all(&[&length.to_be_bytes(), question.bytes()].concat()).await?;
-    let mut answer = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut answer).await?;
-    Ok(question.reply(&answer).unwrap_or(Reply::Misbehaving))
+    let length = u16::try_from(query.bytes().len()).expect("a name has 255 bytes at most");
+    stream.write_all(&[&length.to_be_bytes(), query.bytes()].concat()).await?;
+    let mut response = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut response).await?;
+    Ok(query.reply(&response).unwrap_or(Reply::Misbehaving))
 }
 
-/// Returns where a host takes connections, as the system finds it.
+/// Resolves a host with the system resolver.
 ///
 /// # Errors
 /// The system finds no such host.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    // The system doesn't look for complete names, with a dot at their end, in its file of
-    // hosts. Go does.
+    // Unlike Go, the system resolver skips `/etc/hosts` for names with a trailing dot.
     if let Some(name) = host.strip_suffix('.') {
         let text = tokio::fs::read_to_string(HOSTS).await.unwrap_or_default();
         let known: Vec<SocketAddr> = in_file(&text, name).map(|address| (address, port).into()).collect();
@@ -153,14 +144,13 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 /// names on each line.
 fn in_file(text: &str, name: &str) -> impl Iterator<Item = IpAddr> {
     text.lines().filter_map(move |line| {
-        let mut words = line.split('#').next()?.split_whitespace();
-        let address = words.next()?.parse().ok()?;
-        words.any(|known| known.eq_ignore_ascii_case(name)).then_some(address)
+        let mut fields = line.split('#').next()?.split_whitespace();
+        let address = fields.next()?.parse().ok()?;
+        fields.any(|known| known.eq_ignore_ascii_case(name)).then_some(address)
     })
 }
 
-/// Returns all names that an address has in the file of hosts or, if it isn't there, in DNS. The
-/// system's resolver tells only the first.
+/// Reverse lookup in `/etc/hosts`, then in DNS. Returns all names; the system resolver returns one.
 pub async fn names(address: IpAddr) -> Vec<String> {
     let text = tokio::fs::read_to_string(HOSTS).await.unwrap_or_default();
     let known: Vec<String> = names_in_file(&text, address).collect();
@@ -174,13 +164,13 @@ pub async fn names(address: IpAddr) -> Vec<String> {
         }
     };
     let reverse = parts.concat() + domain;
-    let told = ask_all(&ResolvConf::of_this_machine().await, &reverse, PTR).await.unwrap_or_default();
-    told.into_iter().map(|server| server.host.trim_end_matches('.').to_owned()).collect()
+    let found = query_servers(&ResolvConf::load().await, &reverse, TYPE::PTR).await.unwrap_or_default();
+    found.into_iter().map(|server| server.host.trim_end_matches('.').to_owned()).collect()
 }
 
 fn names_in_file(text: &str, address: IpAddr) -> impl Iterator<Item = String> {
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
-    lines.filter_map(move |mut words| (words.next()?.parse() == Ok(address)).then_some(words)).flatten().map(str::to_owned)
+    lines.filter_map(move |mut fields| (fields.next()?.parse() == Ok(address)).then_some(fields)).flatten().map(str::to_owned)
 }
 
 /// Returns the addresses of a host.
@@ -190,14 +180,14 @@ fn names_in_file(text: &str, address: IpAddr) -> impl Iterator<Item = String> {
 pub async fn addresses(host: &str) -> Result<Vec<IpAddr>, LookupError> {
     let failure = match resolve(host, 0).await {
         Ok(found) if !found.is_empty() => return Ok(found.iter().map(SocketAddr::ip).collect()),
-        // The system's resolver has numbers of its own for what went wrong, which are gone here.
+        // `getaddrinfo`'s error code is not available here, only its message.
         Err(error) if error.to_string().contains("emporary") => Failure::Misbehaving,
         Ok(_) | Err(_) => Failure::NoSuchHost,
     };
-    Err(LookupError { name: host.into(), server: ResolvConf::of_this_machine().await.servers[0], failure })
+    Err(LookupError { name: host.into(), server: ResolvConf::load().await.servers[0], failure })
 }
 
-/// Returns the address that stands for a host with several ones: the first IPv4 address, as in Go.
+/// Returns a host's preferred address: the first IPv4 address, as in Go.
 ///
 /// # Errors
 /// The host has no address.
@@ -212,9 +202,9 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// Answers over UDP and TCP on one port, as a DNS server does. `answer` gets the question and
+    /// Answers over UDP and TCP on one port, as a DNS server does. `response` gets the query and
     /// whether it came over TCP.
-    async fn dns(answer: fn(&[u8], bool) -> Vec<u8>) -> SocketAddr {
+    async fn dns(response: fn(&[u8], bool) -> Vec<u8>) -> SocketAddr {
         let (udp, tcp) = loop {
             let udp = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
             if let Ok(tcp) = tokio::net::TcpListener::bind(udp.local_addr().expect("bound")).await {
@@ -223,19 +213,19 @@ mod tests {
         };
         let address = udp.local_addr().expect("bound");
         tokio::spawn(async move {
-            let mut question = [0; 512];
-            while let Ok((length, from)) = udp.recv_from(&mut question).await {
+            let mut query = [0; 512];
+            while let Ok((length, from)) = udp.recv_from(&mut query).await {
                 let _ = udp.send_to(b"noise", from).await;
-                let _ = udp.send_to(&answer(&question[..length], false), from).await;
+                let _ = udp.send_to(&response(&query[..length], false), from).await;
             }
         });
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = tcp.accept().await {
-                let mut question = vec![0; stream.read_u16().await.expect("a length").into()];
-                stream.read_exact(&mut question).await.expect("a question");
-                let answer = answer(&question, true);
-                let length = u16::try_from(answer.len()).expect("short");
-                stream.write_all(&[&length.to_be_bytes(), &answer[..]].concat()).await.expect("it is open");
+                let mut query = vec![0; stream.read_u16().await.expect("a length").into()];
+                stream.read_exact(&mut query).await.expect("a query");
+                let response = response(&query, true);
+                let length = u16::try_from(response.len()).expect("short");
+                stream.write_all(&[&length.to_be_bytes(), &response[..]].concat()).await.expect("it is open");
             }
         });
         address
@@ -245,45 +235,45 @@ mod tests {
         ResolvConf { servers: servers.to_vec(), timeout: Duration::from_secs(5), attempts: 1, ..ResolvConf::default() }
     }
 
-    /// The question with these flags, and one record `0 0 2380 a.` if it is asked for.
-    fn answer(question: &[u8], flags: [u8; 2], record: bool) -> Vec<u8> {
-        let mut answer = question.to_vec();
-        answer[2..4].copy_from_slice(&flags);
-        answer[7] = record.into();
+    /// The query with these flags, and one record `0 0 2380 a.` if it is pending for.
+    fn response(query: &[u8], flags: [u8; 2], record: bool) -> Vec<u8> {
+        let mut response = query.to_vec();
+        response[2..4].copy_from_slice(&flags);
+        response[7] = record.into();
         if record {
-            answer.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 9, 0, 0, 0, 0, 9, 0x4c, 1, b'a', 0]);
+            response.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 9, 0, 0, 0, 0, 9, 0x4c, 1, b'a', 0]);
         }
-        answer
+        response
     }
 
     #[tokio::test]
     async fn an_answer_that_is_too_long_comes_over_tcp() {
-        let server = dns(|question, tcp| answer(question, if tcp { [0x81, 0x80] } else { [0x83, 0x80] }, tcp)).await;
-        let found = ask_all(&settings(&[server]), "_x._tcp.rusd.test.", SRV).await.expect("a record");
+        let server = dns(|query, tcp| response(query, if tcp { [0x81, 0x80] } else { [0x83, 0x80] }, tcp)).await;
+        let found = query_servers(&settings(&[server]), "_x._tcp.rusd.test.", TYPE::SRV).await.expect("a record");
         assert_eq!(found, [Server { host: "a.".into(), port: 2380, priority: 0, weight: 0 }]);
     }
 
     #[tokio::test]
     async fn a_server_that_fails_is_followed_by_the_next_one_and_one_that_denies_a_name_is_not() {
-        let sick = dns(|question, _| answer(question, [0x81, 0x82], false)).await;
-        let denies = dns(|question, _| answer(question, [0x81, 0x83], false)).await;
-        let good = dns(|question, _| answer(question, [0x81, 0x80], true)).await;
-        assert_eq!(ask_all(&settings(&[sick, good]), "a.", SRV).await.map(|found| found.len()).ok(), Some(1));
-        for (servers, by, failure) in [([denies, good], denies, "no such host"), ([sick, sick], sick, "server misbehaving")] {
-            let (server, found) = ask_all(&settings(&servers), "a.", SRV).await.expect_err("no record");
+        let failing = dns(|query, _| response(query, [0x81, 0x82], false)).await;
+        let denies = dns(|query, _| response(query, [0x81, 0x83], false)).await;
+        let good = dns(|query, _| response(query, [0x81, 0x80], true)).await;
+        assert_eq!(query_servers(&settings(&[failing, good]), "a.", TYPE::SRV).await.map(|found| found.len()).ok(), Some(1));
+        for (servers, by, failure) in [([denies, good], denies, "no such host"), ([failing, failing], failing, "server misbehaving")] {
+            let (server, found) = query_servers(&settings(&servers), "a.", TYPE::SRV).await.expect_err("no record");
             assert_eq!((server, found.to_string().as_str()), (by, failure));
         }
     }
 
     #[tokio::test]
     async fn an_address_can_have_many_names() {
-        let server = dns(|question, _| {
-            let mut answer = answer(question, [0x81, 0x80], false);
-            answer[7] = 2;
-            answer.extend(*b"\xc0\x0c\0\x0c\0\x01\0\0\0\x09\0\x03\x01a\0\xc0\x0c\0\x0c\0\x01\0\0\0\x09\0\x03\x01b\0");
-            answer
+        let server = dns(|query, _| {
+            let mut response = response(query, [0x81, 0x80], false);
+            response[7] = 2;
+            response.extend(*b"\xc0\x0c\0\x0c\0\x01\0\0\0\x09\0\x03\x01a\0\xc0\x0c\0\x0c\0\x01\0\0\0\x09\0\x03\x01b\0");
+            response
         });
-        let found = ask_all(&settings(&[server.await]), "1.0.0.10.in-addr.arpa.", PTR).await.expect("records");
+        let found = query_servers(&settings(&[server.await]), "1.0.0.10.in-addr.arpa.", TYPE::PTR).await.expect("records");
         assert_eq!(found.into_iter().map(|server| server.host).collect::<Vec<_>>(), ["a.", "b."]);
     }
 
