@@ -1,22 +1,23 @@
-//! The terminal: a screen of its own, which is gone afterwards, and keys without waiting for the
-//! end of a line. However the program ends, the terminal is what it was; only after a kill it
-//! isn't.
+//! The terminal of `rusd top`: alternate screen, raw mode and key events.
+//!
+//! The terminal is restored on every exit, including signals other than SIGKILL.
 
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use crossterm::cursor::{Hide, MoveTo, Show};
+use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyModifiers};
+use crossterm::style::{Attribute, Print, SetAttribute};
+use crossterm::terminal::{self, Clear, ClearType, DisableLineWrap, EnableLineWrap, EnterAlternateScreen, LeaveAlternateScreen};
+use crossterm::{execute, queue};
+use futures::StreamExt;
 use std::io::{self, Write};
-use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
-/// Another screen, without a cursor; and back.
-const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
-const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
-/// How many keys wait for somebody who is busy.
-const WAITING_MAX: usize = 64;
-/// What is shown on a terminal that doesn't say how large it is.
-const USUAL: (usize, usize) = (80, 24);
+/// Key presses that are buffered while the view is busy.
+const KEY_QUEUE_CAPACITY: usize = 64;
+/// Columns and rows of a terminal that does not report its size.
+const DEFAULT_SIZE: (usize, usize) = (80, 24);
 
-/// A key that somebody presses.
+/// A key press.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     Letter(char),
@@ -24,31 +25,30 @@ pub enum Key {
     Down,
     Enter,
     Back,
-    /// Also if the program is told to end.
+    /// Also sent on a termination signal.
     Quit,
 }
 
-/// How a line looks.
+/// The style of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
     Plain,
     Bold,
-    /// Dark on light, or the other way round.
+    /// Reverse video.
     Chosen,
 }
 
-/// A line, without anything that would control the terminal.
+/// A line without control characters.
 pub type Line = (Style, String);
 
-/// The terminal, as long as it is ours.
-pub struct Screen(Termios);
+/// Owns the terminal until it is dropped.
+pub struct Screen(());
 
 impl Screen {
-    /// Takes it. Keys come until the program ends.
+    /// Takes over the terminal and starts reading keys.
     pub fn open() -> io::Result<(Self, Receiver<Key>)> {
-        let before = tcgetattr(io::stdin())?;
-        // Signals come first, because one that ended the process would leave the terminal changed.
-        let (keys, received) = mpsc::channel(WAITING_MAX);
+        // Handlers come first: an unhandled signal would leave the terminal in raw mode.
+        let (keys, received) = mpsc::channel(KEY_QUEUE_CAPACITY);
         for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()] {
             let (mut signals, keys) = (signal(kind)?, keys.clone());
             tokio::spawn(async move {
@@ -56,110 +56,85 @@ impl Screen {
                 let _ = keys.send(Key::Quit).await;
             });
         }
-        let mut ours = before.clone();
-        ours.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
-        // Whoever stops it would get back a terminal that isn't theirs.
-        ours.special_codes[SpecialCodeIndex::VSUSP] = 0;
-        tcsetattr(io::stdin(), OptionalActions::Now, &ours)?;
-        let screen = Self(before);
-        write(ENTER);
-        tokio::spawn(read(keys));
+        terminal::enable_raw_mode()?;
+        let screen = Self(());
+        execute!(io::stdout(), EnterAlternateScreen, Hide, DisableLineWrap)?;
+        tokio::spawn(forward_keys(keys));
         Ok((screen, received))
     }
 
-    /// Columns and lines.
+    /// Columns and rows.
     pub fn size(&self) -> (usize, usize) {
-        match tcgetwinsize(io::stdout()) {
-            Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col.into(), size.ws_row.into()),
-            _ => USUAL,
+        match terminal::window_size() {
+            Ok(size) if size.columns > 0 && size.rows > 0 => (size.columns.into(), size.rows.into()),
+            _ => DEFAULT_SIZE,
         }
     }
 
-    /// Shows lines from the top. What doesn't fit is left out.
+    /// Draws the lines from the top, clipped to the terminal.
     pub fn show(&self, lines: &[Line]) {
+        // A closed terminal also ends the key stream, which quits.
+        let _ = self.draw(lines);
+    }
+
+    fn draw(&self, lines: &[Line]) -> io::Result<()> {
         let (columns, rows) = self.size();
-        let mut text = String::from("\x1b[H");
-        for (place, (style, line)) in lines.iter().take(rows).enumerate() {
-            let (begin, end) = match style {
-                Style::Plain => ("", ""),
-                Style::Bold => ("\x1b[1m", "\x1b[0m"),
-                Style::Chosen => ("\x1b[7m", "\x1b[0m"),
+        let mut frame = Vec::new();
+        for (row, (style, line)) in (0..=u16::MAX).zip(lines.iter().take(rows)) {
+            let attribute = match style {
+                Style::Plain => Attribute::Reset,
+                Style::Bold => Attribute::Bold,
+                Style::Chosen => Attribute::Reverse,
             };
-            text += if place > 0 { "\r\n" } else { "" };
-            text += begin;
-            text.extend(line.chars().take(columns));
-            text += end;
-            text += "\x1b[K";
+            let visible: String = line.chars().take(columns).collect();
+            queue!(frame, MoveTo(0, row), SetAttribute(attribute), Print(visible))?;
+            queue!(frame, SetAttribute(Attribute::Reset), Clear(ClearType::UntilNewLine))?;
         }
-        text += "\x1b[J";
-        write(&text);
+        queue!(frame, Clear(ClearType::FromCursorDown))?;
+        io::stdout().write_all(&frame)?;
+        io::stdout().flush()
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        write(LEAVE);
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
+        let _ = execute!(io::stdout(), EnableLineWrap, Show, LeaveAlternateScreen);
+        let _ = terminal::disable_raw_mode();
     }
 }
 
-/// A terminal that has gone can't be told of that.
-fn write(text: &str) {
-    let mut stdout = io::stdout().lock();
-    let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
-}
-
-async fn read(keys: Sender<Key>) {
-    let (mut stdin, mut bytes) = (tokio::io::stdin(), [0; 64]);
-    loop {
-        match stdin.read(&mut bytes).await {
-            Ok(count) if count > 0 => {
-                for key in pressed(&bytes[..count]) {
-                    if keys.send(key).await.is_err() {
-                        return;
-                    }
-                }
-            }
-            _ => {
-                let _ = keys.send(Key::Quit).await;
-                return;
-            }
+async fn forward_keys(keys: Sender<Key>) {
+    let mut events = EventStream::new();
+    while let Some(Ok(event)) = events.next().await {
+        if let Event::Key(event) = event
+            && let Some(key) = binding(event)
+            && keys.send(key).await.is_err()
+        {
+            return;
         }
     }
+    let _ = keys.send(Key::Quit).await;
 }
 
-/// Reads what a terminal sends for keys. What isn't known is no key.
-fn pressed(mut bytes: &[u8]) -> Vec<Key> {
-    let mut keys = Vec::new();
-    while let Some((first, rest)) = bytes.split_first() {
-        let (key, left) = match (first, rest) {
-            (0x1b, [b'[' | b'O', b'A', left @ ..]) => (Some(Key::Up), left),
-            (0x1b, [b'[' | b'O', b'B', left @ ..]) => (Some(Key::Down), left),
-            (0x1b, [b'[' | b'O', b'C', left @ ..]) => (Some(Key::Enter), left),
-            (0x1b, [b'[' | b'O', b'D', left @ ..]) => (Some(Key::Back), left),
-            (0x1b, [b'[' | b'O', left @ ..]) => {
-                let end = left.iter().position(|byte| (0x40..0x7f).contains(byte)).map_or(left.len(), |at| at + 1);
-                (None, &left[end..])
-            }
-            (0x1b, []) => (Some(Key::Quit), rest),
-            (b'\r' | b'\n', _) => (Some(Key::Enter), rest),
-            (0x08 | 0x7f, _) => (Some(Key::Back), rest),
-            (b'q', _) => (Some(Key::Quit), rest),
-            (b'k', _) => (Some(Key::Up), rest),
-            (b'j', _) => (Some(Key::Down), rest),
-            (letter, _) if letter.is_ascii_graphic() => (Some(Key::Letter(char::from(*letter))), rest),
-            _ => (None, rest),
-        };
-        keys.extend(key);
-        bytes = left;
-    }
-    keys
+fn binding(event: KeyEvent) -> Option<Key> {
+    // Raw mode delivers Ctrl-C and Ctrl-\ (as Ctrl-4) as keys, not as signals.
+    Some(match (event.code, event.modifiers.contains(KeyModifiers::CONTROL)) {
+        (KeyCode::Char('c' | '4'), true) | (KeyCode::Esc | KeyCode::Char('q'), false) => Key::Quit,
+        (KeyCode::Up | KeyCode::Char('k'), false) => Key::Up,
+        (KeyCode::Down | KeyCode::Char('j'), false) => Key::Down,
+        (KeyCode::Enter | KeyCode::Right, false) | (KeyCode::Char('j'), true) => Key::Enter,
+        (KeyCode::Backspace | KeyCode::Left, false) | (KeyCode::Char('h'), true) => Key::Back,
+        (KeyCode::Char(character), false) => Key::Letter(character),
+        _ => return None,
+    })
 }
 
 #[test]
-fn keys_are_read_from_what_terminals_send() {
-    assert_eq!(pressed(b"\x1b[A\x1bOBs\r"), [Key::Up, Key::Down, Key::Letter('s'), Key::Enter]);
-    assert_eq!(pressed(b"\x1b[15~\x1b[1;5Cx"), [Key::Letter('x')]);
-    assert_eq!(pressed(b"\x1b[D\x7fq"), [Key::Back, Key::Back, Key::Quit]);
-    assert_eq!((pressed(b"\x1b"), pressed(b"\x1b["), pressed(b"\0\xff")), (vec![Key::Quit], vec![], vec![]));
+fn keys_have_their_bindings() {
+    let plain = |code| binding(KeyEvent::new(code, KeyModifiers::NONE));
+    let control = |character| binding(KeyEvent::new(KeyCode::Char(character), KeyModifiers::CONTROL));
+    assert_eq!([KeyCode::Up, KeyCode::Char('j'), KeyCode::Right].map(plain), [Key::Up, Key::Down, Key::Enter].map(Some));
+    assert_eq!([KeyCode::Left, KeyCode::Backspace, KeyCode::Esc].map(plain), [Key::Back, Key::Back, Key::Quit].map(Some));
+    assert_eq!((plain(KeyCode::Char('c')), control('c')), (Some(Key::Letter('c')), Some(Key::Quit)));
+    assert_eq!((plain(KeyCode::F(5)), control('z')), (None, None));
 }
