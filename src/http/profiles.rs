@@ -1,12 +1,12 @@
-//! `--enable-pprof`: where this process uses the CPU, for
-//! `go tool pprof http://HOST:2379/debug/pprof/profile`.
+//! CPU profiling (`--enable-pprof`), for `go tool pprof http://HOST:2379/debug/pprof/profile`.
 //!
-//! A profile tells functions and threads, not who called the functions: to find that out would mean
-//! to walk the stacks of threads in the middle of anything, and a server of data must not risk
-//! that. etcd's other profiles are about Go's runtime.
+//! Samples have call stacks, rooted at their thread. etcd's other profiles describe Go's runtime
+//! and have no equivalent.
 
 mod report;
 mod sampler;
+#[cfg_attr(not(any(target_arch = "x86_64", target_arch = "aarch64")), path = "profiles/no_unwind.rs")]
+mod unwind;
 
 use axum::Router;
 use axum::extract::Query;
@@ -16,12 +16,12 @@ use axum::routing::{any, get};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How many seconds a profile takes, unless `seconds` says otherwise; as with Go.
+/// The default duration of a profile, as in Go.
 const SECONDS: u64 = 30;
-/// A profile takes no longer than this, because it would only tell the same again.
+/// A longer profile would add no information.
 const SECONDS_MAX: u64 = 600;
 
-/// The pages below `/debug/pprof/`.
+/// The routes under `/debug/pprof/`.
 pub fn router() -> Router {
     Router::new()
         .route("/debug/pprof/", get(INDEX))
@@ -29,21 +29,21 @@ pub fn router() -> Router {
         .route("/debug/pprof/{*other}", any(unknown))
 }
 
-const INDEX: &str = "/debug/pprof/profile?seconds=30 tells in which functions and threads rusd uses the CPU.\n\
-                     go tool pprof shows it, and so do other programs that know its format.\n";
+const INDEX: &str = "/debug/pprof/profile?seconds=30 returns a CPU profile with call stacks.\n\
+                     View it with go tool pprof.\n";
 
 async fn unknown() -> Response {
     (StatusCode::NOT_FOUND, "Unknown profile\n").into_response()
 }
 
-async fn profile(Query(wishes): Query<HashMap<String, String>>) -> Response {
-    let seconds = wishes.get("seconds").and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0).unwrap_or(SECONDS);
+async fn profile(Query(parameters): Query<HashMap<String, String>>) -> Response {
+    let seconds = parameters.get("seconds").and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0).unwrap_or(SECONDS);
     let failed = |why: String| (StatusCode::INTERNAL_SERVER_ERROR, format!("Could not enable CPU profiling: {why}\n")).into_response();
     let samples = match sampler::sample(Duration::from_secs(seconds.min(SECONDS_MAX))).await {
         Ok(samples) => samples,
         Err(error) => return failed(error.to_string()),
     };
-    // Names of functions are read from this program's file, which takes a while.
+    // Symbolization reads the binary, which is slow.
     match tokio::task::spawn_blocking(move || report::write(&samples)).await {
         Ok(profile) => {
             let headers =

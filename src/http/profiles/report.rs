@@ -1,5 +1,5 @@
-//! Writes samples in the format of pprof (`profile.proto`), of which only what is used
-//! here is declared.
+//! Symbolizes samples and encodes them in pprof's format. Only the used fields of `profile.proto`
+//! are declared.
 
 use super::sampler::{PERIOD, Samples};
 use flate2::Compression;
@@ -34,7 +34,7 @@ struct Profile {
     period: i64,
 }
 
-/// What a value means. Both fields say which of the profile's texts it is.
+/// The type and unit of a value, as indexes into the string table.
 #[derive(Clone, Copy, Message)]
 struct ValueType {
     #[prost(int64, tag = "1")]
@@ -45,14 +45,14 @@ struct ValueType {
 
 #[derive(Message)]
 struct Sample {
-    /// The places in the program, the innermost first.
+    /// The call stack, innermost frame first.
     #[prost(uint64, repeated, tag = "1")]
     location_id: Vec<u64>,
     #[prost(int64, repeated, tag = "2")]
     value: Vec<i64>,
 }
 
-/// Describes the program, and says that nobody has to look for names any more.
+/// Describes the binary, and marks the profile as already symbolized.
 #[derive(Message)]
 struct Mapping {
     #[prost(uint64, tag = "1")]
@@ -92,7 +92,7 @@ struct Line {
     line: i64,
 }
 
-/// A function. It has no `system_name`, so that nobody tries to make the other name more readable.
+/// A function. It has no `system_name`, so that pprof does not demangle the name again.
 #[derive(Message)]
 struct Function {
     #[prost(uint64, tag = "1")]
@@ -111,26 +111,26 @@ pub fn write(samples: &Samples) -> Vec<u8> {
     encoder.finish().unwrap_or_default()
 }
 
-/// Numbers different things in the order in which they come.
-struct Numbers<T>(HashMap<T, u64>);
+/// Assigns consecutive ids to distinct values.
+struct Interner<T>(HashMap<T, u64>);
 
-impl<T: Hash + Eq> Numbers<T> {
+impl<T: Hash + Eq> Interner<T> {
     /// Returns the number, and whether it is new.
-    fn of(&mut self, thing: T) -> (u64, bool) {
+    fn of(&mut self, value: T) -> (u64, bool) {
         let next = self.0.len() as u64;
-        let number = *self.0.entry(thing).or_insert(next);
+        let number = *self.0.entry(value).or_insert(next);
         (number, number == next)
     }
 }
 
-/// A profile while it is put together.
-struct Draft {
+/// A profile under construction.
+struct ProfileBuilder {
     profile: Profile,
-    texts: Numbers<String>,
-    functions: Numbers<(i64, i64)>,
+    texts: Interner<String>,
+    functions: Interner<(i64, i64)>,
 }
 
-impl Draft {
+impl ProfileBuilder {
     fn text(&mut self, text: &str) -> i64 {
         let (number, is_new) = self.texts.of(text.to_owned());
         if is_new {
@@ -155,10 +155,9 @@ impl Draft {
     }
 
     /// Returns the functions at an address, the innermost first.
-    fn functions_at(&mut self, address: usize) -> Vec<Line> {
+    fn functions_at(&mut self, address: u64) -> Vec<Line> {
         let mut lines = Vec::new();
-        // This library takes an address for that of a return, which lies behind the instruction
-        // that counts.
+        // `backtrace` expects a return address and subtracts one.
         backtrace::resolve((address + 1) as *mut _, |symbol| {
             let name = symbol.name().map_or_else(|| "?".into(), |name| format!("{name:#}"));
             let file = symbol.filename().map(|file| file.display().to_string()).unwrap_or_default();
@@ -169,14 +168,14 @@ impl Draft {
 }
 
 fn profile(samples: &Samples) -> Profile {
-    let mut draft = Draft { profile: Profile::default(), texts: Numbers(HashMap::new()), functions: Numbers(HashMap::new()) };
+    let mut builder = ProfileBuilder { profile: Profile::default(), texts: Interner(HashMap::new()), functions: Interner(HashMap::new()) };
     // The first text must be empty.
-    draft.text("");
-    let count = ValueType { kind: draft.text("samples"), unit: draft.text("count") };
-    let cpu = ValueType { kind: draft.text("cpu"), unit: draft.text("nanoseconds") };
+    builder.text("");
+    let count = ValueType { kind: builder.text("samples"), unit: builder.text("count") };
+    let cpu = ValueType { kind: builder.text("cpu"), unit: builder.text("nanoseconds") };
     let program = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
-    let filename = draft.text(&program);
-    draft.profile.mapping = vec![Mapping {
+    let filename = builder.text(&program);
+    builder.profile.mapping = vec![Mapping {
         id: 1,
         memory_limit: u64::MAX,
         filename,
@@ -185,37 +184,38 @@ fn profile(samples: &Samples) -> Profile {
         has_line_numbers: true,
         has_inline_frames: true,
     }];
-    let mut counts: HashMap<(usize, i32), i64> = HashMap::new();
-    samples.seen.iter().for_each(|seen| *counts.entry(*seen).or_default() += 1);
-    let (mut places, mut threads): (HashMap<usize, u64>, HashMap<i32, u64>) = (HashMap::new(), HashMap::new());
+    let (mut locations, mut threads): (HashMap<u64, u64>, HashMap<i32, u64>) = (HashMap::new(), HashMap::new());
     let period = i64::try_from(PERIOD.as_nanos()).unwrap_or(i64::MAX);
-    for ((address, thread), count) in counts {
-        let place = *places.entry(address).or_insert_with(|| {
-            let lines = draft.functions_at(address);
-            draft.locate(address as u64, lines)
-        });
-        let thread = *threads.entry(thread).or_insert_with(|| {
-            let line = draft.line(&name_of(thread), "", 0);
-            draft.locate(0, vec![line])
-        });
-        draft.profile.sample.push(Sample { location_id: vec![place, thread], value: vec![count, count.saturating_mul(period)] });
+    for ((thread, stack), count) in &samples.counts {
+        let mut location_id = Vec::with_capacity(stack.len() + 1);
+        for address in stack {
+            location_id.push(*locations.entry(*address).or_insert_with(|| {
+                let lines = builder.functions_at(*address);
+                builder.locate(*address, lines)
+            }));
+        }
+        location_id.push(*threads.entry(*thread).or_insert_with(|| {
+            let line = builder.line(&name_of(*thread), "", 0);
+            builder.locate(0, vec![line])
+        }));
+        builder.profile.sample.push(Sample { location_id, value: vec![*count, count.saturating_mul(period)] });
     }
     backtrace::clear_symbol_cache();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let nanos = |time: std::time::Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
     Profile {
         sample_type: vec![count, cpu],
-        time_nanos: nanos(now.saturating_sub(samples.lasted)),
-        duration_nanos: nanos(samples.lasted),
+        time_nanos: nanos(now.saturating_sub(samples.elapsed)),
+        duration_nanos: nanos(samples.elapsed),
         period_type: Some(cpu),
         period,
-        ..draft.profile
+        ..builder.profile
     }
 }
 
 fn name_of(thread: i32) -> String {
     let name = std::fs::read_to_string(format!("/proc/self/task/{thread}/comm"));
-    name.map_or_else(|_| "a thread that has ended".into(), |name| format!("thread {}", name.trim_end()))
+    name.map_or_else(|_| "exited thread".into(), |name| format!("thread {}", name.trim_end()))
 }
 
 #[cfg(test)]
@@ -227,7 +227,7 @@ mod tests {
 
     static IS_SEEN: AtomicBool = AtomicBool::new(false);
 
-    /// Uses the CPU without calling anything most of the time.
+    /// Uses the CPU without calling anyvalue most of the time.
     #[inline(never)]
     fn work_hard() {
         while !IS_SEEN.load(Ordering::Relaxed) {
@@ -238,25 +238,36 @@ mod tests {
         }
     }
 
-    /// Another profile meanwhile is refused, and the one that runs names the function and the
-    /// thread that used the CPU.
+    #[inline(never)]
+    fn outer_caller() {
+        work_hard();
+        // Prevents a tail call.
+        std::hint::black_box(());
+    }
+
     #[tokio::test]
-    async fn who_works_is_seen() {
-        let worker = std::thread::Builder::new().name("hard worker".into()).spawn(work_hard).expect("a thread");
+    async fn a_profile_has_call_stacks_and_excludes_a_second_one() {
+        let worker = std::thread::Builder::new().name("hard worker".into()).spawn(outer_caller).expect("a thread");
         let samples = loop {
             let (samples, other) = tokio::join!(sampler::sample(Duration::from_millis(200)), sampler::sample(Duration::from_secs(1)));
             assert_eq!(other.err().map(|error| error.to_string()).as_deref(), Some("cpu profiling already in use"));
             let samples = samples.expect("a profile");
             // On a busy machine the worker has to wait, too.
-            if samples.seen.iter().filter(|(_, thread)| name_of(*thread) == "thread hard worker").count() >= 3 {
+            if samples.counts.iter().filter(|((thread, _), _)| name_of(*thread) == "thread hard worker").map(|(_, count)| count).sum::<i64>() >= 3 {
                 break samples;
             }
         };
         let profile = profile(&samples);
         IS_SEEN.store(true, Ordering::Relaxed);
         worker.join().expect("it ends");
-        let has = |part: &str| profile.string_table.iter().any(|text| text.contains(part));
-        assert!(has("work_hard") && has("thread hard worker"), "{:?}", profile.string_table);
+        let names = |sample: &Sample| {
+            let lines = sample.location_id.iter().flat_map(|id| &profile.location[*id as usize - 1].line);
+            let functions = lines.map(|line| &profile.function[line.function_id as usize - 1]);
+            functions.map(|function| profile.string_table[function.name as usize].rsplit("::").next().expect("a name")).collect::<Vec<_>>()
+        };
+        let stacks: Vec<Vec<&str>> = profile.sample.iter().map(names).collect();
+        let is_worker = |stack: &Vec<&str>| stack.windows(2).any(|pair| pair == ["work_hard", "outer_caller"]) && stack.ends_with(&["thread hard worker"]);
+        assert!(stacks.iter().any(is_worker), "{stacks:?}");
         assert!(profile.sample.iter().all(|sample| sample.value[1] == 10_000_000 * sample.value[0]));
     }
 }

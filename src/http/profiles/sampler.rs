@@ -1,121 +1,163 @@
-//! Notes where threads are while they use the CPU. Each time the process has used another ten
-//! milliseconds of it, the kernel interrupts one of the threads that run. That thread stores two
-//! numbers and goes on; it takes no lock and no memory.
+//! Sampling CPU profiler, driven by SIGPROF.
+//!
+//! Unwinding inside a signal handler can deadlock or crash the process. So the handler only copies
+//! the registers and the top of the stack into a preallocated slot, as `perf --call-graph dwarf`
+//! does, and an ordinary thread unwinds the copy.
 
+use super::unwind::{Registers, StackUnwinder};
 use libc::{c_int, c_void, siginfo_t};
+use std::collections::HashMap;
+use std::fs::File;
 use std::io;
 use std::mem::zeroed;
+use std::os::unix::fs::FileExt;
 use std::ptr::null_mut;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How much CPU time lies between two samples.
+/// CPU time between two samples.
 pub const PERIOD: Duration = Duration::from_millis(10);
-/// How many samples one profile can have, which is enough for 20 minutes of one core. The memory is
-/// taken only when it is used.
-const SAMPLES_MAX: usize = 1 << 17;
+/// Callers beyond this much of the stack are missing from a sample.
+const STACK_COPY_BYTES: usize = 64 << 10;
+/// Bounds the memory of a profile. Further stacks are counted under their thread only.
+const MAX_DISTINCT_STACKS: usize = 1 << 15;
 
-static PLACES: [AtomicUsize; SAMPLES_MAX] = [const { AtomicUsize::new(0) }; SAMPLES_MAX];
-static THREADS: [AtomicI32; SAMPLES_MAX] = [const { AtomicI32::new(0) }; SAMPLES_MAX];
-static COUNT: AtomicUsize = AtomicUsize::new(0);
+/// Samples waiting to be unwound; enough for 64 busy cores. A sample that finds no free slot is
+/// dropped. The handler only uses `try_lock`, and std's mutex neither allocates nor blocks then.
+static SLOTS: [Mutex<Option<Slot>>; 64] = [const { Mutex::new(None) }; 64];
 static IS_RUNNING: AtomicBool = AtomicBool::new(false);
 
-/// What a profile has seen.
-pub struct Samples {
-    /// For each sample, an address in the program and the id of the thread that was there.
-    pub seen: Vec<(usize, i32)>,
-    /// How long the profile took.
-    pub lasted: Duration,
+struct Slot {
+    /// `/proc/self/mem`: reading past the end of a stack through it is an error, not a crash.
+    /// Without it samples have no callers.
+    memory: Option<Arc<File>>,
+    stack: Box<[u8]>,
+    sample: Option<RawSample>,
 }
 
-/// Why there is no profile.
+struct RawSample {
+    thread: i32,
+    registers: Registers,
+    stack_bytes: usize,
+}
+
+/// The result of a profile.
+pub struct Samples {
+    /// Sample counts by thread id and call stack, innermost address first.
+    pub counts: HashMap<(i32, Vec<u64>), i64>,
+    /// How long the profile ran.
+    pub elapsed: Duration,
+}
+
+/// Why profiling failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SampleError {
-    /// Somebody else takes a profile.
+    /// Another profile is running.
     #[error("cpu profiling already in use")]
     Busy,
-    /// The kernel refuses the timer.
+    /// The kernel rejected the timer or the signal handler.
     #[error(transparent)]
-    Timer(#[from] io::Error),
+    Io(#[from] io::Error),
 }
 
-/// Watches the process for this long. If the caller goes away, that ends.
+/// Profiles the process for `duration`. Dropping the future stops the profile.
 pub async fn sample(duration: Duration) -> Result<Samples, SampleError> {
-    if IS_RUNNING.swap(true, Relaxed) {
+    if IS_RUNNING.swap(true, Ordering::Acquire) {
         return Err(SampleError::Busy);
     }
-    let (_timer, begin) = (Timer, Instant::now());
-    COUNT.store(0, Relaxed);
-    listen()?;
-    set_timer(PERIOD)?;
-    tokio::time::sleep(duration).await;
-    let count = COUNT.load(Relaxed).min(SAMPLES_MAX);
-    let seen = PLACES.iter().zip(&THREADS).take(count).map(|(place, thread)| (place.load(Relaxed), thread.load(Relaxed))).collect();
-    Ok(Samples { seen, lasted: begin.elapsed() })
+    let guard = ProfileGuard;
+    let (_cancel_on_drop, cancelled) = mpsc::sync_channel(0);
+    let profile = tokio::task::spawn_blocking(move || {
+        let _guard = guard;
+        collect(duration, &cancelled)
+    });
+    Ok(profile.await.map_err(io::Error::other)??)
 }
 
-/// Stops the timer when it is dropped. The process goes on listening, because an interruption may
-/// still be under way.
-struct Timer;
+fn collect(duration: Duration, cancelled: &Receiver<()>) -> io::Result<Samples> {
+    let mut unwinder = StackUnwinder::for_this_process();
+    let memory = File::open("/proc/self/mem").ok().map(Arc::new);
+    for slot in &SLOTS {
+        *lock(slot) = Some(Slot { memory: memory.clone(), stack: vec![0; STACK_COPY_BYTES].into(), sample: None });
+    }
+    install_handler()?;
+    set_timer(PERIOD)?;
+    let (start, mut counts) = (Instant::now(), HashMap::new());
+    while start.elapsed() < duration && cancelled.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+        for slot in &SLOTS {
+            if let Some(slot) = &mut *lock(slot)
+                && let Some(sample) = slot.sample.take()
+            {
+                let mut key = (sample.thread, unwinder.unwind(sample.registers, &slot.stack[..sample.stack_bytes]));
+                if counts.len() >= MAX_DISTINCT_STACKS && !counts.contains_key(&key) {
+                    key.1 = Vec::new();
+                }
+                *counts.entry(key).or_default() += 1;
+            }
+        }
+    }
+    Ok(Samples { counts, elapsed: start.elapsed() })
+}
 
-impl Drop for Timer {
+fn lock(slot: &Mutex<Option<Slot>>) -> MutexGuard<'_, Option<Slot>> {
+    slot.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Stops the timer and frees the slots on drop. The handler stays installed, because a signal may
+/// still be pending.
+struct ProfileGuard;
+
+impl Drop for ProfileGuard {
     fn drop(&mut self) {
         if let Err(error) = set_timer(Duration::ZERO) {
-            tracing::warn!(%error, "the timer of the profile goes on");
+            tracing::warn!(%error, "failed to stop the profiling timer");
         }
-        IS_RUNNING.store(false, Relaxed);
+        SLOTS.iter().for_each(|slot| *lock(slot) = None);
+        IS_RUNNING.store(false, Ordering::Release);
     }
 }
 
 fn set_timer(period: Duration) -> io::Result<()> {
     let period = libc::timeval { tv_sec: 0, tv_usec: period.subsec_micros().into() };
     let timer = libc::itimerval { it_interval: period, it_value: period };
-    // SAFETY: the call gets a valid pointer to a timer of ours and keeps nothing.
+    // SAFETY: the pointer is valid, and the call does not keep it.
     #[allow(unsafe_code)]
     let set = unsafe { libc::setitimer(libc::ITIMER_PROF, &raw const timer, null_mut()) };
     if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn listen() -> io::Result<()> {
-    // SAFETY: all zeros are a valid sigaction, whose handler does only what is allowed in one: it
-    // stores numbers.
+fn install_handler() -> io::Result<()> {
+    // SAFETY: all zeros are a valid `sigaction`, and the handler is async-signal-safe.
     #[allow(unsafe_code)]
     let set = unsafe {
         let mut action: libc::sigaction = zeroed();
-        action.sa_sigaction = note as extern "C" fn(c_int, *mut siginfo_t, *mut c_void) as usize;
-        // System calls that were interrupted go on.
+        action.sa_sigaction = on_signal as extern "C" fn(c_int, *mut siginfo_t, *mut c_void) as usize;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
         libc::sigaction(libc::SIGPROF, &raw const action, null_mut())
     };
     if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-extern "C" fn note(_: c_int, _: *mut siginfo_t, context: *mut c_void) {
-    let at = COUNT.fetch_add(1, Relaxed);
-    if let (Some(place), Some(thread)) = (PLACES.get(at), THREADS.get(at)) {
-        // SAFETY: the kernel passes a valid context, and the other call has no arguments
-        // and can't fail.
-        #[allow(unsafe_code)]
-        let (address, id) = unsafe { (address(&*context.cast()), libc::syscall(libc::SYS_gettid)) };
-        place.store(address, Relaxed);
-        thread.store(id as i32, Relaxed);
+extern "C" fn on_signal(_: c_int, _: *mut siginfo_t, context: *mut c_void) {
+    // SAFETY: the kernel passes a valid context, `gettid` cannot fail, and `errno` is this thread's.
+    // It is restored because the interrupted code may be about to read it.
+    #[allow(unsafe_code)]
+    unsafe {
+        let errno = *libc::__errno_location();
+        record(libc::syscall(libc::SYS_gettid) as i32, Registers::of(&*context.cast()));
+        *libc::__errno_location() = errno;
     }
 }
 
-/// Returns which instruction comes next.
-#[cfg(target_arch = "x86_64")]
-fn address(context: &libc::ucontext_t) -> usize {
-    context.uc_mcontext.gregs[libc::REG_RIP as usize] as usize
-}
-
-/// Returns which instruction comes next.
-#[cfg(target_arch = "aarch64")]
-fn address(context: &libc::ucontext_t) -> usize {
-    context.uc_mcontext.pc as usize
-}
-
-/// Returns no address on other machines, so only the threads are told.
-#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-fn address(_: &libc::ucontext_t) -> usize {
-    0
+/// Runs in the signal handler: must not allocate or block.
+fn record(thread: i32, registers: Registers) {
+    for mut slot in SLOTS.iter().filter_map(|slot| slot.try_lock().ok()) {
+        if let Some(Slot { memory, stack, sample: sample @ None }) = &mut *slot {
+            let copied = memory.as_ref().and_then(|memory| memory.read_at(stack, registers.stack_start()).ok());
+            *sample = Some(RawSample { thread, registers, stack_bytes: copied.unwrap_or(0) });
+            return;
+        }
+    }
 }
