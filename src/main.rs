@@ -2,9 +2,9 @@
 
 #[path = "main/allocator.rs"]
 mod allocator;
-#[cfg(all(target_env = "musl", target_arch = "x86_64"))]
-#[path = "main/copying.rs"]
-mod copying;
+#[cfg(all(any(target_env = "musl", test), target_arch = "x86_64"))]
+#[path = "main/memcpy.rs"]
+mod memcpy;
 
 fn main() -> std::process::ExitCode {
     let (hash, date, is_changed) = rusd_build_info::commit!();

@@ -1,11 +1,10 @@
-//! Copies and compares memory in the static build for x86-64. musl does it with `rep movsq` and
-//! byte by byte, which costs a range a tenth more CPU. The linker takes these functions instead,
-//! also for what is written in C.
+//! `memcpy`, `memmove` and `memcmp` for the static x86-64 build.
 //!
-//! They need no more than SSE2, which every x86-64 has. Short pieces are read as a whole before
-//! anything is written, long ones are copied from the end that can't overwrite what is still to be
-//! read; so `memmove` is the same function as `memcpy`.
-#![allow(unsafe_code)] // Nothing checks what is written in assembly; it does what musl's do.
+//! musl's versions (`rep movsq`, and byte by byte) cost a range request a tenth more CPU. The linker
+//! prefers these, also for C code. They need only SSE2. Short inputs are read completely before any
+//! write and long ones are copied in the safe direction, so `memmove` is the same as `memcpy`.
+//! Tests link them on every x86-64 target.
+#![allow(unsafe_code)] // Assembly; the tests below cover all size classes, alignments and overlaps.
 
 use std::arch::global_asm;
 
@@ -239,3 +238,75 @@ global_asm!(
     ".size bcmp, . - bcmp",
     ".popsection",
 );
+
+#[cfg(test)]
+mod tests {
+    use std::hint::black_box;
+
+    /// Covers every size class, and several iterations of each loop.
+    const MAX_LENGTH: usize = 400;
+    /// The code depends on addresses only modulo 16.
+    const ALIGNMENTS: usize = 16;
+
+    unsafe extern "C" {
+        fn memcpy(target: *mut u8, source: *const u8, length: usize) -> *mut u8;
+        fn memmove(target: *mut u8, source: *const u8, length: usize) -> *mut u8;
+        fn memcmp(left: *const u8, right: *const u8, length: usize) -> i32;
+        fn bcmp(left: *const u8, right: *const u8, length: usize) -> i32;
+    }
+    type Copy = unsafe extern "C" fn(*mut u8, *const u8, usize) -> *mut u8;
+    type Compare = unsafe extern "C" fn(*const u8, *const u8, usize) -> i32;
+
+    /// The expected content. The checks use no slice operations: those call the code under test.
+    fn pattern(index: usize) -> u8 {
+        (index.wrapping_mul(0x9e37_79b1) >> 13) as u8
+    }
+
+    #[test]
+    fn the_assembly_replaces_the_c_library() {
+        assert_eq!(black_box(memcpy as Copy as usize), black_box(memmove as Copy as usize));
+        assert_eq!(black_box(memcmp as Compare as usize), black_box(bcmp as Compare as usize));
+    }
+
+    #[test]
+    fn copies_every_length_alignment_and_overlap() {
+        let copy = black_box(memmove as Copy);
+        let mut buffer: Vec<u8> = (0..3 * MAX_LENGTH + 8 * ALIGNMENTS).map(pattern).collect();
+        let middle = MAX_LENGTH + 3 * ALIGNMENTS;
+        for (length, source) in (0..=MAX_LENGTH).flat_map(|length| (middle..middle + ALIGNMENTS).map(move |source| (length, source))) {
+            // From disjoint below the source, through every overlap, to disjoint above it.
+            for target in source - length - ALIGNMENTS..=source + length + ALIGNMENTS {
+                let base = buffer.as_mut_ptr();
+                // SAFETY: both ranges are inside the buffer.
+                unsafe { assert_eq!(copy(base.add(target), base.add(source), length), base.add(target)) };
+                let mut index = target - 2 * ALIGNMENTS;
+                while index < target + length + 2 * ALIGNMENTS {
+                    let origin = if index >= target && index < target + length { index - target + source } else { index };
+                    // SAFETY: the margins are inside the buffer.
+                    let found = unsafe { base.add(index).replace(pattern(index)) };
+                    assert!(found == pattern(origin), "{length} bytes from {source} to {target}: byte {index}");
+                    index += 1;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn compares_every_length_alignment_and_position() {
+        let compare = black_box(memcmp as Compare);
+        for (length, shift) in (0..=MAX_LENGTH).flat_map(|length| (0..ALIGNMENTS).map(move |shift| (length, shift))) {
+            // The bytes around the ranges differ, and must not count.
+            let framed = |before: usize, fill: u8| [vec![fill; before], (0..length).map(pattern).collect(), vec![fill; 32]].concat();
+            let (mut left, mut right) = (framed(shift, 0), framed(1, 255));
+            // SAFETY: both ranges are inside their buffers.
+            let order = |left: &[u8], right: &[u8]| unsafe { compare(left[shift..].as_ptr(), right[1..].as_ptr(), length) }.signum();
+            assert_eq!(order(&left, &right), 0, "{length} bytes");
+            // Backwards, with alternating signs: the first difference must win, compared unsigned.
+            for position in (0..length).rev() {
+                let (one, other, expected) = if position % 2 == 0 { (0x7f, 0x80, -1) } else { (0xff, 0, 1) };
+                (left[shift + position], right[1 + position]) = (one, other);
+                assert_eq!(order(&left, &right), expected, "{length} bytes, first difference at {position}");
+            }
+        }
+    }
+}
