@@ -15,7 +15,8 @@ mod members;
 mod repeats;
 mod sinks;
 
-use crate::config::text::{quote, system_text};
+use crate::config::text::system_text;
+use rusd_gocompat::quote;
 use crate::config::{Flags, Rotation, RotationError, flags};
 use crate::names::{FOR_PEOPLE, FOR_PROGRAMS};
 use journal::NoJournal;

@@ -36,7 +36,6 @@
 mod client;
 mod commands;
 mod exit;
-mod go;
 pub mod limits;
 mod line;
 mod log;

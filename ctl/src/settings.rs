@@ -4,7 +4,7 @@
 use crate::exit::{self, BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
 use crate::line::text;
 use crate::print::{Format, Printer, tell};
-use crate::{Call, go, log};
+use crate::{Call, log};
 use rusd_transport::dns;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::io::{IsTerminal, Read, Write};
@@ -149,7 +149,7 @@ impl Call {
             found.retain(|endpoint| {
                 let is_kept = !endpoint.starts_with("http://");
                 if !is_kept {
-                    tell(format_args!("ignoring discovered insecure endpoint {}", go::quote(endpoint.as_bytes())));
+                    tell(format_args!("ignoring discovered insecure endpoint {}", rusd_gocompat::quote(endpoint.as_bytes())));
                 }
                 is_kept
             });

@@ -1,3 +1,5 @@
+# shellcheck shell=bash disable=SC2086,SC2046,SC2016,SC1007
+# The variables hold no spaces, and the odd quoting is the input under test.
 # Command lines that both binaries run, each in a shell of its own. `ctl` is `etcdctl` with the
 # endpoint of the binary's own server, $E; $DEAD is one where nothing listens, $D an empty
 # directory. Lines see what those before them have changed.

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Command lines of etcdutl that both binaries run. They run in a directory with the data dir
 # `data` of an etcd, and the snapshot `snap.db`.
 

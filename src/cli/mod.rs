@@ -32,7 +32,7 @@ mod undo;
 mod utl;
 mod version;
 
-use crate::config::value::DurationError;
+use rusd_gocompat::DurationError;
 use crate::config::{Flags, arguments, meant};
 use crate::logging::Logging;
 use crate::names::{FOR_PEOPLE, FOR_PROGRAMS};

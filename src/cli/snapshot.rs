@@ -1,6 +1,7 @@
 //! `rusd snapshot restore`, `status`, `check` and `get`. Flags, messages and exit codes match
 //! `etcdutl` where it has the same command, and `etcdctl get`.
 
+use rusd_gocompat::format_size;
 use super::{log_without_flags, print, tell, undo};
 use crate::backup::inspect::{InspectError, Inspected, inspect};
 use crate::backup::keys::{self, KeysError};
@@ -173,7 +174,7 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
     let Inspected { status, to_apply } = inspect(path, None, true)?;
     tell_of_log(to_apply);
     let Status { revision, total_key, total_size, .. } = status;
-    Ok(print(&format!("{} is intact: revision {revision}, {total_key} keys, {}\n", path.display(), human(total_size))))
+    Ok(print(&format!("{} is intact: revision {revision}, {total_key} keys, {}\n", path.display(), format_size(total_size))))
 }
 
 /// A member's log may end with entries that aren't committed yet.
@@ -206,7 +207,7 @@ fn run_status(file: &Path, matches: &ArgMatches) -> Result<ExitCode, Box<dyn Err
 
 fn cells(status: &Status) -> [String; 5] {
     let Status { hash, revision, total_key, total_size, version, .. } = status;
-    [format!("{hash:x}"), revision.to_string(), total_key.to_string(), human(*total_size), version.clone()]
+    [format!("{hash:x}"), revision.to_string(), total_key.to_string(), format_size(*total_size), version.clone()]
 }
 
 fn lines(prefixes: Option<&[Prefix]>) -> String {
@@ -229,7 +230,7 @@ fn prefix_cells(prefixes: &[Prefix]) -> Vec<[String; 5]> {
         revisions: sum(|one| one.revisions),
         history: sum(|one| one.history),
     });
-    let cells = |one: &Prefix| [one.prefix.clone(), one.keys.to_string(), human(one.bytes), one.revisions.to_string(), human(one.history)];
+    let cells = |one: &Prefix| [one.prefix.clone(), one.keys.to_string(), format_size(one.bytes), one.revisions.to_string(), format_size(one.history)];
     first.iter().chain(&others).map(cells).collect()
 }
 
@@ -254,31 +255,9 @@ fn rows<const N: usize>(head: [&str; N], cells: &[[String; N]]) -> String {
     table + &line("└", "┴", "┘")
 }
 
-/// Formats a size as etcd's tools do: decimal units, with one decimal place below 10.
-fn human(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let mut unit = 0;
-    let mut size = bytes as f64;
-    while size >= 1000.0 && unit < UNITS.len() - 1 {
-        (size, unit) = (size / 1000.0, unit + 1);
-    }
-    let rounded = (size * 10.0 + 0.5).floor() / 10.0;
-    if rounded < 10.0 && unit > 0 { format!("{rounded:.1} {}", UNITS[unit]) } else { format!("{rounded:.0} {}", UNITS[unit]) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_are_written_as_by_etcd() {
-        for (bytes, text) in [(0, "0 B"), (9, "9 B"), (20_480, "20 kB"), (1_500_000, "1.5 MB"), (98_304, "98 kB"), (9_999_999, "10 MB")] {
-            assert_eq!(human(bytes), text);
-        }
-    }
 
     #[test]
     fn many_prefixes_end_with_a_sum() {

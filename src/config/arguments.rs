@@ -16,7 +16,7 @@ use super::error::{ParseError, Refusal};
 use super::flags::{self, Class, FLAGS, Flag, FlagKind, GATES};
 use super::given::{self, Flags};
 use super::meant;
-use super::text::quote;
+use rusd_gocompat::quote;
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint};
@@ -246,7 +246,7 @@ mod tests {
                 FlagKind::Bool => flags.boolean(flag.name).to_string(),
                 FlagKind::Uint => flags.uint(flag.name).to_string(),
                 FlagKind::Int => flags.int(flag.name).to_string(),
-                FlagKind::Duration => crate::config::value::duration_nanos(flags.text(flag.name)).expect("it passed").to_string(),
+                FlagKind::Duration => rusd_gocompat::parse_duration(flags.text(flag.name)).expect("it passed").to_string(),
                 _ if flag.name == "host-whitelist" => {
                     flags.text(flag.name).split(',').collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(",")
                 }

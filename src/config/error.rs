@@ -2,9 +2,9 @@
 
 use super::flags::{self, FlagKind};
 use super::meant;
-use super::text::quote;
+use rusd_gocompat::quote;
 use super::urls::UrlError;
-use super::value::DurationError;
+use rusd_gocompat::DurationError;
 use rusd_network::REQUEST_BYTES_MAX;
 use rusd_transport::tls::{Suites, UnknownSuite};
 

@@ -7,7 +7,8 @@
 
 use super::flags::{self, FlagKind, GATES, Old};
 use super::urls::{self, has_port};
-use super::value::{self, duration_text};
+use super::value;
+use rusd_gocompat::format_nanos;
 use std::net::Ipv6Addr;
 
 /// Minimum Jaro-Winkler similarity for a suggestion. `listen-client-urls` is suggested for
@@ -204,7 +205,7 @@ fn duration(text: &str) -> Option<String> {
         sum += number * if unit.is_empty() { SECOND } else { nanos(unit)? };
         rest = tail.trim().to_owned();
     }
-    let written = (sum > 0.0 && sum < i64::MAX as f64).then(|| duration_text(sum as i64))?;
+    let written = (sum > 0.0 && sum < i64::MAX as f64).then(|| format_nanos(sum as i64))?;
     // Go writes 24h0m0s.
     let short = written.strip_suffix("m0s").map_or(written.clone(), |short| format!("{short}m"));
     Some(short.strip_suffix("h0m").map_or(short.clone(), |short| format!("{short}h")))

@@ -296,7 +296,7 @@ impl Config {
                 keys => usize::try_from(keys).unwrap_or(usize::MAX),
             },
             warning_apply_duration: flags.duration("warning-apply-duration"),
-            warning_unary_request_duration: match value::duration_nanos(flags.text("warning-unary-request-duration")) {
+            warning_unary_request_duration: match rusd_gocompat::parse_duration(flags.text("warning-unary-request-duration")) {
                 Ok(0) => UNARY_REQUEST,
                 _ => flags.duration("warning-unary-request-duration"),
             },
@@ -380,8 +380,8 @@ fn check_rest(flags: &Flags) -> Result<(), ConfigError> {
         return Err(ConfigError::PersistWithoutCheckpoint);
     }
     if flags.duration("compact-hash-check-time").is_zero() {
-        let nanos = value::duration_nanos(flags.text("compact-hash-check-time"))?;
-        return Err(ConfigError::CompactHashCheckTime(value::duration_text(nanos)));
+        let nanos = rusd_gocompat::parse_duration(flags.text("compact-hash-check-time"))?;
+        return Err(ConfigError::CompactHashCheckTime(rusd_gocompat::format_nanos(nanos)));
     }
     if flags.text("discovery-fallback") == "proxy" {
         return Err(ConfigError::Fallback);

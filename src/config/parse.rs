@@ -4,7 +4,7 @@
 use super::error::{ParseError, Refusal};
 use super::flags::{self, Flag, Old};
 use super::given::Flags;
-use super::text::quote;
+use rusd_gocompat::quote;
 use super::{PEER_TIMEOUT_MIN, arguments, file, meant};
 use std::path::Path;
 

@@ -1,6 +1,7 @@
 //! `--auto-compaction-retention`, whose meaning depends on `--auto-compaction-mode`.
 
-use super::value::{self, DurationError};
+use super::value;
+use rusd_gocompat::DurationError;
 use std::time::Duration;
 
 /// What auto compaction keeps.
@@ -24,7 +25,7 @@ pub fn parse(by_revision: bool, text: &str) -> Result<Retention, DurationError> 
     let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
     let (revisions, period) = match number {
         Some(number) => (number, Duration::from_secs(number.unsigned_abs().saturating_mul(3600))),
-        None => (value::duration_nanos(text)?, value::duration(text)?),
+        None => (rusd_gocompat::parse_duration(text)?, value::duration(text)?),
     };
     Ok(match by_revision {
         true if revisions > 0 => Retention::Revisions(revisions),

@@ -1,7 +1,7 @@
 //! Log rotation settings: parses `--log-rotation-config-json` as etcd does, with the error messages
 //! of Go's JSON decoder.
 
-use super::text::quote;
+use rusd_gocompat::quote;
 use serde_json::error::Category;
 use serde_json::{Map, Value};
 

@@ -3,7 +3,7 @@
 
 mod parts;
 
-use super::text::quote;
+use rusd_gocompat::quote;
 pub use parts::Parts;
 use std::collections::BTreeSet;
 use url::Url;

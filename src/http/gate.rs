@@ -4,7 +4,7 @@
 
 use super::lines;
 use super::serve::Visit;
-use crate::config::text::quote;
+use rusd_gocompat::quote;
 use crate::server::Server;
 use axum::extract::Request;
 use axum::response::Response;

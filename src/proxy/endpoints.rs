@@ -1,6 +1,7 @@
 //! Endpoint discovery: the members' client URLs, from flags or DNS SRV records.
 
-use crate::config::text::{quote, system_text};
+use crate::config::text::system_text;
+use rusd_gocompat::quote;
 use rusd_transport::dns::{self, LookupError, Server};
 use std::path::PathBuf;
 use std::time::Duration;

@@ -5,7 +5,8 @@
 
 use super::endpoints::{NoRecords, Sought, host_and_port};
 use super::pool::{self, Pool};
-use crate::config::text::{quote, system_text};
+use crate::config::text::system_text;
+use rusd_gocompat::quote;
 use rusd_transport::dns::{self, Server};
 use std::io;
 use std::net::SocketAddr;

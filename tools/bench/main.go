@@ -221,7 +221,7 @@ func versionOf(server proc.Server) string {
 
 // sources is what the server is built from.
 var sources = []string{
-	"--", "src", "storage", "network", "transport", "etcdfiles", "ctl", "proto", "build-info", "patches", ".cargo", "Cargo.toml", "Cargo.lock",
+	"--", "src", "storage", "network", "transport", "etcdfiles", "gocompat", "build.rs", "ctl", "proto", "build-info", "patches", ".cargo", "Cargo.toml", "Cargo.lock",
 }
 
 // commit returns the last commit that changed the server, with a plus if there are uncommitted changes of it.

@@ -2,7 +2,7 @@
 
 use crate::Call;
 use crate::exit::{Exit, Outcome};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{find, help as help_text, options as options_text, script, text, usage};
 use crate::print::{stdout, tell_part};
 

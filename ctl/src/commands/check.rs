@@ -4,7 +4,7 @@ use super::stop::Stop;
 use crate::Call;
 use crate::client::{Client, Failure, Until, client, method, page, prefix_end};
 use crate::exit::{BAD_VALUE, Exit, FAILED, INVALID_INPUT, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{Word, text};
 use crate::pb::{
     CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,

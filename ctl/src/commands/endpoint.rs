@@ -3,7 +3,7 @@
 use crate::Call;
 use crate::client::{Client, Failure, PERMISSION_DENIED, client, client_of, method};
 use crate::exit::{Exit, FAILED, Outcome, refuse};
-use crate::go::{bytes, duration};
+use rusd_gocompat::{format_size, format_duration};
 use crate::log;
 use crate::pb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, RangeRequest,
@@ -101,7 +101,7 @@ async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
     };
     let (start, until) = (Instant::now(), settings.until());
     let read = client.range(RangeRequest { key: ANY_KEY.to_vec(), ..RangeRequest::default() }, until).await;
-    let took = duration(start.elapsed());
+    let took = format_duration(start.elapsed());
     let error = match read {
         Err(failure) if !failure.is(PERMISSION_DENIED) => failure.to_string(),
         // "Permission denied" also proves that the read went through consensus.
@@ -170,7 +170,7 @@ async fn one(settings: &Settings, endpoint: &str) -> Outcome<Client> {
 fn status_row(Status { endpoint, status }: &Status) -> Vec<String> {
     let member = status.header.map_or(0, |header| header.member_id);
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
-    let size = |size: i64| bytes(size.cast_unsigned());
+    let size = |size: i64| format_size(size.cast_unsigned());
     vec![
         endpoint.clone(),
         format!("{member:x}"),
@@ -250,7 +250,7 @@ pub async fn defrag(mut call: Call) -> Outcome {
         let client = one(&settings, &endpoint).await?;
         let start = Instant::now();
         let done = client.call::<_, DefragmentResponse>(method::DEFRAGMENT, DefragmentRequest {}, settings.until()).await;
-        let took = duration(start.elapsed());
+        let took = format_duration(start.elapsed());
         match done {
             Ok(_) => stdout(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes()),
             Err(failure) => {

@@ -4,7 +4,7 @@ use super::is_serializable;
 use crate::Call;
 use crate::client::{COMPACTED, Client, Failure, method, prefix_end, within};
 use crate::exit::{BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
-use crate::go::{parse_int, quote};
+use rusd_gocompat::{parse_int, quote};
 use crate::line::{Flags, Word, text};
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::{
@@ -147,7 +147,7 @@ pub fn put_request(flags: &Flags, words: &[Word]) -> Outcome<PutRequest> {
         }
     };
     let lease = parse_int(&flags.text("lease"), 16)
-        .or_else(|(_, sentence)| refuse(BAD_WORDS, format!("bad lease ID ({sentence}), expecting ID in Hex")))?;
+        .or_else(|sentence| refuse(BAD_WORDS, format!("bad lease ID ({sentence}), expecting ID in Hex")))?;
     let (prev_kv, ignore_lease) = (flags.bool("prev-kv"), flags.bool("ignore-lease"));
     Ok(PutRequest { key: key.clone(), value, lease, prev_kv, ignore_value, ignore_lease })
 }
@@ -186,7 +186,7 @@ pub async fn compaction(mut call: Call) -> Outcome {
     call.expect_words(1, "compaction command needs 1 argument")?;
     let is_now = call.word(0) == NOW;
     let asked = if is_now { Ok(0) } else { parse_int(&text(&call.words[0]), 10) };
-    let asked = asked.map_err(|(_, sentence)| Exit::Because(FAILED, sentence))?;
+    let asked = asked.map_err(|error| Exit::Because(FAILED, error.to_string()))?;
     let (client, _, until) = call.connect().await?;
     let revision = match is_now {
         true => client.range(RangeRequest { key: vec![0], limit: 1, count_only: true, ..RangeRequest::default() }, until).await?.header,

@@ -3,7 +3,7 @@
 use crate::Call;
 use crate::client::{Failure, LEASE_NOT_FOUND, keep_alive, method};
 use crate::exit::{BAD_WORDS, Exit, FAILED, NO_CONNECTION, Outcome, refuse};
-use crate::go::parse_int;
+use rusd_gocompat::parse_int;
 use crate::pb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
@@ -14,7 +14,7 @@ use tonic::Code;
 
 /// Parses a lease ID in hex, as all commands print it.
 fn id(call: &Call) -> Outcome<i64> {
-    parse_int(&call.word(0), 16).or_else(|(_, sentence)| refuse(BAD_WORDS, format!("bad lease ID arg ({sentence}), expecting ID in Hex")))
+    parse_int(&call.word(0), 16).or_else(|sentence| refuse(BAD_WORDS, format!("bad lease ID arg ({sentence}), expecting ID in Hex")))
 }
 
 /// These commands have no timeout, and fail with `NO_CONNECTION`.
@@ -36,7 +36,7 @@ struct Granted {
 
 pub async fn grant(mut call: Call) -> Outcome {
     call.expect_words(1, "lease grant command needs TTL argument")?;
-    let ttl = parse_int(&call.word(0), 10).or_else(|(_, sentence)| refuse(BAD_WORDS, format!("bad TTL ({sentence})")))?;
+    let ttl = parse_int(&call.word(0), 10).or_else(|sentence| refuse(BAD_WORDS, format!("bad TTL ({sentence})")))?;
     let (client, printer, until) = call.connect().await?;
     let request = LeaseGrantRequest { ttl, ..LeaseGrantRequest::default() };
     let granted: LeaseGrantResponse = client

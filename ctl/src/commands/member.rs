@@ -4,7 +4,7 @@ use super::is_serializable;
 use crate::Call;
 use crate::client::{Connected, Until, method};
 use crate::exit::{BAD_WORDS, FAILED, Outcome, refuse};
-use crate::go::{parse_uint, quote};
+use rusd_gocompat::{parse_uint, quote};
 use crate::line::text;
 use crate::pb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
@@ -80,7 +80,7 @@ fn changed<M: Message + Serialize>(
 pub async fn meant(client: &Connected, word: &str, until: Until) -> Result<u64, String> {
     // A serializable read, so that this also works without quorum.
     let members = client.members(false, until).await.map(|answer| answer.members).unwrap_or_default();
-    let id = parse_uint(word, 16).map_err(|(_, sentence)| sentence);
+    let id = parse_uint(word, 16).map_err(|error| error.to_string());
     if let Ok(id) = id
         && members.iter().any(|member| member.id == id)
     {

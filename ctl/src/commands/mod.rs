@@ -20,7 +20,7 @@ pub mod watch;
 use crate::Call;
 use crate::client::{Client, Until, client};
 use crate::exit::{BAD_WORDS, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{Word, text};
 use crate::print::Printer;
 use crate::settings::Settings;
@@ -84,7 +84,7 @@ fn split(line: &[u8]) -> Outcome<Vec<Word>> {
             continue;
         };
         match first {
-            b'"' => match crate::go::scan_quoted(&rest[..end + 2]) {
+            b'"' => match rusd_gocompat::scan_quoted(&rest[..end + 2]) {
                 Some((word, _)) => words.push(word),
                 None => return refuse(crate::exit::INVALID_INPUT, "invalid syntax"),
             },

@@ -3,7 +3,7 @@
 use crate::Call;
 use crate::client::{Client, method, prefix_end};
 use crate::exit::{BAD_WORDS, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{Word, text};
 use crate::pb::authpb::{Permission, permission::Type};
 use crate::pb::{

@@ -3,7 +3,7 @@
 use crate::Call;
 use crate::client::{Failure, client_of, method, within};
 use crate::exit::{Exit, INTERRUPTED, NO_CONNECTION, Outcome, refuse};
-use crate::go::{bytes, duration};
+use rusd_gocompat::{format_size, format_duration};
 use crate::log;
 use crate::pb::{SnapshotRequest, SnapshotResponse};
 use crate::print::stdout;
@@ -92,8 +92,8 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
     let version = version.unwrap_or_default();
     let fields = [
         ("endpoint", endpoint.as_str().into()),
-        ("size", bytes(size).into()),
-        ("took", duration(start.elapsed()).into()),
+        ("size", format_size(size).into()),
+        ("took", format_duration(start.elapsed()).into()),
         ("etcd-version", version.as_str().into()),
     ];
     log::info(None, "fetched snapshot", &fields);

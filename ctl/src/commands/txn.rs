@@ -4,7 +4,7 @@ use super::keys::{TOO_FEW, delete_request, put_request, range_request};
 use super::split;
 use crate::Call;
 use crate::exit::{BAD_WORDS, Exit, INVALID_INPUT, Outcome, refuse};
-use crate::go::{parse_int, quote, scan_quoted};
+use rusd_gocompat::{parse_int, quote, scan_quoted};
 use crate::line::{Command, find, text, usage};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::request_op::Request;

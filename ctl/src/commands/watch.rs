@@ -4,7 +4,7 @@ use super::split;
 use crate::Call;
 use crate::client::{Watcher, Watching, client, prefix_end};
 use crate::exit::{BAD_WORDS, Exit, FAILED, INTERRUPTED, INVALID_INPUT, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{Flags, Word, text};
 use crate::pb::WatchCreateRequest;
 use crate::print::{Printer, Watched, event_type, stdout, tell};
@@ -158,7 +158,7 @@ async fn run(said: &Watched, command: &[Word]) -> Outcome {
         child.env("ETCD_WATCH_EVENT_TYPE", quote(event_type(event).as_bytes()));
         child.env("ETCD_WATCH_KEY", quote(&kv.key)).env("ETCD_WATCH_VALUE", quote(&kv.value));
         if let Some((_, why)) = failure(&words[0], child.status().await) {
-            let quoted: Vec<String> = command.iter().map(|word| quote(word)).collect();
+            let quoted: Vec<String> = command.iter().map(quote).collect();
             tell(format_args!("command [{}] error ({why})", quoted.join(" ")));
             return Err(Exit::Told(FAILED));
         }

@@ -7,7 +7,7 @@ mod values;
 use crate::Call;
 use crate::client::{Failure, client, method};
 use crate::exit::{Exit, FAILED, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{BLANK, Command, Flag, FlagKind, Word};
 use crate::own::{Environment, Listed, MISUSED, listed, start};
 use crate::pb::limits::{Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse};

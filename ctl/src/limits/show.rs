@@ -5,7 +5,7 @@ use crate::Call;
 use crate::client::{client_of, method};
 use crate::commands::endpoint;
 use crate::exit::{Exit, FAILED, Outcome, refuse};
-use crate::go::{escaped, quote};
+use rusd_gocompat::{escape_unprintable, quote};
 use crate::log;
 use crate::own::MISUSED;
 use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
@@ -93,7 +93,7 @@ fn rows(answers: Vec<ListResponse>) -> Vec<Row> {
 /// Formats the subject, the usage and the limit.
 fn figures(row: &Row) -> [String; 3] {
     // An empty prefix means all keys.
-    let name = if row.name.is_empty() { "\"\"".to_owned() } else { escaped(&row.name) };
+    let name = if row.name.is_empty() { "\"\"".to_owned() } else { escape_unprintable(&row.name) };
     match row.kind {
         "size" => [name, iec_bytes(row.used), iec_bytes(row.limit)],
         "writes" => [name, row.used.to_string(), format!("{}/s", row.limit)],

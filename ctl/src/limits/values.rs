@@ -1,7 +1,7 @@
 //! Parsers for human-readable sizes and rates.
 
 use crate::exit::{Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::own::MISUSED;
 
 /// Unit suffixes and their multipliers.

@@ -2,7 +2,7 @@
 
 use super::{Flag, Flags, Word, text};
 use crate::Run;
-use crate::go::quote;
+use rusd_gocompat::quote;
 
 /// A command, or a group of subcommands.
 #[derive(Debug)]

@@ -2,7 +2,6 @@
 //! with positional arguments.
 
 use super::{Word, text};
-use crate::go;
 use std::time::Duration;
 
 /// The type of a flag's value.
@@ -150,7 +149,7 @@ impl Flags {
 
     fn letters<'a>(&mut self, mut letters: &[u8], words: &mut impl Iterator<Item = &'a Word>) -> Result<(), String> {
         while let Some((letter, rest)) = letters.split_first() {
-            let quoted = || format!("{} in -{}", go::quote_char(char::from(*letter)), text(letters));
+            let quoted = || format!("{} in -{}", rusd_gocompat::quote_char(char::from(*letter)), text(letters));
             let place = self.of_letter(*letter).ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
             let (value, left): (&[u8], &[u8]) = match rest {
                 [b'=', value @ ..] if !value.is_empty() => (value, b""),
@@ -168,7 +167,7 @@ impl Flags {
         let row = &mut self.0[place];
         row.read(value).map_err(|cause| {
             let letter = row.flag.letter.map(|letter| format!("-{letter}, ")).unwrap_or_default();
-            format!("invalid argument {} for \"{letter}--{}\" flag: {cause}", go::quote(value), row.flag.name)
+            format!("invalid argument {} for \"{letter}--{}\" flag: {cause}", rusd_gocompat::quote(value), row.flag.name)
         })
     }
 
@@ -204,7 +203,7 @@ impl Flags {
             Value::Bool(value) => value.to_string(),
             Value::Int(value) => value.to_string(),
             Value::Uint(value) => value.to_string(),
-            Value::Duration(_) => go::duration(self.duration(name)),
+            Value::Duration(_) => rusd_gocompat::format_duration(self.duration(name)),
             Value::Text(value) => text(value),
             Value::List(values) => format!("[{}]", values.join(",")),
         }
@@ -253,10 +252,13 @@ impl Row {
         let string = text(word);
         // A failed parse still stores a value, which Go uses wherever it ignores the error.
         let (value, read) = match self.flag.kind {
-            FlagKind::Bool => kept(go::parse_bool(&string), Value::Bool),
-            FlagKind::Int => kept(go::parse_int(&string, 0), Value::Int),
-            FlagKind::Uint => kept(go::parse_uint(&string, 0), Value::Uint),
-            FlagKind::Duration => kept(go::parse_duration(&string), Value::Duration),
+            FlagKind::Bool => kept(rusd_gocompat::parse_bool(&string), Value::Bool),
+            FlagKind::Int => kept(rusd_gocompat::parse_int(&string, 0), Value::Int),
+            FlagKind::Uint => kept(rusd_gocompat::parse_uint(&string, 0), Value::Uint),
+            FlagKind::Duration => match rusd_gocompat::parse_duration(&string) {
+                Ok(nanos) => (Value::Duration(nanos), Ok(())),
+                Err(error) => (Value::Duration(0), Err(error.to_string())),
+            },
             FlagKind::Text => (Value::Text(word.to_vec()), Ok(())),
             FlagKind::List => {
                 let new = string.lines().next().unwrap_or_default().split(',').map(str::to_owned);
@@ -271,9 +273,12 @@ impl Row {
     }
 }
 
-fn kept<T>(read: Result<T, (T, String)>, value: fn(T) -> Value) -> (Value, Result<(), String>) {
+fn kept<T>(read: Result<T, rusd_gocompat::NumError<T>>, value: fn(T) -> Value) -> (Value, Result<(), String>) {
     match read {
         Ok(read) => (value(read), Ok(())),
-        Err((left, sentence)) => (value(left), Err(sentence)),
+        Err(error) => {
+            let message = error.to_string();
+            (value(error.value), Err(message))
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::command::{Command, Path};
 use super::{Flag, FlagKind};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use std::fmt::Write as _;
 
 pub const KEYS: &str = "Key-value commands";

@@ -1,7 +1,7 @@
 //! The `fields` output format: one `"Name" : value` pair per line.
 
 use super::Text;
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::pb::{KeyValue, ResponseHeader};
 use std::fmt::Display;
 

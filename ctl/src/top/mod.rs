@@ -16,7 +16,7 @@ mod view;
 
 use crate::Call;
 use crate::exit::{Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{BLANK, Command, Flag, FlagKind};
 use crate::own::{Environment, Listed, MISUSED, listed, start};
 use crate::print::{Format, Text, json};

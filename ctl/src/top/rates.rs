@@ -5,7 +5,7 @@ use super::chosen;
 use super::observer::{Observation, Seen};
 use crate::client::Page;
 use crate::exit::Outcome;
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::pb::inspect::{self, ClientsResponse, PrefixesResponse};
 use serde::Serialize;
 use std::cmp::Reverse;

@@ -1,7 +1,7 @@
 //! Renders rows as text tables. Numbers are right-aligned; names, which may be long, come last.
 
 use super::rates::{ClientRow, MemberRow, PrefixRow, Rates, SlowRow};
-use crate::go::escaped;
+use rusd_gocompat::escape_unprintable;
 use crate::print::iec_bytes;
 
 /// Rows per table when there is no terminal height to fit.
@@ -58,15 +58,15 @@ pub fn all(rates: &Rates) -> Vec<String> {
         }
         lines.push(String::new());
     }
-    lines.extend(rates.notes.iter().map(|note| escaped(note)));
+    lines.extend(rates.notes.iter().map(|note| escape_unprintable(note)));
     lines
 }
 
 pub fn members(rows: &[MemberRow]) -> Table {
     let millis = |millis: f64| format!("{millis:.1}ms");
     let cells = |row: &MemberRow| -> Vec<String> {
-        let why = row.error.as_ref().map(|why| format!(": {}", escaped(why))).unwrap_or_default();
-        let name = format!("{}{why}", escaped(&row.name));
+        let why = row.error.as_ref().map(|why| format!(": {}", escape_unprintable(why))).unwrap_or_default();
+        let name = format!("{}{why}", escape_unprintable(&row.name));
         if row.role == "down" {
             let nothing = [NOTHING; 5].map(str::to_owned);
             return nothing.into_iter().chain([row.role.to_owned(), name]).collect();
@@ -110,9 +110,9 @@ pub fn clients(rows: &[ClientRow]) -> Table {
             row.watchers.to_string(),
             row.late_events.to_string(),
             row.refused.to_string(),
-            escaped(&row.client),
-            escaped(&row.user),
-            escaped(&row.asks_for[..row.asks_for.len().min(ASKS)].join(", ")),
+            escape_unprintable(&row.client),
+            escape_unprintable(&row.user),
+            escape_unprintable(&row.asks_for[..row.asks_for.len().min(ASKS)].join(", ")),
         ]
     };
     let head = ["REQ/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "TOP REQUESTS"];
@@ -124,10 +124,10 @@ pub fn slow_calls(rows: &[SlowRow]) -> Table {
         vec![
             format!("{}s", row.seconds_ago),
             format!("{}ms", row.took_millis),
-            escaped(&row.method),
-            escaped(&row.code),
-            escaped(&row.client),
-            escaped(&row.content),
+            escape_unprintable(&row.method),
+            escape_unprintable(&row.code),
+            escape_unprintable(&row.client),
+            escape_unprintable(&row.content),
         ]
     };
     Table::new(&["AGO", "TOOK", "SLOW REQUEST", "CODE", "CLIENT", "KEYS"], 4, rows.iter().map(cells).collect())

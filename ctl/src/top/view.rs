@@ -3,7 +3,7 @@
 use super::rates::{ByClients, ByPrefixes, Rates};
 use super::screen::{Key, Line, Style};
 use super::table::{self, Table};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::print::iec_bytes;
 
 /// The footer line.
@@ -96,7 +96,7 @@ impl View {
         let Some(rates) = &self.rates else { return vec![(Style::Bold, "Loading...".into())] };
         let mut lines = vec![(Style::Bold, self.title(rates)), (Style::Plain, String::new())];
         add(&mut lines, table::members(&rates.members), rates.members.len(), None);
-        lines.extend(rates.notes.iter().map(|note| (Style::Plain, crate::go::escaped(note))));
+        lines.extend(rates.notes.iter().map(|note| (Style::Plain, rusd_gocompat::escape_unprintable(note))));
         // Reserve lines for the other tables' headers and separators, and the footer.
         let left = rows.saturating_sub(lines.len() + 7);
         let part = |count: usize| count.min(left / PART);

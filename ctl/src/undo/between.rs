@@ -10,7 +10,7 @@ use super::progress::Progress;
 use super::target::{self, Times, times};
 use super::words::Keys;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::Flags;
 use crate::own::MISUSED;
 use crate::pb::KeyValue;

@@ -3,7 +3,7 @@
 use super::words::Keys;
 use crate::client::{COMPACTED, Client, Failure, TOO_MANY_OPS, Watcher, method};
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::duration;
+use rusd_gocompat::format_duration;
 use crate::line::Word;
 use crate::pb::request_op::Request;
 use crate::pb::response_op::Response;
@@ -45,7 +45,7 @@ impl Cluster {
             Ok(answer) => Ok(answer.header.map_or(0, |header| header.revision)),
             // This is the first RPC, so a wrong endpoint is more likely than a slow one.
             Err(failure) if failure.is_late => {
-                let (endpoints, waited) = (self.client.endpoints.join(", "), duration(self.settings.command_timeout));
+                let (endpoints, waited) = (self.client.endpoints.join(", "), format_duration(self.settings.command_timeout));
                 refuse(FAILED, format!("no response from {endpoints} within {waited}: {}", failure.text))
             }
             Err(failure) => Err(failure.into()),

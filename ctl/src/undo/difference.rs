@@ -2,7 +2,7 @@
 //! characters are escaped, and binary values are shown as a hex dump.
 
 use crate::exit::{Outcome, refuse};
-use crate::go::escaped;
+use rusd_gocompat::escape_unprintable;
 use crate::line::Flags;
 use crate::own::MISUSED;
 use std::fmt::Write as _;
@@ -138,7 +138,7 @@ fn part(line: &[u8], other: Option<&[u8]>) -> String {
     let start = line.floor_char_boundary(start);
     let end = line.floor_char_boundary(end.min(start + PART_MAX));
     let (before, after) = (if start > 0 { "..." } else { "" }, if end < line.len() { "..." } else { "" });
-    format!("{before}{}{after}", escaped(&line[start..end]))
+    format!("{before}{}{after}", escape_unprintable(&line[start..end]))
 }
 
 /// Formats a hex dump line: offset, bytes, ASCII.

@@ -6,7 +6,7 @@ use super::cluster::{Cluster, Pages};
 use super::words::Keys;
 use crate::client::COMPACTED;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::Word;
 use crate::pb::KeyValue;
 use std::cmp::Ordering;

@@ -9,7 +9,7 @@ use super::target::{Times, age, times};
 use super::words::Keys;
 use crate::client::COMPACTED;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::duration;
+use rusd_gocompat::format_duration;
 use crate::line::Flags;
 use crate::own::MISUSED;
 use crate::pb::event::EventType;
@@ -37,7 +37,7 @@ impl When {
 
     /// Formats the time as a suffix for a revision number.
     pub fn words(when: Option<&Self>) -> String {
-        when.map(|when| format!(", about {} ago ({})", duration(Duration::from_secs(when.seconds_ago)), when.time)).unwrap_or_default()
+        when.map(|when| format!(", about {} ago ({})", format_duration(Duration::from_secs(when.seconds_ago)), when.time)).unwrap_or_default()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Progress output for long-running comparisons and restores.
 
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::print::{Format, stdout};
 use std::time::Duration;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use super::target::{age, times};
 use super::words::Keys;
 use crate::client::COMPACTED;
 use crate::exit::{Exit, FAILED, Outcome, refuse};
-use crate::go::{duration, quote};
+use rusd_gocompat::{format_duration, quote};
 use crate::line::Word;
 use crate::own::MISUSED;
 use crate::pb::watch_create_request::FilterType;
@@ -39,7 +39,7 @@ pub async fn show(cluster: &Cluster, keys: &Keys) -> Outcome {
     let times = times(cluster).await;
     text.line(format!("Recent deletions of {}:", keys.described));
     for Deletion { revision, count, first } in deletions.iter().rev() {
-        let ago = age(&times, *revision).map(|ago| format!(", about {} ago", duration(ago))).unwrap_or_default();
+        let ago = age(&times, *revision).map(|ago| format!(", about {} ago", format_duration(ago))).unwrap_or_default();
         let others = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };
         text.line(format!("  --to-revision={} restores {}{others}{ago}", revision - 1, quote(first)));
     }

@@ -4,7 +4,7 @@ use super::plan::{Plan, Since, Tally};
 use super::words::Keys;
 use super::write::Done;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::Word;
 use crate::print::{Format, Text, iec_bytes, json, stdout};
 use serde::Serialize;

@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::plan::Permission;
 use super::words::Keys;
 use crate::exit::{FAILED, Outcome, refuse};
-use crate::go::duration;
+use rusd_gocompat::format_duration;
 use crate::line::Flags;
 use crate::own::MISUSED;
 use serde::Deserialize;
@@ -72,10 +72,10 @@ async fn at(ago: Duration, cluster: &Cluster, keys: &Keys, permission: Permissio
     };
     let nearest = times.iter().filter_map(|times| times.before(ago)).max_by_key(|(revision, age)| (*revision, Reverse(*age)));
     let Some((revision, age)) = nearest else {
-        let known = duration(Duration::from_secs(longest as u64));
+        let known = format_duration(Duration::from_secs(longest as u64));
         return refuse(FAILED, format!("members have revision timestamps only since they started, at most {known} ago. {advice}"));
     };
-    let (asked, noted) = (duration(ago), duration(Duration::from_secs(age.as_secs())));
+    let (asked, noted) = (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
     if !is_too_old(age, ago) {
         crate::print::tell(format_args!("{noted} ago the current revision was {revision}."));
         return Ok(revision);

@@ -3,7 +3,7 @@
 
 use crate::client::prefix_end;
 use crate::exit::{Outcome, refuse};
-use crate::go::quote;
+use rusd_gocompat::quote;
 use crate::line::{BLANK, Command, Flag, FlagKind, Flags, Word, text};
 use crate::own::{Listed, MISUSED, listed};
 

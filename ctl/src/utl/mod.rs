@@ -296,11 +296,11 @@ async fn migrate<F: Files>(call: Call) -> Outcome {
     let typed = call.flags.bytes("target-version");
     let version = text(&typed);
     let Some((major, minor)) = version.split_once('.').filter(|(_, minor)| !minor.contains('.')) else {
-        let quoted = crate::go::quote(&typed);
+        let quoted = rusd_gocompat::quote(&typed);
         return refuse(BAD_WORDS, format!("wrong target version format, expected \"X.Y\", got {quoted}"));
     };
     let number = |digits| {
-        let parsed = crate::go::parse_int(digits, 10).map_err(|(_, sentence)| sentence);
+        let parsed = rusd_gocompat::parse_int(digits, 10).map_err(|error| error.to_string());
         parsed.or_else(|sentence| refuse(BAD_WORDS, format!("failed to parse target version: {sentence}")))
     };
     let target = (number(major)?, number(minor)?);

@@ -2,13 +2,13 @@
 
 use super::{Hash, Status};
 use crate::exit::Outcome;
-use crate::go::bytes;
+use rusd_gocompat::format_size;
 use crate::print::{Format, json, stdout, table};
 use serde::Serialize;
 
 pub fn status(format: Format, status: &Status) -> Outcome {
     let Status { hash, revision, total_key, total_size, version } = status;
-    let row = vec![format!("{hash:x}"), revision.to_string(), total_key.to_string(), bytes(*total_size), version.clone()];
+    let row = vec![format!("{hash:x}"), revision.to_string(), total_key.to_string(), format_size(*total_size), version.clone()];
     let fields =
         format!("\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {total_key}\n\"Size\" : {total_size}\n\"Version\" : {version}\n");
     print(format, status, &["hash", "revision", "total keys", "total size", "version"], row, &fields)

@@ -27,7 +27,7 @@ pub fn in_a_file(flag: &Flag, value: &Value) -> Option<String> {
     match (flag.kind, value) {
         (FlagKind::Duration, Value::String(text)) => {
             let meant = advice(text);
-            let nanos = meant.strip_prefix("write ").and_then(|text| value::duration_nanos(text).ok());
+            let nanos = meant.strip_prefix("write ").and_then(|text| rusd_gocompat::parse_duration(text).ok());
             Some(nanos.map_or(meant, |nanos| format!("durations in a file are in nanoseconds: write {nanos}")))
         }
         (FlagKind::Duration, Value::Number(_)) => Some("durations in a file are whole nanoseconds".into()),

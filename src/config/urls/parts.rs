@@ -2,7 +2,7 @@
 //! `etcd.1` and `etcd_1` are valid hosts. Member IDs are hashes of URL strings, so every character
 //! matters.
 
-use super::super::text::quote;
+use rusd_gocompat::quote;
 use super::UrlError;
 use std::net::IpAddr;
 
@@ -69,7 +69,7 @@ impl Part {
                 Self::Zone => escape == b"%25" || *meant == b' ' || Self::Host.keeps(*meant),
                 _ => true,
             });
-            found.push(meant.ok_or_else(|| format!("invalid URL escape {}", quote(&String::from_utf8_lossy(escape))))?);
+            found.push(meant.ok_or_else(|| format!("invalid URL escape {}", quote(&*String::from_utf8_lossy(escape))))?);
             at += 3;
         }
         Ok(found)

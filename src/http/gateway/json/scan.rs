@@ -1,7 +1,7 @@
 //! Incremental JSON scanner: finds the end of a value in chunked input, and reports syntax errors
 //! with the messages of Go's `encoding/json`.
 
-use super::text::quote_letter;
+use rusd_gocompat::quote_char;
 
 /// Maximum nesting of objects and arrays, as in Go.
 const LEVELS_MAX: usize = 10_000;
@@ -69,7 +69,7 @@ pub struct NotJson {
 }
 
 fn wrong<T>(byte: u8, place: impl Into<String>) -> Result<T, NotJson> {
-    Err(NotJson { letter: quote_letter(byte), place: place.into() })
+    Err(NotJson { letter: quote_char(byte.into()), place: place.into() })
 }
 
 impl Default for Scan {

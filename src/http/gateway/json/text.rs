@@ -1,48 +1,14 @@
-//! Reads texts of JSON, and quotes as Go does.
+//! Decodes JSON string literals, with Go's error messages.
 
 use super::unreadable::Unreadable;
+use rusd_gocompat::quote;
 use std::borrow::Cow;
 
-/// Quotes a text as Go's `%q` does.
-pub fn quote(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    text.chars().for_each(|letter| push_quoted(&mut quoted, letter, '"'));
-    quoted.push('"');
-    quoted
-}
-
-/// Quotes a byte that stands where it mustn't. Go takes it for a letter of its own.
-pub fn quote_letter(byte: u8) -> String {
-    let mut quoted = String::from("'");
-    push_quoted(&mut quoted, char::from(byte), '\'');
-    quoted.push('\'');
-    quoted
-}
-
-fn push_quoted(quoted: &mut String, letter: char, quote: char) {
-    let short = match letter {
-        _ if letter == quote => quote,
-        '\\' => '\\',
-        '\x07' => 'a',
-        '\x08' => 'b',
-        '\x0c' => 'f',
-        '\n' => 'n',
-        '\r' => 'r',
-        '\t' => 't',
-        '\x0b' => 'v',
-        '\0'..' ' | '\x7f' => return quoted.push_str(&format!("\\x{:02x}", u32::from(letter))),
-        // Go prints no blanks but the usual one, and no soft hyphens.
-        '\u{80}'..='\u{a0}' | '\u{ad}' => return quoted.push_str(&format!("\\u{:04x}", u32::from(letter))),
-        _ => return quoted.push(letter),
-    };
-    quoted.extend(['\\', short]);
-}
-
-/// Reads a text that begins after a quote. Returns it with its length in JSON, without the
-/// quote at its end.
+/// Decodes a string whose opening quote is already consumed. Returns it with its encoded length,
+/// excluding the closing quote.
 ///
 /// # Errors
-/// It isn't UTF-8, or escapes half a letter.
+/// Invalid UTF-8, or an unpaired surrogate.
 pub fn read(json: &[u8]) -> Result<(Cow<'_, str>, usize), Unreadable> {
     let mut whole = String::new();
     let mut at = 0;
@@ -55,15 +21,15 @@ pub fn read(json: &[u8]) -> Result<(Cow<'_, str>, usize), Unreadable> {
             return Ok((text, at + length));
         }
         whole.push_str(plain);
-        let (letter, taken) = escaped(&rest[length..])?;
-        whole.push(letter);
+        let (character, taken) = escaped(&rest[length..])?;
+        whole.push(character);
         at += length + taken;
     }
 }
 
-/// Reads an escape, which begins with a backslash. Returns its letter and length.
+/// Decodes a backslash escape. Returns the character and the encoded length.
 fn escaped(json: &[u8]) -> Result<(char, usize), Unreadable> {
-    let letter = match json.get(1).ok_or(Unreadable::Cut)? {
+    let character = match json.get(1).ok_or(Unreadable::Cut)? {
         b'b' => '\x08',
         b'f' => '\x0c',
         b'n' => '\n',
@@ -72,19 +38,19 @@ fn escaped(json: &[u8]) -> Result<(char, usize), Unreadable> {
         b'u' => return unicode(json),
         other => char::from(*other),
     };
-    Ok((letter, 2))
+    Ok((character, 2))
 }
 
-/// Reads `\uXXXX`, or two of them that are one letter together.
+/// Decodes `\uXXXX`, or a surrogate pair.
 fn unicode(json: &[u8]) -> Result<(char, usize), Unreadable> {
     let first = unit(json).ok_or(Unreadable::Cut)?;
-    if let Some(letter) = char::from_u32(first.into()) {
-        return Ok((letter, 6));
+    if let Some(character) = char::from_u32(first.into()) {
+        return Ok((character, 6));
     }
     let next = json.get(6..12).ok_or(Unreadable::Cut)?;
     match unit(next).map(|second| char::decode_utf16([first, second]).next()) {
-        Some(Some(Ok(letter))) => Ok((letter, 12)),
-        _ => Err(Unreadable::syntax(format!("invalid escape code {} in string", quote(&String::from_utf8_lossy(next))))),
+        Some(Some(Ok(character))) => Ok((character, 12)),
+        _ => Err(Unreadable::syntax(format!("invalid escape code {} in string", quote(next)))),
     }
 }
 
@@ -98,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_read_as_they_are_meant() {
+    fn escapes_are_decoded() {
         for (json, text) in [
             (r#"abc"rest"#, "abc"),
             (r#"""#, ""),
@@ -112,20 +78,14 @@ mod tests {
     }
 
     #[test]
-    fn half_letters_are_refused() {
+    fn invalid_unicode_is_rejected() {
         for (json, error) in [
             (&b"a\xff\""[..], "invalid UTF-8 in string"),
             (br#"\ud83dabcdef""#, r#"invalid escape code "abcdef" in string"#),
             (br#"\ude00\ud83d""#, r#"invalid escape code "\\ud83d" in string"#),
         ] {
-            assert_eq!(read(json).expect_err("half a letter"), Unreadable::syntax(error));
+            assert_eq!(read(json).expect_err("invalid Unicode"), Unreadable::syntax(error));
         }
         assert_eq!(read(br#"\ud83d""#), Err(Unreadable::Cut));
-    }
-
-    #[test]
-    fn quotes_are_gos() {
-        assert_eq!(quote("a\"'\\\n\0\u{e9}\u{a0}"), r#""a\"'\\\n\x00é\u00a0""#);
-        assert_eq!((quote_letter(b'"'), quote_letter(b'\''), quote_letter(0x1f)), ("'\"'".into(), "'\\''".into(), "'\\x1f'".into()));
     }
 }
