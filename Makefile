@@ -17,26 +17,26 @@ help: ## list the targets
 build: ## the release binary, target/release/rusd
 	$(CARGO) build --release --bin rusd
 
-build-quick: ## the same, a little slower, but compiled again in a fraction of the time after a change
+build-quick: ## the same, slightly slower at run time, but much faster to rebuild
 	$(CARGO) build --release --bin rusd --config .cargo/quick.toml
 
-test: tools ## all Rust tests but the longest fault stories; names those that were skipped
+test: tools ## all Rust tests except the longest fault scenarios; lists skipped tests
 	@mkdir -p target && rm -f $(skipped)
 	RUSD_SKIPPED=$(skipped) $(CARGO) test --workspace --no-fail-fast; code=$$?; scripts/skipped.sh $(skipped) && exit $$code
 
-.PHONY: unit integration
-unit: ## the tests that need nothing but the code
+.PHONY: unit
+unit: ## only the unit tests, which need no tools and no servers
 	$(CARGO) test --workspace --no-fail-fast --lib --bins
-	$(CARGO) test --workspace --no-fail-fast --doc
 
-integration: tools ## the tests that start servers, or use real disks; names those that were skipped
-	@mkdir -p target && rm -f $(skipped)
-	RUSD_SKIPPED=$(skipped) $(CARGO) test --workspace --no-fail-fast --test '*'; code=$$?; scripts/skipped.sh $(skipped) && exit $$code
+.PHONY: release-check
+release-check: ## every long suite in turn, with one table of results; takes hours and needs root; ONLY=k8s,upgrade selects
+	scripts/release-check.sh $(subst $(comma), ,$(ONLY))
 
-fault-stories: ## each kind of fault, and one story per fault, on real processes: about three minutes
+fault-stories: ## one scenario for each kind of fault on real processes: about three minutes
 	$(CARGO) test --test faults fault:: -- --include-ignored
 
-verify: ## format, lints, docs, workflow
+verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
+	scripts/lint-scripts.sh
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
@@ -49,7 +49,7 @@ fix: ## format, and apply what clippy can fix
 tools: ## the real etcd tools, built into tools/bin
 	tools/build.sh
 
-single-node: ## a newcomer's first minutes with one member, on the default ports
+single-node: ## smoke test of a single member on the default ports
 	tools/build.sh etcdctl
 	scripts/single-node-test.sh
 
@@ -58,15 +58,20 @@ multi-node: ## the validation plan T1..T14 on real processes
 	scripts/multi-node-test.sh
 
 .PHONY: operations
-operations: ## every block of commands in docs/operations.md, in order
+operations: ## run the commands in docs/
 	scripts/operations-test.sh
 
 .PHONY: ui
-ui: ## the page at /ui in a real browser, and its scripts; KEYS says with how many keys
+ui: ## lint the web UI and test it in a real browser; KEYS sets the store size
 	scripts/ui-test.sh
 
+.PHONY: screenshot
+screenshot: build ## docs/ui.png from a real cluster after an hour of load
+	cd tests/ui && npm ci --no-audit --no-fund --loglevel=error
+	RUSD_BIN=target/release/rusd node tests/ui/screenshot.js
+
 .PHONY: alerts
-alerts: ## docs/alerts.yml on what real members tell, judged by promtool, whose first build takes minutes
+alerts: ## test docs/alerts.yml with promtool on real members' metrics; the first build takes minutes
 	scripts/alerts-test.sh
 
 .PHONY: k8s
@@ -79,7 +84,7 @@ releases: ## the older builds of rusd and etcd that `make upgrade` runs; the fir
 	scripts/last-release.sh || [ $$? -eq 3 ]
 	RELEASE=$$(sed -n 's/^const BEFORE_DOWNGRADES.*"\(.*\)";/\1/p' tests/etcd_files/upgrade.rs) scripts/last-release.sh || [ $$? -eq 3 ]
 
-upgrade: releases ## members of the last release become members of this build under load, and go back; a cluster goes to the etcd before ours
+upgrade: releases ## rolling upgrade and rollback under load, and downgrade to the previous etcd
 	$(CARGO) test --workspace --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
 
 .PHONY: envelope envelope-corners
@@ -105,20 +110,20 @@ keep-store: ## once after each release: a store of it, which all later releases 
 	RUSD_BIN=$$(scripts/last-release.sh) $(CARGO) test --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
 
 .PHONY: fuzz
-fuzz: ## whatever clients and peers may send, all targets for MINUTES; SEED repeats a run
+fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run
 	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --test member fuzz:: -- --nocapture --test-threads=8
 
-fault: ## random faults for MINUTES, every answer judged; SEED repeats a run
+fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
 	FAULT_MINUTES=$(MINUTES) FAULT_SEED=$(SEED) $(CARGO) test --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture
 
 .PHONY: compare
-compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every answer compared; SEED repeats a story, KEYS says its size
+compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response compared; SEED repeats a run, KEYS sets its size
 	tools/build.sh etcd
 	COMPARE_SECONDS=$(SECONDS) COMPARE_SEED=$(SEED) COMPARE_KEYS=$(KEYS) \
 		$(CARGO) test --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::one_story_after_the_other
 
 .PHONY: bench bench-quick bench-smoke bench-micro bench-list timeline small-machine
-# What of `make bench` took part names itself in the report.
+# The report records the command that produced it.
 bench_command = make $@$(if $(ONLY), ONLY=$(ONLY))$(if $(filter-out 3,$(ROUNDS)), ROUNDS=$(ROUNDS))
 bench_tools = tools/build.sh etcd etcdutl benchmark bench
 
@@ -133,7 +138,7 @@ bench-quick: build ## the main workloads in less than three minutes; prints only
 bench-smoke: ## proves in seconds that the bench works, on a debug build; its tests, too
 	$(CARGO) build --bin rusd
 	$(bench_tools)
-	cd tools/bench && go vet ./... && go test ./...
+	cd tools/bench && go test ./...
 	tools/bin/bench -smoke -rusd target/debug/rusd
 
 bench-micro: build ## criterion micro-benches of the storage, into docs/benchmarks.*
@@ -141,26 +146,26 @@ bench-micro: build ## criterion micro-benches of the storage, into docs/benchmar
 	$(bench_tools)
 	tools/bin/bench -micro target/criterion -out docs -command "$(bench_command)"
 
-timeline: build ## where the time of a lone put goes; needs root and perf
+timeline: build ## latency breakdown of a single put; needs root and perf
 	scripts/put-timeline.sh
 
-small-machine: build ## the load of a small Kubernetes for an hour in 1 GB: does the member grow? Needs root
+small-machine: build ## the load of a small Kubernetes for an hour in 1 GB: does memory grow? Needs root
 	scripts/small-machine.sh
 
 bench-list: ## what ONLY can name
 	tools/build.sh bench
 	tools/bin/bench -list
 
-crash-sweep: ## every crash point, flipped bit and spoiled sector of small stores: hours; PART=3/20 does a part
+crash-sweep: ## every crash point, flipped bit and corrupt sector of small stores: hours; PART=3/20 does a part
 	RUSD_SWEEP=full RUSD_PART=$(PART) $(if $(SEED),RUSD_SEED=$(SEED)) $(CARGO) test --release -p rusd-storage --test crash_sweep -- --nocapture --test-threads=1
 
 .PHONY: package package-test
 ARCH ?= amd64 arm64
-package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd64 arm64"; builds static programs, which takes twenty minutes for each
+package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd64 arm64"; builds static binaries, which takes twenty minutes for each
 	scripts/package-build.sh $(ARCH)
 	scripts/package.sh $(ARCH)
 
-package-test: ## installs what is in dist/ as its users do, and lets it do its main job; PART=archive,deb,image,kubeadm,chart
+package-test: ## install and smoke-test the packages in dist/; PART=archive,deb,image,kubeadm,chart
 	tools/build.sh etcd grpcurl
 	scripts/package-test.sh $(subst $(comma), ,$(PART))
 

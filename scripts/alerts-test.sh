@@ -9,8 +9,9 @@
 #
 # Alerts wait for many minutes, so each scrape stands for a minute: what members count between two
 # scrapes, they are taken to count all that minute long.
+# shellcheck disable=SC2016 # Checks are quoted commands that `eval` expands later.
 set -uo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 server=rusd keep=0
 while [ $# -gt 0 ]; do
     case $1 in
@@ -172,7 +173,7 @@ check "it is told" fires quota etcdDatabaseQuotaLowSpace
 slay 4
 
 # An etcd ends when its disk is full.
-if [ $server = rusd ]; then
+if [ "$server" = rusd ]; then
     echo "=== a disk that is full"
     mkdir "$dir/m5"
     if mount -t tmpfs -o size=200m alerts-test "$dir/m5" 2>"$dir/mount.log"; then

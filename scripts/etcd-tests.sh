@@ -10,7 +10,7 @@
 # All tests use the same ports. So several run at a time only as root, where each gets a
 # network of its own.
 set -uo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 server=rusd suites="common e2e" jobs="" out=target/etcd-tests pattern=.
 while [ $# -gt 0 ]; do
     case $1 in
@@ -38,7 +38,7 @@ trap 'exit 130' INT TERM
 # etcd's repository has them.
 module() { (cd tools/tests && go mod download -json "$1@${2:-$(go list -m -f '{{.Version}}' go.etcd.io/etcd/tests/v3)}" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p'); }
 fixtures=$(module go.etcd.io/etcd/tests/v3)/fixtures example=$(module go.etcd.io/etcd/v3 v3.7.3)/etcd.conf.yml.sample
-[ -d "$fixtures" ] && [ -f "$example" ] || { echo "$0: the sources of etcd weren't downloaded" >&2; exit 1; }
+[[ -d $fixtures && -f $example ]] || { echo "$0: the sources of etcd weren't downloaded" >&2; exit 1; }
 mkdir "$root/bin"
 cp "$(realpath "$bin")" "$root/bin/etcd"
 ln -s "$PWD"/tools/bin/{etcdctl,etcdutl} "$root/bin"
@@ -83,6 +83,7 @@ at_a_time() { xargs -r -P "$1" -n 2 bash -c 'one "$@"' one; }
     grep "$timed" "$root/chosen" | at_a_time 1
 } | tee "$root/results"
 
+# shellcheck disable=SC2016 # The backticks are Markdown.
 cannot=$(grep '^| `Test' docs/etcd-tests.md | grep -oE '`Test[A-Za-z0-9_]+`' | tr -d '`')
 news=0
 while read -r _ outcome name _; do

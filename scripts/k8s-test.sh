@@ -8,7 +8,7 @@
 # RUSD_BIN chooses the binary. --server etcd runs the same tests on the real etcd, which must
 # pass them, too.
 set -uo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 sizes="1 3" server=rusd keep=0
 while [ $# -gt 0 ]; do
     case $1 in

@@ -10,8 +10,9 @@
 # members at chosen moments, and read what these say of themselves.
 #
 # multi-node-test.sh [--only T4] [--keep]     RUSD_BIN and ETCDCTL choose the binaries.
+# shellcheck disable=SC2016 # Checks are quoted commands that `eval` expands later.
 set -uo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 only="" keep=0
 while [ $# -gt 0 ]; do
     case $1 in
@@ -143,7 +144,7 @@ T8() { local i w n=0 k missing=0; cluster 3; : >"$dir/acked"
     touch "$dir/stop"; wait $w; rm "$dir/stop"
     check "writes were acknowledged" test -s "$dir/acked"
     for i in 1 2 3; do e $i get "" --prefix --keys-only | sort >"$dir/keys$i"; missing=0
-        for k in $(cat "$dir/acked"); do grep -qx "$k" "$dir/keys$i" || missing=$((missing + 1)); done
+        while read -r k; do grep -qx "$k" "$dir/keys$i" || missing=$((missing + 1)); done <"$dir/acked"
         check "rusd$i has every acknowledged key" test $missing = 0; done
     check "rusd1 and rusd2 are equal" eventually 10 same 2 1
     check "rusd1 and rusd3 are equal" eventually 10 same 3 1; }
@@ -191,6 +192,7 @@ T11() { local dead; cluster 3; write 1 2 3; eventually 10 leader >/dev/null; dea
     check "the dead one is removed" eventually 20 removed "$dead" "$asked"
     check "and added again" eventually 20 added "$dead" "$asked"
     check "etcdctl says how to start it" grep -q 'ETCD_INITIAL_CLUSTER_STATE="existing"' "$dir/out"
+    # shellcheck disable=SC2046 # One argument for each remaining member.
     join "$dead" $(echo 1 2 3 | tr -d "$dead")
     check "it is given its vote, and can lead" eventually 20 leads "$dead"
     rest; check "three have started" size "$dead" 3; complete 1 2 3

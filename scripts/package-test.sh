@@ -305,6 +305,7 @@ test_kubeadm() {
     unpack_image "$bundle"
     mapfile -t command < <(sed -n '/- command:/,/image:/s/^ *- \(etcd\|--.*\)$/\1/p' packaging/kubeadm/etcd.yaml)
     local etcdctl=("$bundle/rootfs/usr/local/bin/etcdctl" --endpoints=https://127.0.0.1:2379 --cacert="$pki/ca.crt" --cert="$pki/server.crt" --key="$pki/server.key")
+    # shellcheck disable=SC2317 # Called indirectly.
     is_ready() { until curl -fsS http://127.0.0.1:2381/readyz 2>/dev/null && curl -fsS http://127.0.0.1:2381/livez; do sleep 0.2; done; }
 
     PATH=$PWD/tools/bin:$PATH "${command[@]}" >"$WORK/etcd.log" 2>&1 &

@@ -24,6 +24,7 @@ perf record -q -o "$dir/trace" -e $events -p $member -- \
     { cat "$dir/load" >&2; exit 1; }
 
 # Each row: the thread that ends a step, by which event, and what the step is.
+# shellcheck disable=SC2016 # Literal patterns.
 steps='front;sched_waking: comm=consensus;HTTP/2 and gRPC are decoded, the put is checked and proposed
 consensus;sched_waking: comm=rusd-writer;`consensus` wakes up, and appends the entry
 rusd-writer;sys_enter_pwrite64;the writer wakes up, looks at the free space, and makes a record

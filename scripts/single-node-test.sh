@@ -4,8 +4,9 @@
 # nothing else may use them.
 #
 # single-node-test.sh [--keep]     RUSD_BIN and ETCDCTL choose the binaries.
+# shellcheck disable=SC2016 # Checks are quoted commands that `eval` expands later.
 set -uo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 keep=0
 case ${1:-} in
     "") ;;
@@ -70,6 +71,7 @@ check "/health" answers /health '"health":"true"'
 check "/readyz" answers /readyz ok
 check "/version" answers /version '"etcdserver":"3.7.4"'
 check "/metrics" answers /metrics '^etcd_server_has_leader 1'
+# shellcheck disable=SC2034 # Read by `eval` below.
 revision=$(e get k1 -w fields | sed -n 's/^"Revision" : //p')
 
 kill -9 "$pid"; wait "$pid" 2>/dev/null

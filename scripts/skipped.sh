@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
-# Says which tests were skipped in the last run, for which reasons. Fails in CI if they were skipped
-# although root could run them there.
+# Lists the tests that the last run skipped, with the reasons. In CI a skipped test is a failure.
 #
-# Tests write to this file themselves (`skipped` in tests/harness). `make test` calls this
-# script at its end.
+# Tests append to the file themselves (`skipped` in tests/harness). `make test` calls this last.
 set -euo pipefail
 list="${1:?usage: skipped.sh FILE}"
 if [ ! -s "$list" ]; then
@@ -12,7 +10,7 @@ if [ ! -s "$list" ]; then
 fi
 echo "$(sort -u "$list" | wc -l) tests were skipped:"
 sort -u "$list" | sed 's/^/    /'
-if [ "${CI:-}" = true ] && [ "$(id -u)" -eq 0 ]; then
-    echo "root can run all of them, so CI must: install what is missing" >&2
+if [ "${CI:-}" = true ]; then
+    echo "CI must run every test: run it as root, and install what is missing" >&2
     exit 1
 fi

@@ -19,7 +19,7 @@ command -v node >/dev/null || missing node "Node.js 18 or newer (Debian's packag
 command -v npm >/dev/null || missing npm "Debian's package npm"
 command -v setpriv >/dev/null || missing setpriv "Debian's package util-linux"
 if [ -z "${CHROMIUM:-}" ] && ! command -v chromium chromium-browser google-chrome >/dev/null; then
-    [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null || missing Chromium "Debian's package chromium, or name a browser in CHROMIUM"
+    { [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; } || missing Chromium "Debian's package chromium, or name a browser in CHROMIUM"
     { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends chromium; } >/dev/null ||
         missing Chromium "it by hand: apt-get has failed"
 fi

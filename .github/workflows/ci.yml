@@ -57,84 +57,18 @@ jobs:
           path: tools/bin
           key: tools-${{ runner.os }}-${{ hashFiles('tools/build.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
 
-      # What a developer runs with `.ci/run`, a step for each stage. A failed one doesn't stop the later ones.
-      - name: Format, lints, docs
+      # Network namespaces, loop devices and mounts need root. A skipped test fails the run.
+      - name: Lint, build and test
         run: |
           set -o pipefail
           mkdir -p logs
-          bash .ci/run verify 2>&1 | tee logs/verify.log
-        if: success() || failure()
+          trap 'sudo chown -R "$USER" . ~/.cargo ~/.cache ~/go' EXIT
+          as_root() { sudo env PATH="$PATH" HOME="$HOME" CARGO_TERM_COLOR=always "$@"; }
+          git config --global --add safe.directory '*'
+          as_root bash .ci/run 2>&1 | tee logs/ci.log
 
-      - name: Build
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run build 2>&1 | tee logs/build.log
-        if: success() || failure()
-
-      - name: Unit tests
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run unit 2>&1 | tee logs/unit.log
-        if: success() || failure()
-
-      - name: Integration tests
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run integration 2>&1 | tee logs/integration.log
-        if: success() || failure()
-
-      - name: Bench
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run bench-smoke 2>&1 | tee logs/bench-smoke.log
-        if: success() || failure()
-
-      - name: One member
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run single-node 2>&1 | tee logs/single-node.log
-        if: success() || failure()
-
-      - name: Clusters
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run multi-node 2>&1 | tee logs/multi-node.log
-        if: success() || failure()
-
-      - name: Operations
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run operations 2>&1 | tee logs/operations.log
-        if: success() || failure()
-
-      - name: Page in a browser
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run ui 2>&1 | tee logs/ui.log
-        if: success() || failure()
-
-      - name: Upgrade and rollback
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run upgrade 2>&1 | tee logs/upgrade.log
-        if: success() || failure()
-
-      # Network namespaces need root. The stage builds both programs, and skips the cells without it.
-      - name: Slow disks and networks
-        run: |
-          set -o pipefail
-          mkdir -p logs
-          bash .ci/run envelope-corners 2>&1 | tee logs/envelope.log
-          sudo tools/bin/envelope -corners -rusd target/debug/rusd 2>&1 | tee -a logs/envelope.log
+      - name: Release build
+        run: CARGO_BUILD_BUILD_DIR=~/.cache/rusd-build make build
         if: success() || failure()
 
       - name: Logs

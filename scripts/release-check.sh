@@ -1,0 +1,50 @@
+#!/usr/bin/env bash
+# Runs every long suite in turn and prints one table. Takes hours, and needs root.
+#
+# release-check.sh [SUITE...]     without arguments, all suites
+#
+# A failed suite does not stop the others. Logs go to target/release-check/.
+set -uo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+
+# Each suite's arguments to make. ONLY keeps `envelope` from rewriting docs/envelope.md.
+declare -A arguments=(
+    [etcd-tests]="etcd-tests"
+    [k8s]="k8s"
+    [upgrade]="upgrade"
+    [fault-stories]="fault-stories"
+    [fault]="fault MINUTES=30"
+    [compare]="compare SECONDS=1800"
+    [fuzz]="fuzz MINUTES=30"
+    [crash-sweep]="crash-sweep PART=$((RANDOM % 20 + 1))/20"
+    [model]="model"
+    [alerts]="alerts"
+    [packages]="package package-test"
+    [envelope]="envelope ONLY=*"
+)
+[ $# -gt 0 ] || set -- etcd-tests k8s upgrade fault-stories fault compare fuzz crash-sweep model alerts packages envelope
+for suite in "$@"; do
+    [ -n "${arguments[$suite]:-}" ] || { echo "$0: unknown suite '$suite'; choose from: ${!arguments[*]}" >&2; exit 2; }
+done
+
+logs=target/release-check
+mkdir -p "$logs"
+row='| %-13s | %-6s | %8s | %-26s |\n'
+rows=() failed=0
+for suite in "$@"; do
+    read -ra words <<<"${arguments[$suite]}"
+    echo "release-check: make ${words[*]} >$logs/$suite.log" >&2
+    start=$SECONDS result=passed
+    # The caller's variables (ONLY, SEED) must not narrow a suite.
+    env -u MAKEFLAGS -u MAKEOVERRIDES -u ONLY -u SEED -u PART make "${words[@]}" >"$logs/$suite.log" 2>&1 </dev/null ||
+        { result=FAILED failed=$((failed + 1)); }
+    rows+=("$suite" "$result" "$((SECONDS - start)) s" "${words[*]}")
+done
+
+echo "Commit $(git describe --always --dirty)"
+echo
+# shellcheck disable=SC2059 # The format is the constant above.
+printf "$row" suite result duration make --- --- ---: --- "${rows[@]}"
+echo
+echo "$(($# - failed)) passed, $failed failed"
+[ "$failed" -eq 0 ]
