@@ -7,86 +7,86 @@ pub struct PrefixesRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrefixesResponse {
-    /// The newest revision of the member that was asked.
+    /// The responding member's current revision.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// All keys that begin with the prefix.
+    /// Totals for the whole prefix.
     #[prost(message, optional, tag = "2")]
     pub whole: ::core::option::Option<Prefix>,
-    /// At most a thousand parts of them, which have no key in common, in the order of their names.
+    /// At most 1,000 disjoint sub-prefixes, sorted by name.
     #[prost(message, repeated, tag = "3")]
     pub parts: ::prost::alloc::vec::Vec<Prefix>,
-    /// In so many milliseconds the changes were made; 0 if that isn't known yet.
+    /// The window over which `changes` was counted; 0 if not yet known.
     #[prost(uint64, tag = "4")]
     pub lately_millis: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Prefix {
-    /// How the keys begin, or the name of a single one.
+    /// A prefix, or a single key.
     #[prost(bytes = "vec", tag = "1")]
     pub name: ::prost::alloc::vec::Vec<u8>,
     #[prost(bool, tag = "2")]
     pub is_key: bool,
-    /// Keys that exist, and the bytes of these keys and their values.
+    /// Live keys, and the bytes of these keys and their values.
     #[prost(uint64, tag = "3")]
     pub keys: u64,
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
-    /// Changes that compactions have left, deletions too, and the bytes of keys and values in them.
+    /// Uncompacted revisions, including tombstones, and the bytes of their keys and values.
     #[prost(uint64, tag = "5")]
     pub revisions: u64,
     #[prost(uint64, tag = "6")]
     pub history_bytes: u64,
-    /// Changes lately. Those of a busy store are counted in part, and stand for the others.
+    /// Recent changes. On a busy store this is extrapolated from a sample.
     #[prost(uint64, tag = "7")]
     pub changes: u64,
-    /// Watchers of this member that are told of changes.
+    /// This member's watchers that receive these changes.
     #[prost(uint64, tag = "8")]
     pub watchers: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientsRequest {
-    /// Only calls for keys that begin so are told in `asks`. Empty for all.
+    /// Restricts `asks` to keys with this prefix. Empty for all keys.
     #[prost(bytes = "vec", tag = "1")]
     pub prefix: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClientsResponse {
-    /// Everything is counted since the member was started, or since a client came. So two answers tell
-    /// how much it is a second.
+    /// Counters are cumulative since the member started or the client appeared. Rates come from the
+    /// difference between two responses.
     #[prost(message, repeated, tag = "1")]
     pub clients: ::prost::alloc::vec::Vec<Client>,
-    /// The last hundred, the oldest first.
+    /// The last 100 slow requests, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub slow: ::prost::alloc::vec::Vec<SlowCall>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Client {
-    /// Its address without a port. Empty for all that have no row of their own.
+    /// The address without the port. Empty for the row that aggregates all other clients.
     #[prost(string, tag = "1")]
     pub host: ::prost::alloc::string::String,
-    /// Empty if it hasn't logged in.
+    /// Empty if it is not authenticated.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub calls: u64,
-    /// Calls that may write, and their bytes.
+    /// Requests that may write, and their bytes.
     #[prost(uint64, tag = "4")]
     pub writes: u64,
     #[prost(uint64, tag = "5")]
     pub written_bytes: u64,
-    /// Bytes of answers, events included.
+    /// Bytes of responses, including watch events.
     #[prost(uint64, tag = "6")]
     pub sent_bytes: u64,
-    /// Watches that are open now.
+    /// Open watches.
     #[prost(uint64, tag = "7")]
     pub watchers: u64,
-    /// Events that came late because the client was slow to take them.
+    /// Events that were delayed because the client read them too slowly.
     #[prost(uint64, tag = "8")]
     pub late_events: u64,
     #[prost(uint64, tag = "9")]
     pub refused: u64,
-    /// What it asks for most in a sample of its last calls, writes first. At most three.
+    /// Up to three of its most frequent requests, from a recent sample; writes first.
     #[prost(message, repeated, tag = "10")]
     pub asks: ::prost::alloc::vec::Vec<Ask>,
 }
@@ -95,7 +95,7 @@ pub struct Ask {
     /// Range, Put, DeleteRange, Txn or Watch.
     #[prost(string, tag = "1")]
     pub method: ::prost::alloc::string::String,
-    /// How the keys of these calls begin. Of a transaction the first key counts.
+    /// Common prefix of these requests' keys. For a transaction its first key counts.
     #[prost(bytes = "vec", tag = "2")]
     pub prefix: ::prost::alloc::vec::Vec<u8>,
     #[prost(bool, tag = "3")]
@@ -108,12 +108,12 @@ pub struct SlowCall {
     pub ago_millis: u64,
     #[prost(uint64, tag = "2")]
     pub took_millis: u64,
-    /// Its address with the port.
+    /// The client's address and port.
     #[prost(string, tag = "3")]
     pub client: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub method: ::prost::alloc::string::String,
-    /// The keys of reads, deletes and puts, as the log has them. Values are never told.
+    /// The keys of a range, delete or put, as in the log. Values are never included.
     #[prost(string, tag = "5")]
     pub content: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
@@ -125,15 +125,15 @@ pub struct SlowCall {
 pub struct RecentRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecentResponse {
-    /// Each sample is the sum, or the state at the end, of so long a time.
+    /// The sampling interval. A sample holds sums over it, or the state at its end.
     #[prost(uint64, tag = "1")]
     pub step_millis: u64,
-    /// The newest last, at most 360.
+    /// At most 360 samples, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub samples: ::prost::alloc::vec::Vec<Sample>,
 }
-/// Calls are those that clients made of this member to read and write keys. How long they took is
-/// told as exactly as the histograms of the metrics have it, and is 0 if there were none.
+/// Covers client requests to this member that read or write keys. Latencies have the resolution of
+/// the metrics' histograms, and are 0 if there were no requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Sample {
     /// How long ago it ended.
@@ -141,10 +141,10 @@ pub struct Sample {
     pub ago_millis: u64,
     #[prost(uint64, tag = "2")]
     pub reads: u64,
-    /// Calls that may write.
+    /// Requests that may write.
     #[prost(uint64, tag = "3")]
     pub writes: u64,
-    /// Those of both that ended with an error.
+    /// Reads and writes that failed.
     #[prost(uint64, tag = "4")]
     pub failed: u64,
     #[prost(uint64, tag = "5")]
@@ -155,7 +155,7 @@ pub struct Sample {
     pub write_micros_p50: u64,
     #[prost(uint64, tag = "8")]
     pub write_micros_p99: u64,
-    /// How long the disk took to make writes durable.
+    /// Disk sync latency.
     #[prost(uint64, tag = "9")]
     pub sync_micros_p99: u64,
     #[prost(uint64, tag = "10")]
@@ -180,10 +180,10 @@ pub struct OverviewRequest {}
 pub struct OverviewResponse {
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
-    /// The one that answers.
+    /// The responding member.
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
-    /// 0 if nobody leads.
+    /// 0 if there is no leader.
     #[prost(uint64, tag = "3")]
     pub leader_id: u64,
     #[prost(message, repeated, tag = "4")]
@@ -208,14 +208,14 @@ pub struct MemberState {
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "4")]
     pub is_learner: bool,
-    /// Whether it has answered lately. What follows is 0 or empty if not, and also if the member is of
-    /// a release that doesn't tell it.
+    /// Whether it has responded recently. If not, or if its release does not report them, the
+    /// following fields are 0 or empty.
     #[prost(bool, tag = "5")]
     pub answers: bool,
-    /// Of rusd.
+    /// The rusd version.
     #[prost(string, tag = "6")]
     pub version: ::prost::alloc::string::String,
-    /// How far its state is, and what it knows to be committed; counted as in etcd's Status.
+    /// Its applied and committed indexes, counted as in etcd's Status.
     #[prost(uint64, tag = "7")]
     pub applied_index: u64,
     #[prost(uint64, tag = "8")]
@@ -225,34 +225,34 @@ pub struct MemberState {
     #[prost(uint64, tag = "10")]
     pub db_in_use: u64,
 }
-/// In both parts A to Z stand for a to z, too, and the other way round.
+/// Both substrings are matched ignoring ASCII case.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SearchRequest {
     /// Empty for all keys.
     #[prost(bytes = "vec", tag = "1")]
     pub prefix: ::prost::alloc::vec::Vec<u8>,
-    /// What the rest of the key must contain. Empty for all.
+    /// Substring that the key must contain after the prefix. Empty matches all.
     #[prost(bytes = "vec", tag = "2")]
     pub key_part: ::prost::alloc::vec::Vec<u8>,
-    /// What the value must contain. Empty for all.
+    /// Substring that the value must contain. Empty matches all.
     #[prost(bytes = "vec", tag = "3")]
     pub value_part: ::prost::alloc::vec::Vec<u8>,
-    /// Goes on behind this key, where an earlier search ended.
+    /// Pagination cursor: resumes after this key, where an earlier search ended.
     #[prost(bytes = "vec", tag = "4")]
     pub after: ::prost::alloc::vec::Vec<u8>,
-    /// At most so many results. 0 means 100, and more than 1,000 are refused.
+    /// Maximum number of results. 0 means 100, and more than 1,000 is rejected.
     #[prost(int64, tag = "5")]
     pub limit: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchResponse {
-    /// All answers of a search are of this revision.
+    /// The revision of the whole search.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// In the order of the keys.
+    /// In key order.
     #[prost(message, repeated, tag = "2")]
     pub found: ::prost::alloc::vec::Vec<Found>,
-    /// Keys looked at so far, and the bytes of their values that were read.
+    /// Keys scanned so far, and the bytes of values read.
     #[prost(uint64, tag = "3")]
     pub searched_keys: u64,
     #[prost(uint64, tag = "4")]
@@ -260,8 +260,8 @@ pub struct SearchResponse {
     /// Whether this is the last message.
     #[prost(bool, tag = "5")]
     pub done: bool,
-    /// With `done`: give it as `after` to search on. Empty if all was searched. A search also ends
-    /// when it has cost as much as one may.
+    /// With `done`: pass it as `after` to continue. Empty if the search is complete. A search also
+    /// stops at its time or read limit.
     #[prost(bytes = "vec", tag = "6")]
     pub next: ::prost::alloc::vec::Vec<u8>,
 }
@@ -279,7 +279,7 @@ pub struct Found {
     pub lease: i64,
     #[prost(uint64, tag = "6")]
     pub value_bytes: u64,
-    /// At most 200 bytes of the value: its beginning, or what is around the part that was looked for.
+    /// At most 200 bytes of the value: its start, or an excerpt around the match.
     #[prost(bytes = "vec", tag = "7")]
     pub value_begin: ::prost::alloc::vec::Vec<u8>,
 }

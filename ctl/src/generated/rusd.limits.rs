@@ -19,7 +19,7 @@ pub struct SetRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetResponse {}
-/// Of these limits `most` doesn't count.
+/// `most` is ignored.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemoveRequest {
     #[prost(message, repeated, tag = "1")]
@@ -38,10 +38,10 @@ pub struct ListResponse {
 pub struct Use {
     #[prost(message, optional, tag = "1")]
     pub limit: ::core::option::Option<Limit>,
-    /// Bytes, writes in the last second, or calls in flight.
+    /// Bytes, writes in the last second, or requests in flight.
     #[prost(uint64, tag = "2")]
     pub used: u64,
-    /// Calls that this member has refused since it was started.
+    /// Requests that this member has rejected since it started.
     #[prost(uint64, tag = "3")]
     pub refused: u64,
 }
@@ -49,12 +49,12 @@ pub struct Use {
 #[repr(i32)]
 pub enum Kind {
     None = 0,
-    /// Bytes of all keys with a prefix, and of their values. Who would make them larger is refused for
-    /// want of space.
+    /// Bytes of keys and values under a prefix. A write that would exceed it fails with "database
+    /// space exceeded".
     Size = 1,
-    /// Puts and deletes of such keys in a second, for the clients of each member. Deletes always pass.
+    /// Puts and deletes per second under a prefix, per member. Deletes are never rejected.
     Writes = 2,
-    /// Calls of a user for keys and leases that a member works on at once.
+    /// A user's concurrent key and lease requests, per member.
     User = 3,
     /// The same for all clients at an address.
     Client = 4,

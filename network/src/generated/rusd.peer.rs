@@ -27,7 +27,8 @@ pub struct AppendRequest {
     pub entries: ::prost::alloc::vec::Vec<Entry>,
     #[prost(message, optional, tag = "4")]
     pub committed: ::core::option::Option<::rusd_storage::command::state::LogPosition>,
-    /// The last entry that the receiver has acknowledged to this leader. It is told at the beginning of a stream and with heartbeats.
+    /// The last entry that the receiver has acknowledged to this leader. Sent at the start of a stream
+    /// and with heartbeats.
     #[prost(message, optional, tag = "5")]
     pub acknowledged: ::core::option::Option<
         ::rusd_storage::command::state::LogPosition,
@@ -119,12 +120,12 @@ pub struct SnapshotPart {
 pub mod snapshot_part {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Part {
-        /// is sent first
+        /// sent first
         #[prost(message, tag = "1")]
         Head(super::SnapshotHead),
         #[prost(message, tag = "2")]
         Chunk(super::SnapshotChunk),
-        /// is sent last; without it nothing is installed
+        /// sent last; without it nothing is installed
         #[prost(message, tag = "3")]
         End(super::SnapshotEnd),
     }
@@ -139,13 +140,13 @@ pub struct SnapshotHead {
     pub membership: ::core::option::Option<
         ::rusd_storage::command::state::StoredMembership,
     >,
-    /// approximate size on the sender's disk; 0 = not known
+    /// approximate size on the sender's disk; 0 = unknown
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
-    /// holds nothing that its compact revision hides, so another snapshot may continue it if it breaks
+    /// holds no compacted revisions, so another snapshot may resume it
     #[prost(bool, tag = "5")]
     pub pruned: bool,
-    /// continues after this part; the transfer is refused if the receiver has another part
+    /// resumes after this part; rejected if the receiver has another one
     #[prost(message, optional, tag = "6")]
     pub resumes: ::core::option::Option<SnapshotPosition>,
 }
@@ -175,7 +176,7 @@ pub struct SnapshotProgressRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotProgressResponse {
-    /// nothing if a transfer must begin from the start
+    /// unset if the transfer must start over
     #[prost(message, optional, tag = "1")]
     pub held: ::core::option::Option<SnapshotPosition>,
     /// a snapshot up to here need not be sent
@@ -287,7 +288,8 @@ pub struct ConfirmResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexRequest {
-    /// The sender's own vote for the read: it knows of no newer leader than the one that it asks, who leads this term. 0: no vote.
+    /// The sender's own confirmation for the read: the target is the leader of this term, and the
+    /// sender knows of no newer one. 0: no confirmation.
     #[prost(uint64, tag = "1")]
     pub granted_term: u64,
 }
@@ -309,7 +311,7 @@ pub struct ForwardedProposal {
     pub sequence: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub proposal: ::prost::bytes::Bytes,
-    /// the term in which it counts; the proposal names it too, but isn't decoded by the leader
+    /// the term it is valid in; also in the proposal, which the leader doesn't decode
     #[prost(uint64, tag = "3")]
     pub term: u64,
 }
@@ -333,7 +335,8 @@ pub struct LeaseForwardRequest {
     pub keep_alive: ::prost::alloc::vec::Vec<i64>,
     #[prost(message, repeated, tag = "2")]
     pub time_to_live: ::prost::alloc::vec::Vec<LeaseQuestion>,
-    /// Leases that wait for their end are answered as `ending`, instead of making the others wait. Older leaders don't know this.
+    /// Report leases whose revocation is pending as `ending`, instead of delaying the whole batch.
+    /// Older leaders ignore this.
     #[prost(bool, tag = "3")]
     pub soon: bool,
 }
@@ -373,7 +376,8 @@ pub struct ChangeMemberRequest {
     /// an encoded rusd.command.Proposal whose command is a ChangeMember
     #[prost(bytes = "bytes", tag = "1")]
     pub proposal: ::prost::bytes::Bytes,
-    /// The change was forwarded before, and its fate is unknown. If it was made already, it must be reported as made instead of being refused.
+    /// A retry after an unknown outcome. If the change was already made, it must be reported as made
+    /// instead of being rejected.
     #[prost(bool, tag = "2")]
     pub again: bool,
 }
@@ -393,19 +397,19 @@ pub struct PingResponse {
     pub data_dir_id: u64,
     #[prost(uint32, tag = "2")]
     pub protocol_version: u32,
-    /// it should not lead now
+    /// it should not be the leader
     #[prost(bool, tag = "3")]
     pub disk_is_slow: bool,
-    /// the version of etcd that it behaves like
+    /// the version of etcd that it is compatible with
     #[prost(string, tag = "4")]
     pub etcd_version: ::prost::alloc::string::String,
     /// it will soon have no space for writes
     #[prost(bool, tag = "5")]
     pub disk_is_low: bool,
-    /// what the history of its state began with (storage/src/cluster/origin.rs); 0 = it has none yet
+    /// of its state (storage/src/cluster/origin.rs); 0 = no state yet
     #[prost(fixed64, tag = "6")]
     pub origin: u64,
-    /// its clock, since 1970; 0 = an older release doesn't say it
+    /// Unix time; 0 = an older release
     #[prost(fixed64, tag = "7")]
     pub clock_millis: u64,
 }
@@ -413,13 +417,13 @@ pub struct PingResponse {
 pub struct HashQuestion {
     #[prost(sfixed64, tag = "1")]
     pub revision: i64,
-    /// use many short steps, because the answer isn't urgent
+    /// use many short steps, because the response isn't urgent
     #[prost(bool, tag = "2")]
     pub paced: bool,
-    /// only the hash that the compaction at this revision has left
+    /// only the hash recorded by the compaction at this revision
     #[prost(bool, tag = "3")]
     pub of_compaction: bool,
-    /// which form of the records the asker hashes; releases that hash otherwise can't be compared
+    /// the record format that the caller hashes; other formats can't be compared
     #[prost(uint32, tag = "4")]
     pub form: u32,
 }
@@ -433,7 +437,7 @@ pub struct HashAnswer {
     /// the compact revision that the hash refers to
     #[prost(sfixed64, tag = "3")]
     pub compact_revision: i64,
-    /// as in the question
+    /// as in the request
     #[prost(uint32, tag = "4")]
     pub form: u32,
 }
@@ -463,9 +467,9 @@ pub enum Refusal {
     NotLeader = 1,
     /// never appended
     TooManyRequests = 2,
-    /// appended, then its leader lost the leadership: unknown fate
+    /// appended, then its leader was deposed: outcome unknown
     Discarded = 3,
-    /// unknown fate
+    /// outcome unknown
     Stopped = 4,
     /// a read index that no quorum has confirmed
     Unconfirmed = 5,
@@ -508,7 +512,7 @@ pub enum ChangeRefusal {
     ChangeMade = 0,
     /// never appended
     ChangeNotLeader = 1,
-    /// appended, fate unknown
+    /// appended, outcome unknown
     ChangeUnknown = 2,
     /// another change took too long; never appended
     ChangeBusy = 3,
@@ -763,8 +767,8 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "InstallSnapshot"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Returns what the receiver has kept of a broken snapshot transfer. It is called before a snapshot is sent, and ends a transfer that
-        /// still waits for more.
+        /// Returns what the receiver has kept of an interrupted snapshot transfer. It is called before a
+        /// snapshot is sent, and aborts a transfer that is still waiting for data.
         pub async fn snapshot_progress(
             &mut self,
             request: impl tonic::IntoRequest<super::SnapshotProgressRequest>,
@@ -813,7 +817,7 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "TransferLeader"));
             self.inner.unary(req, path, codec).await
         }
-        /// Whether this member still follows that leader, judged by the newest vote that it has begun to save.
+        /// Whether this member still follows that leader, by the newest vote it has started to persist.
         pub async fn confirm_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmRequest>,
@@ -838,7 +842,7 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "ConfirmLeader"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns a read index that was confirmed after this call arrived. Only a leader answers.
+        /// Returns a read index that was confirmed after this request arrived. Only a leader serves it.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
@@ -863,7 +867,8 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "ReadIndex"));
             self.inner.unary(req, path, codec).await
         }
-        /// Forwards proposals to the leader. Only refusals are answered; the proposer sees a success when it applies the entry itself.
+        /// Forwards proposals to the leader. Only rejections get a response; the proposer sees a success
+        /// when it applies the entry itself.
         pub async fn forward(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ForwardRequest>,
@@ -888,7 +893,7 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Keep-alives and time-to-live requests, which only the leader can answer, because it has the clock of the leases.
+        /// Keep-alive and time-to-live requests. Only the leader serves them: it tracks lease expiry.
         pub async fn lease_forward(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseForwardRequest>,
@@ -913,7 +918,8 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "LeaseForward"));
             self.inner.unary(req, path, codec).await
         }
-        /// Forwards a membership change to the leader, who checks and appends it. It is answered once the change is committed or refused.
+        /// Forwards a membership change to the leader, which checks and appends it. Returns once the
+        /// change is committed or rejected.
         pub async fn change_member(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeMemberRequest>,
@@ -938,8 +944,8 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "ChangeMember"));
             self.inner.unary(req, path, codec).await
         }
-        /// Is sent to every other member all the time. It shows whether the connection works, and whether this member's identity is still
-        /// accepted.
+        /// Liveness probe, sent to every other member continuously. It shows whether the connection works,
+        /// and whether this member's identity is still accepted.
         pub async fn ping(
             &mut self,
             request: impl tonic::IntoRequest<super::PingRequest>,
@@ -983,8 +989,7 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Hash"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells how far a member is, and how large its store. It is asked when somebody looks at the
-        /// cluster. Older releases don't know it.
+        /// Returns a member's log indexes and store size, for cluster status. Older releases lack it.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
@@ -1056,8 +1061,8 @@ pub mod raft_internal_server {
             tonic::Response<super::SnapshotResponse>,
             tonic::Status,
         >;
-        /// Returns what the receiver has kept of a broken snapshot transfer. It is called before a snapshot is sent, and ends a transfer that
-        /// still waits for more.
+        /// Returns what the receiver has kept of an interrupted snapshot transfer. It is called before a
+        /// snapshot is sent, and aborts a transfer that is still waiting for data.
         async fn snapshot_progress(
             &self,
             request: tonic::Request<super::SnapshotProgressRequest>,
@@ -1072,12 +1077,12 @@ pub mod raft_internal_server {
             tonic::Response<super::TransferResponse>,
             tonic::Status,
         >;
-        /// Whether this member still follows that leader, judged by the newest vote that it has begun to save.
+        /// Whether this member still follows that leader, by the newest vote it has started to persist.
         async fn confirm_leader(
             &self,
             request: tonic::Request<super::ConfirmRequest>,
         ) -> std::result::Result<tonic::Response<super::ConfirmResponse>, tonic::Status>;
-        /// Returns a read index that was confirmed after this call arrived. Only a leader answers.
+        /// Returns a read index that was confirmed after this request arrived. Only a leader serves it.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
@@ -1091,12 +1096,13 @@ pub mod raft_internal_server {
             >
             + std::marker::Send
             + 'static;
-        /// Forwards proposals to the leader. Only refusals are answered; the proposer sees a success when it applies the entry itself.
+        /// Forwards proposals to the leader. Only rejections get a response; the proposer sees a success
+        /// when it applies the entry itself.
         async fn forward(
             &self,
             request: tonic::Request<tonic::Streaming<super::ForwardRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ForwardStream>, tonic::Status>;
-        /// Keep-alives and time-to-live requests, which only the leader can answer, because it has the clock of the leases.
+        /// Keep-alive and time-to-live requests. Only the leader serves them: it tracks lease expiry.
         async fn lease_forward(
             &self,
             request: tonic::Request<super::LeaseForwardRequest>,
@@ -1104,7 +1110,8 @@ pub mod raft_internal_server {
             tonic::Response<super::LeaseForwardResponse>,
             tonic::Status,
         >;
-        /// Forwards a membership change to the leader, who checks and appends it. It is answered once the change is committed or refused.
+        /// Forwards a membership change to the leader, which checks and appends it. Returns once the
+        /// change is committed or rejected.
         async fn change_member(
             &self,
             request: tonic::Request<super::ChangeMemberRequest>,
@@ -1112,8 +1119,8 @@ pub mod raft_internal_server {
             tonic::Response<super::ChangeMemberResponse>,
             tonic::Status,
         >;
-        /// Is sent to every other member all the time. It shows whether the connection works, and whether this member's identity is still
-        /// accepted.
+        /// Liveness probe, sent to every other member continuously. It shows whether the connection works,
+        /// and whether this member's identity is still accepted.
         async fn ping(
             &self,
             request: tonic::Request<super::PingRequest>,
@@ -1123,8 +1130,7 @@ pub mod raft_internal_server {
             &self,
             request: tonic::Request<super::HashQuestion>,
         ) -> std::result::Result<tonic::Response<super::HashAnswer>, tonic::Status>;
-        /// Tells how far a member is, and how large its store. It is asked when somebody looks at the
-        /// cluster. Older releases don't know it.
+        /// Returns a member's log indexes and store size, for cluster status. Older releases lack it.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,

@@ -2,20 +2,22 @@
 /// The application data of one log entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Proposal {
-    /// A random number that the proposer chooses when its process starts. Together with `sequence` it leads the result back to the waiting
-    /// request. 0: no request waits.
+    /// A random number that the proposer chooses at process start. With `sequence` it routes the
+    /// result to the waiting request. 0: no request waits.
     #[prost(fixed64, tag = "1")]
     pub origin: u64,
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// The user who has asked for this, and the auth revision at which the user was authorized; empty while authentication is off. For
-    /// Authenticate it is the revision at which the password was compared.
+    /// The requesting user, and the auth revision at which it was authorized; empty while
+    /// authentication is disabled. For Authenticate it is the revision at which the password was
+    /// checked.
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub auth_revision: u64,
-    /// The term of the leader that the proposal was meant for. In an entry of another term it does nothing. So once entries of a later term
-    /// are applied, a proposal that isn't among the entries of its own term is known to be lost, and may be proposed again. 0: any term.
+    /// The term of the leader that the proposal was sent to. In an entry of another term it is a
+    /// no-op. So once entries of a later term are applied, a proposal absent from its own term is
+    /// known to be lost and can be retried. 0: any term.
     #[prost(uint64, tag = "5")]
     pub term: u64,
     #[prost(
@@ -78,14 +80,16 @@ pub mod proposal {
         RoleRevokePermission(super::RoleRevokePermission),
         #[prost(message, tag = "43")]
         LeaseExpire(super::LeaseExpire),
-        /// A grant by etcd's rule, where that makes another role than the one before: storage/src/auth/grants.rs.
+        /// A grant with etcd's semantics, used where the result differs from role_grant_permission's:
+        /// storage/src/auth/grants.rs.
         #[prost(message, tag = "44")]
         RoleAddPermission(super::RoleGrantPermission),
         #[prost(message, tag = "45")]
         ChangeLimits(super::ChangeLimits),
     }
 }
-/// `range_end` always has etcd's meaning: empty for the single key, and a single zero byte for all keys >= key.
+/// `range_end` always has etcd's meaning: empty for the single key, and a single zero byte for all
+/// keys >= key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Range {
     #[prost(bytes = "bytes", tag = "1")]
@@ -255,7 +259,8 @@ pub struct LeaseRevoke {
     #[prost(int64, tag = "1")]
     pub id: i64,
 }
-/// Ends a lease whose time is over. `granted` is the log index of its grant: a lease that was granted later under the same id stays.
+/// Revokes an expired lease. `granted` is the log index of its grant: a later lease with the same id
+/// is unaffected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseExpire {
     #[prost(int64, tag = "1")]
@@ -276,8 +281,9 @@ pub mod lease_checkpoint {
         pub id: i64,
         #[prost(int64, tag = "2")]
         pub remaining_ttl_secs: i64,
-        /// The item is not about a lease that was granted after this log index. 0: it is about any lease with this id. Older releases ignore
-        /// the field, which needs no newer peer protocol: remaining times affect no result of any command.
+        /// The item does not apply to a lease granted after this log index. 0: it applies to any lease
+        /// with this id. Older releases ignore the field, which needs no new peer protocol version:
+        /// remaining TTLs affect no command's result.
         #[prost(uint64, tag = "3")]
         pub granted: u64,
     }
@@ -342,13 +348,13 @@ pub struct MemberRecord {
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
-    /// The member is to be a voter, but is a learner until it has started and caught up.
+    /// The member was added as a voter, but is a learner until it has started and caught up.
     #[prost(bool, tag = "6")]
     pub pending_voter: bool,
-    /// A random id of the member's data dir, which its first publish sets for good.
+    /// A random id of the member's data dir, set permanently by its first publish.
     #[prost(fixed64, tag = "7")]
     pub data_dir_id: u64,
-    /// The newest peer protocol that the member speaks, as of its last publish; 0 = it has not started yet.
+    /// The member's highest peer protocol version, as of its last publish; 0 = never started.
     #[prost(uint32, tag = "8")]
     pub protocol_version: u32,
 }
@@ -370,21 +376,22 @@ pub struct SetClusterVersion {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
 }
-/// The cluster is to become one of an older etcd: `target` is the version that it has from then on, such as 3.6.0. Empty: no longer.
+/// Starts a downgrade to the older etcd version `target`, such as 3.6.0. Empty: cancels it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDowngrade {
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
 }
-/// What somebody may use of the cluster: storage/src/limits. A kind that came later needs a newer peer protocol, as a command does.
+/// An operator-set limit: storage/src/limits. Like a new command, a new kind needs a new peer
+/// protocol version.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Limit {
     #[prost(enumeration = "limit::Kind", tag = "1")]
     pub kind: i32,
-    /// how keys begin (SIZE, WRITES), a user, or the address of a client
+    /// a key prefix (SIZE, WRITES), a user, or a client address
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// bytes, writes in a second, or calls in flight
+    /// bytes, writes per second, or requests in flight
     #[prost(uint64, tag = "3")]
     pub most: u64,
 }
@@ -436,7 +443,7 @@ pub mod limit {
         }
     }
 }
-/// Limits that are new or take the place of others, and those that are no more; of these `most` doesn't count.
+/// Limits to add or replace, and limits to remove; `most` is ignored in the latter.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeLimits {
     #[prost(message, repeated, tag = "1")]
@@ -460,20 +467,22 @@ pub mod change_member {
         Remove(u64),
         #[prost(uint64, tag = "3")]
         Promote(u64),
-        /// only id and peer_urls count
+        /// only id and peer_urls are used
         #[prost(message, tag = "4")]
         Update(super::MemberRecord),
-        /// All other members are removed for ever, and this one votes. A survivor writes this into its own log; it is never proposed.
+        /// Permanently removes all other members and makes this one a voter (--force-new-cluster). The
+        /// surviving member appends this to its own log; it is never proposed.
         #[prost(uint64, tag = "5")]
         KeepOnly(u64),
     }
 }
-/// Members of peer protocol 1 may be of a release that refuses all of these when it applies them: propose none until no such member is left.
+/// Members on peer protocol 1 may reject all of these at apply, so propose none while such a member
+/// remains.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthEnable {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthDisable {}
-/// From now on the token stands for the user. Its proposer has compared the password.
+/// Issues the token to the user. The proposer has checked the password.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Authenticate {

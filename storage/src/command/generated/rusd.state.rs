@@ -33,7 +33,8 @@ pub struct StoredMembership {
     #[prost(message, optional, tag = "2")]
     pub membership: ::core::option::Option<Membership>,
 }
-/// `granted` is the log index of the grant; 0 if an older release has applied it, or if it came from an etcd.
+/// `granted` is the log index of the grant; 0 if an older release applied it or it was imported from
+/// etcd.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lease {
     #[prost(int64, tag = "1")]
@@ -71,7 +72,7 @@ pub struct Role {
     #[prost(message, repeated, tag = "2")]
     pub permissions: ::prost::alloc::vec::Vec<crate::command::Permission>,
 }
-/// Users, roles and the switch. Absent in an image as long as nothing of it was ever changed.
+/// Users, roles, and whether authentication is enabled. Absent from an image if never changed.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Auth {
     #[prost(bool, tag = "1")]
@@ -83,7 +84,7 @@ pub struct Auth {
     #[prost(message, repeated, tag = "4")]
     pub roles: ::prost::alloc::vec::Vec<Role>,
 }
-/// One change of it, and the auth revision after it.
+/// One change to the auth state, and the resulting auth revision.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuthChange {
     #[prost(uint64, tag = "1")]
@@ -105,12 +106,12 @@ pub mod auth_change {
         /// upsert
         #[prost(message, tag = "5")]
         Role(super::Role),
-        /// whoever had it has it no more
+        /// also revoked from all users
         #[prost(string, tag = "6")]
         DeletedRole(::prost::alloc::string::String),
     }
 }
-/// One change of this part of the state, or (image) all of it.
+/// One change to this state, or all of it (image).
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Delta {
     #[prost(
@@ -151,14 +152,14 @@ pub mod delta {
         /// target; empty = cancelled
         #[prost(string, tag = "18")]
         Downgrade(::prost::alloc::string::String),
-        /// peer protocol without which the log can't be read
+        /// minimum peer protocol to read the log
         #[prost(uint32, tag = "19")]
         OldestReader(u32),
         #[prost(message, tag = "20")]
         Limits(crate::command::ChangeLimits),
     }
 }
-/// Everything except keys and values, at one log position. It makes older deltas void.
+/// Everything except keys and values, at one log position. It supersedes older deltas.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Image {
     #[prost(message, optional, tag = "1")]
@@ -177,19 +178,21 @@ pub struct Image {
     pub compact_revision: i64,
     #[prost(message, optional, tag = "12")]
     pub auth: ::core::option::Option<Auth>,
-    /// Absent as long as there was never a downgrade.
+    /// Absent if there has never been a downgrade.
     #[prost(string, optional, tag = "13")]
     pub downgrade: ::core::option::Option<::prost::alloc::string::String>,
-    /// What this history began with (storage/src/cluster/origin.rs). 0: not written down.
+    /// How this cluster incarnation began (storage/src/cluster/origin.rs). 0: not recorded.
     #[prost(fixed64, tag = "14")]
     pub origin: u64,
-    /// Peer protocol without which the log can't be read. 0: any will do, unless there was a downgrade.
+    /// Minimum peer protocol version needed to read the log. 0: any, unless there was a downgrade.
     #[prost(uint32, tag = "15")]
     pub oldest_reader: u32,
-    /// On the way to another member; stored as a change behind the image: storage/src/command/limits.rs.
+    /// Set only in a snapshot transfer; on disk they follow the image as a delta:
+    /// storage/src/command/limits.rs.
     #[prost(message, repeated, tag = "16")]
     pub limits: ::prost::alloc::vec::Vec<crate::command::Limit>,
-    /// The data dir id that was published first in this history. 0: none yet, or an older release has written the image.
+    /// The first data dir id published in this incarnation. 0: none yet, or an older release wrote the
+    /// image.
     #[prost(fixed64, tag = "17")]
     pub incarnation: u64,
 }
