@@ -1,7 +1,7 @@
-//! Everything that is compared with a real etcd, or comes from one.
+//! Tests that compare rusd with a real etcd, or use data written by one.
 //!
-//! The head of each module says what it tests; `cargo test --test beside_etcd conformance::`
-//! runs one alone.
+//! Each module's head comment describes it; `cargo test --test beside_etcd conformance::` runs a
+//! single module.
 
 mod conformance;
 mod etcd_files;

@@ -1,4 +1,4 @@
-//! How a member starts: which flags count, which data dir it accepts, and where it serves.
+//! Member startup: flag precedence, data directory checks and listen addresses.
 
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::{Cluster, READY};
@@ -8,7 +8,7 @@ use std::process::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// After a restart the stored identity and members count, whatever the flags say now.
+/// After a restart the stored identity and membership override the flags.
 #[tokio::test]
 async fn a_restart_ignores_what_founded_the_cluster() {
     let mut cluster = Cluster::running(1, &["--initial-cluster-token=first"]).await;
@@ -35,8 +35,8 @@ async fn a_restart_ignores_what_founded_the_cluster() {
     }
 }
 
-/// The first of three members can't serve before the second one runs. systemd hears why, and
-/// doesn't end it meanwhile.
+/// The first of three members can't serve until the second starts. It sends systemd the reason and
+/// extends the start timeout.
 #[tokio::test]
 async fn systemd_is_told_why_a_founder_waits() {
     let mut cluster = Cluster::prepare(3, &[]);
@@ -81,14 +81,14 @@ async fn another_clusters_member_is_refused_by_its_peers() {
     cluster.terminate(2).await;
     let others = std::mem::replace(&mut cluster.members[2].data_dir, own);
     cluster.start(2);
-    eventually("both sides say so", || async {
+    eventually("both sides log the mismatch", || async {
         let told = cluster.log(2).contains("cluster ID mismatch");
         let refused = (0..2).any(|member| cluster.log(member).contains("OtherCluster"));
         (told && refused).then_some(())
     })
     .await;
     assert_eq!(cluster.client(2).get("k").await.ok(), None, "it has no peers");
-    // The cluster goes on, and its own member can come back.
+    // The cluster keeps serving, and its real member can rejoin.
     assert_eq!(Client::patient(&cluster.members[1].client_url()).get("k").await.expect("a read"), Some(b"b".to_vec()));
     cluster.terminate(2).await;
     cluster.members[2].data_dir = others;
@@ -140,8 +140,8 @@ async fn all_addresses_are_served() {
     assert!(cluster.terminate(0).await.success());
 }
 
-/// A browser, curl, or an etcdctl at the wrong port is told where to go. Other programs get exactly
-/// the bytes that etcd sends.
+/// A browser, curl, or etcdctl on the wrong port gets a hint. Other clients get exactly etcd's
+/// bytes.
 #[tokio::test]
 async fn somebody_who_looks_around_is_led_on() {
     let cluster = Cluster::running(1, &[]).await;
@@ -167,8 +167,7 @@ async fn somebody_who_looks_around_is_led_on() {
     assert!(status.message().contains(&member.client_url()), "{status}");
 }
 
-/// The log names, in etcd's words, the settings in effect, those that are deprecated,
-/// and slow requests.
+/// The log reports effective settings, deprecated flags and slow requests with etcd's messages.
 #[tokio::test]
 async fn settings_and_their_consequences_are_told() {
     let flags = [
@@ -193,7 +192,7 @@ async fn settings_and_their_consequences_are_told() {
     assert!(log.contains("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced"), "{log}");
     cluster.client(0).put("secret-key", "secret-value").await.expect("a put");
     let process = cluster.members[0].process();
-    let slow = eventually("the put is told of", || async {
+    let slow = eventually("the put is logged", || async {
         let lines: Vec<serde_json::Value> = process.log().lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         lines.into_iter().find(|line| line["msg"] == "request stats" && line["response-type"] == "/etcdserverpb.KV/Put")
     })
@@ -201,7 +200,7 @@ async fn settings_and_their_consequences_are_told() {
     assert_eq!((&slow["level"], &slow["code"]), (&"warn".into(), &"Ok".into()));
     assert_eq!(slow["request-content"], r#"key:"secret-key" value_size:12"#);
     assert!(slow["remote"].as_str().is_some_and(|remote| remote.starts_with("127.0.0.1:")), "{slow}");
-    assert!(!process.log().contains("secret-value"), "values are nobody's business");
+    assert!(!process.log().contains("secret-value"), "values must not be logged");
     cluster.etcdctl(&["defrag"]);
     let log = cluster.members[0].process().log();
     let statuses: Vec<&str> = log.lines().filter(|line| line.contains("grpc service status changed")).collect();
@@ -209,7 +208,7 @@ async fn settings_and_their_consequences_are_told() {
     assert!(cluster.terminate(0).await.success());
 }
 
-/// Without the flag there is no such page.
+/// Without the flag the endpoint returns 404.
 #[tokio::test]
 async fn whoever_asks_for_a_profile_gets_one() {
     for (flags, status, begin) in [(&[][..], "404 Not Found", &b"404"[..]), (&["--enable-pprof"], "200 OK", &[0x1f, 0x8b])] {

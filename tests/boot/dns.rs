@@ -1,19 +1,19 @@
-//! A DNS server for processes of a test. It has a loopback address of its own with port 53, and who
-//! is started by [`Dns::prefix`] finds it in `/etc/resolv.conf`, for that is where rusd and etcd
-//! look. That takes root: the file is another one in a mount namespace.
+//! Mock DNS server. rusd and etcd read `/etc/resolv.conf`, so it listens on port 53 of its own
+//! loopback address, and processes started with [`Dns::prefix`] see a replacement file in a mount
+//! namespace. Requires root.
 
 use crate::harness;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
-/// What a name stands for.
+/// A DNS record.
 #[derive(Clone)]
 pub enum Record {
-    /// This machine.
+    /// An A record for 127.0.0.1.
     Here,
-    /// A server of a service: its port, and its host.
+    /// An SRV record: port and host.
     Server(u16, String),
-    /// The DNS server has lost its mind.
+    /// The server responds with SERVFAIL.
     Sick,
 }
 
@@ -24,7 +24,7 @@ pub struct Dns {
 }
 
 impl Dns {
-    /// Serves these names; `None` if this process may not do what it takes.
+    /// Serves this zone; `None` if the process lacks the privileges.
     pub fn start(zone: Vec<(String, Record)>) -> Option<Self> {
         let of_process = u8::try_from(std::process::id() % 250).expect("it is below 250");
         let socket = (1..250).find_map(|last| UdpSocket::bind((Ipv4Addr::new(127, 53, of_process, last), 53)).ok());
@@ -49,14 +49,14 @@ impl Dns {
         dns
     }
 
-    /// The words before a command that is to ask this server.
+    /// The command prefix that makes a process use this server.
     pub fn prefix(&self) -> Vec<String> {
         let file = self.directory.path().join("resolv.conf");
         let script = format!("mount --bind {} /etc/resolv.conf && exec \"$0\" \"$@\"", file.display());
         ["unshare", "--mount", "sh", "-c", &script].map(str::to_owned).to_vec()
     }
 
-    /// A command that asks this server.
+    /// A command that uses this server.
     pub fn command(&self, program: &std::path::Path) -> Command {
         let prefix = self.prefix();
         let mut command = Command::new(&prefix[0]);
@@ -65,7 +65,7 @@ impl Dns {
     }
 }
 
-/// Answers with all records of the name that fit the question.
+/// Builds a response with all records that match the query's name and type.
 fn answer(zone: &[(String, Record)], question: &[u8]) -> Vec<u8> {
     let (mut name, mut at) = (String::new(), 12);
     while question[at] != 0 {

@@ -1,5 +1,5 @@
-//! `rusd doctor`, before a start and beside running members. It must find what would go wrong, and
-//! leave nothing behind.
+//! `rusd doctor` preflight checks, before a start and against running members. It must find the
+//! faults and leave no files behind.
 
 use crate::boot::shim::Shim;
 use crate::harness::cluster::Cluster;
@@ -11,15 +11,14 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::time::Duration;
 
-/// What it says about a member: its exit code, and all findings with their subjects.
+/// The doctor's result for one member: exit code, and each finding with its check name.
 struct Report {
     code: Option<i32>,
     findings: Vec<(String, Value)>,
 }
 
 impl Report {
-    /// Examines a member with the flags that it would be started with, and `more`. The last of the
-    /// same flags counts.
+    /// Checks a member with its start flags plus `more`. The last occurrence of a flag wins.
     fn of(cluster: &Cluster, member: usize, more: &[String]) -> Self {
         let start = cluster.command(member);
         let mut command = Command::new(rusd());
@@ -43,7 +42,7 @@ impl Report {
         Self { code: ended.code, findings }
     }
 
-    /// What is wrong, without what a slow machine may add.
+    /// The failed findings, except those that a slow machine can cause.
     fn wrong(&self) -> Vec<String> {
         let wrong = self
             .findings
@@ -52,7 +51,7 @@ impl Report {
         wrong.map(|(name, finding)| format!("{name}: {finding}")).collect()
     }
 
-    /// Panics unless something wrong is found about this subject, with all of these words.
+    /// Panics unless this check has a warning or failure that contains all these fragments.
     fn expect(&self, name: &str, words: &[&str]) {
         let is_it = |finding: &Value| words.iter().all(|word| finding.to_string().contains(word));
         let found = self.findings.iter().any(|(about, finding)| about == name && finding["level"] != "ok" && is_it(finding));
@@ -68,7 +67,7 @@ async fn a_member_that_may_start_hears_so_and_nothing_is_changed() {
     assert_eq!(std::fs::read_dir(cluster.root()).expect("it lists").count(), 0, "nothing may be left behind");
 }
 
-/// The data dir alone is enough then, since the member has its flags.
+/// The data dir alone suffices, because the running member supplies its flags.
 #[tokio::test]
 async fn running_members_are_well_and_stay_so() {
     let mut cluster = Cluster::running(3, &[]).await;
@@ -184,7 +183,7 @@ async fn a_slow_disk_is_measured() {
     assert_eq!(report.code, Some(1));
 }
 
-/// Whoever comes from etcd asks while the etcds still run, and about the flags that they have.
+/// An operator migrating from etcd runs the doctor against the live etcd members, with their flags.
 #[tokio::test]
 async fn running_etcds_are_examined_and_left_alone() {
     let mut cluster = Cluster::prepare(3, &[]);

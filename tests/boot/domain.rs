@@ -1,5 +1,4 @@
-//! Members find each other by the SRV records of a domain. What rusd makes of them is what the real
-//! etcd does: both run each story.
+//! DNS SRV discovery. Each scenario runs against both rusd and a real etcd.
 
 use crate::boot::dns::{Dns, Record};
 use crate::harness::cluster::Cluster;
@@ -8,7 +7,7 @@ use crate::harness::{self, PATIENCE, eventually};
 use crate::security::certificates::Authority;
 use std::path::{Path, PathBuf};
 
-/// rusd, and the real etcd if it is there.
+/// The rusd binary, and etcd's if installed.
 pub fn programs() -> Vec<PathBuf> {
     let etcd = harness::find_tool("etcd");
     if etcd.is_none() {
@@ -40,8 +39,7 @@ fn prepare(program: &Path, scheme: &str, service: &str, flags: &[&str]) -> Optio
     Some((cluster, dns))
 }
 
-/// Their ids, names and URLs, as the list of members has them: the ids are those of the same
-/// `--initial-cluster`.
+/// The expected `member list` lines. The ids equal those of the equivalent `--initial-cluster`.
 fn expected(cluster: &Cluster, scheme: &str) -> Vec<String> {
     let line = |member: &harness::cluster::Member| {
         let url = format!("{scheme}://{}.rusd.test:{}", member.name, member.peer_port);
@@ -53,7 +51,7 @@ fn expected(cluster: &Cluster, scheme: &str) -> Vec<String> {
     lines
 }
 
-/// Asks until there is an answer, for a leader may change.
+/// Retries etcdctl until it succeeds, since the leader may change.
 async fn said(cluster: &Cluster, arguments: &[&str]) -> String {
     eventually("an answer", || async { Some(cluster.etcdctl(arguments)).filter(|ended| ended.code == Some(0)) }).await.stdout
 }
@@ -73,7 +71,7 @@ async fn three_members_find_each_other_in_a_domain() {
         cluster.wait_all().await;
         assert_eq!(listed(&cluster).await, expected(&cluster, "http"), "{}", program.display());
         said(&cluster, &["put", "k", "v"]).await;
-        // From now on the data dir knows, so the domain isn't asked again.
+        // The membership is in the data dir, so a restart doesn't query DNS.
         cluster.terminate(0).await;
         cluster.members[0].flags.push("--discovery-srv=gone.test".into());
         cluster.start(0);
@@ -82,8 +80,8 @@ async fn three_members_find_each_other_in_a_domain() {
     }
 }
 
-/// Without a CA file of their own, members trust whoever this machine trusts. So the certificates
-/// must be for the domain that was asked.
+/// Without a CA file, members use the system trust store, so certificates must be valid for the
+/// discovery domain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_for_the_domain_are_enough() {
     for program in programs() {

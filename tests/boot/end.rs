@@ -1,4 +1,4 @@
-//! A member that is told to stop does so, and a normal stop leaves no error in its log.
+//! Graceful shutdown: a signal stops the member promptly, and a normal stop logs no error.
 
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::{Cluster, READY};
@@ -9,7 +9,7 @@ use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, WatchCre
 use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 
-/// Open streams get 6 s to end, and watches never end by themselves.
+/// Open streams get a grace period of 6 s, and watches never close by themselves.
 const SECONDS: Duration = Duration::from_secs(15);
 
 /// Opens a watch of all keys that the client doesn't close.
@@ -52,7 +52,7 @@ async fn signals_end_a_member_in_seconds_under_open_streams() {
     }
 }
 
-/// A client can't know that it should look elsewhere while its connection is open.
+/// A client won't fail over while its connection is open.
 #[tokio::test]
 async fn a_watch_hears_others_while_its_member_ends() {
     let mut cluster = Cluster::running(3, &[]).await;
@@ -78,7 +78,7 @@ async fn a_watch_hears_others_while_its_member_ends() {
     }
 }
 
-/// Else a lease that nobody renews would never end where a member restarts often.
+/// Otherwise an unrenewed lease would never expire on a member that restarts often.
 #[tokio::test]
 async fn a_restart_does_not_give_a_lease_its_whole_time_again() {
     let mut cluster = Cluster::running(1, &[]).await;
@@ -96,14 +96,14 @@ async fn a_restart_does_not_give_a_lease_its_whole_time_again() {
     assert!((1..=57).contains(&left), "{left} s, after it were 55 and one more for the change of leader");
 }
 
-/// The log lines that ask for an operator's attention.
+/// The log lines at error level or above.
 fn loud(log: &str) -> Vec<&str> {
     log.lines()
         .filter(|line| ["error", "dpanic", "panic", "fatal"].iter().any(|level| line.contains(&format!(r#""level":"{level}""#))))
         .collect()
 }
 
-/// Tools that watch the log for errors must not find any during normal operation.
+/// Normal operation must not trigger alerts on logged errors.
 #[tokio::test]
 async fn a_normal_life_logs_no_error() {
     let mut cluster = Cluster::running(3, &[]).await;
@@ -136,8 +136,8 @@ async fn a_normal_life_logs_no_error() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Tools that rotate logs send signals to whoever writes some. etcd goes on, whether it
-/// knows them or not.
+/// Log rotation tools signal the process that writes the log. etcd survives these signals, handled
+/// or not.
 #[tokio::test]
 async fn signals_without_a_meaning_change_nothing() {
     let mut cluster = Cluster::running(1, &[]).await;
@@ -159,8 +159,8 @@ async fn signals_without_a_meaning_change_nothing() {
     assert!(cluster.terminate(0).await.success());
 }
 
-/// `--socket-reuse-port` lets a new process wait beside the old one, for an update without a gap in
-/// which nobody watches the ports.
+/// `--socket-reuse-port` lets a new process wait beside the old one, so that an upgrade never
+/// leaves the ports without a listener.
 #[tokio::test]
 async fn a_process_that_waits_beside_another_goes_on_in_its_place() {
     let mut cluster = Cluster::running(1, &["--socket-reuse-port"]).await;
@@ -169,7 +169,7 @@ async fn a_process_that_waits_beside_another_goes_on_in_its_place() {
     let mut second = Process::spawn(cluster.command(0), &log);
     second.wait_line("another process has the data directory locked; waiting for it to exit").await;
     for _ in 0..20 {
-        // Each has a connection of its own, and none of them may reach the process that waits.
+        // Each client opens its own connection; none may reach the waiting process.
         assert_eq!(cluster.client(0).get("k").await.expect("a read"), Some(b"v".to_vec()));
     }
     assert!(cluster.terminate(0).await.success());

@@ -1,4 +1,4 @@
-//! `--enable-log-rotation`, and a log that can't be written.
+//! Log rotation (`--enable-log-rotation`) and unwritable log files.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::{Cluster, READY};
@@ -12,7 +12,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// The flags come from a file here, as variables and as flags, and do the same.
+/// The settings are given partly as environment variables and partly as flags.
 #[tokio::test]
 async fn a_large_log_is_replaced_and_its_predecessors_are_looked_after() {
     let mut cluster = Cluster::prepare(1, &["--enable-log-rotation"]);
@@ -24,7 +24,7 @@ async fn a_large_log_is_replaced_and_its_predecessors_are_looked_after() {
     for day in ["01", "02"] {
         std::fs::write(directory.join(format!("rusd-2026-01-{day}T10-00-00.000.log")), day).expect("it writes");
     }
-    // One byte less than a megabyte, so that the first line needs a new file.
+    // One byte under 1 MiB, so that the first line triggers a rotation.
     std::fs::write(directory.join("rusd.log"), vec![b'x'; (1 << 20) - 1]).expect("it writes");
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -38,7 +38,7 @@ async fn a_large_log_is_replaced_and_its_predecessors_are_looked_after() {
     assert!(cluster.terminate(0).await.success());
 }
 
-/// `/dev/full` takes no byte. What can't be logged is lost, and nothing else.
+/// Every write to `/dev/full` fails. Only the log lines are lost.
 #[tokio::test]
 async fn a_full_disk_under_the_log_stops_nobody() {
     for flags in [&["--log-outputs=stderr,/dev/full"][..], &["--log-outputs=stdout,/dev/full", "--enable-log-rotation"]] {
@@ -50,7 +50,7 @@ async fn a_full_disk_under_the_log_stops_nobody() {
         assert_eq!(complaints, 1, "once is enough");
         assert!(cluster.terminate(0).await.success());
     }
-    // Without any other output the member is told of its end all the same.
+    // The member also shuts down cleanly when no output is writable.
     let mut cluster = Cluster::prepare(1, &["--log-outputs=/dev/full"]);
     cluster.start(0);
     let client = Client::patient(&cluster.members[0].client_url());

@@ -1,19 +1,18 @@
-//! How a member starts and stops: which flags count, where it keeps and serves its data, and that
-//! it ends quietly when it is told to.
+//! Member startup and shutdown: flags, data directories, listeners, discovery and logging.
 //!
-//! | file | what |
+//! | file | covers |
 //! |---|---|
-//! | `begin` | restarts with other flags, data dirs of others, all addresses, a config file |
-//! | `domain`, `registry` | founding members that find each other by DNS, or in a registry |
-//! | `proxies` | the gateway and the gRPC proxy, while members die and return |
-//! | `doctor` | `rusd doctor`, before a start and beside running members |
-//! | `end` | SIGTERM and SIGINT with open streams, and normal operation without an error logged |
-//! | `logs` | log files that are replaced, and a full disk under them |
-//! | `told` | what the log says of members, floods, certificates and a full quota |
-//! | `pings` | silent clients and those that ping too often |
-//! | `stopping` | what a member says that takes long to end, and a second signal |
-//! | `traces` | spans of calls, at a collector of the test's own |
-//! | `waiting` | what a member says that can't serve yet |
+//! | `startup` | restarts with other flags, foreign data dirs, wildcard addresses, a config file |
+//! | `srv_discovery`, `registry` | bootstrap through DNS SRV records or a discovery service |
+//! | `proxies` | the gateway and the gRPC proxy, while members fail and recover |
+//! | `doctor` | `rusd doctor`, before a start and against running members |
+//! | `shutdown` | SIGTERM and SIGINT with open streams; no errors logged in normal operation |
+//! | `logs` | log rotation, and a full log disk |
+//! | `log_messages` | log lines about members, floods, certificates and a full quota |
+//! | `pings` | gRPC keepalive: idle clients and those that ping too often |
+//! | `stopping` | progress messages of a slow shutdown, and a second signal |
+//! | `traces` | RPC spans, sent to a mock collector |
+//! | `waiting` | progress messages of a member that can't serve yet |
 
 mod begin;
 mod dns;

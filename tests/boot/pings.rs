@@ -1,13 +1,13 @@
-//! `--grpc-keepalive-*`: silent clients are asked whether they are still there, and those that ask
-//! too often are sent away.
+//! gRPC keepalive (`--grpc-keepalive-*`): idle clients are pinged, and clients that ping too often
+//! get a GOAWAY.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{PATIENCE, find_tool, skipped};
 use crate::robustness::wire::{ACK, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, Wire, call, frame};
 
-/// Sends pings until one is one too many, and returns how many were answered, with what the
-/// server said at last.
+/// Pings until the server sends GOAWAY. Returns the number of acknowledged pings and the GOAWAY
+/// payload.
 async fn endured(wire: &mut Wire, most: usize) -> (usize, Option<Vec<u8>>) {
     for answered in 0..most {
         wire.send(&frame(PING, 0, 0, b"anybody?")).await;
@@ -22,7 +22,7 @@ async fn endured(wire: &mut Wire, most: usize) -> (usize, Option<Vec<u8>>) {
     (most, None)
 }
 
-/// The same connections get the same answers from rusd and from etcd.
+/// rusd and etcd must respond alike.
 #[tokio::test]
 async fn who_pings_too_often_is_sent_away() {
     let mut servers = vec![Cluster::prepare(1, &["--grpc-keepalive-min-time=1ms"])];
@@ -37,15 +37,15 @@ async fn who_pings_too_often_is_sent_away() {
         cluster.start_all();
         cluster.wait_all().await;
         let port = cluster.members[0].client_port;
-        // Without a call there is no reason to ping at all.
+        // Pings without an active RPC aren't permitted.
         let mut idle = Wire::http2(port).await;
         let (answered, said) = endured(&mut idle, 10).await;
         let said = said.expect("a GOAWAY");
-        // etcd sends the last answers before it says so.
+        // etcd acknowledges the last pings before the GOAWAY.
         assert!((3..=4).contains(&answered), "{answered}");
         assert_eq!((&said[4..8], &said[8..]), (&[0, 0, 0, 11][..], &b"too_many_pings"[..]));
         assert!(idle.rest(PATIENCE).await.is_some(), "the connection is closed");
-        // Who gets answers may ask how far away the server is, as many clients do after each.
+        // A ping after each response is allowed; many clients measure the round trip that way.
         let mut busy = Wire::http2(port).await;
         for number in 0..20 {
             let id = 2 * number + 1;
@@ -56,8 +56,8 @@ async fn who_pings_too_often_is_sent_away() {
     }
 }
 
-/// The answer to a ping waits for that to a call, to go out with it. If the call takes long, it
-/// must come by itself.
+/// A ping ACK is held back to go out with a response. If the RPC is slow, the ACK must be sent
+/// alone.
 #[tokio::test]
 async fn a_call_that_waits_keeps_no_ping_waiting() {
     let cluster = Cluster::running(1, &[]).await;
@@ -69,7 +69,8 @@ async fn a_call_that_waits_keeps_no_ping_waiting() {
     }
 }
 
-/// A client that answers stays, one that doesn't is gone after interval and timeout.
+/// A client that acknowledges pings stays connected; a silent one is dropped after interval plus
+/// timeout.
 #[tokio::test]
 async fn silent_clients_are_asked_and_dead_ones_dropped() {
     let cluster = Cluster::running(1, &["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1s"]).await;

@@ -1,5 +1,5 @@
-//! What stands between clients and members, while members die and return. The real etcd's gateway
-//! and proxy run the same stories.
+//! Failover through the TCP gateway and the gRPC proxy. Each scenario also runs against etcd's
+//! gateway and proxy.
 
 use crate::boot::domain::programs;
 use crate::harness::client::{Client, etcdctl};
@@ -12,7 +12,7 @@ use rusd::pb::etcdserverpb::*;
 use std::path::Path;
 use std::process::Command;
 
-/// Starts `PROGRAM gateway start`, or `grpc-proxy start`, before these members. Returns its process
+/// Starts `BINARY gateway start` or `grpc-proxy start` in front of the cluster. Returns the process
 /// and its endpoint.
 fn start(program: &Path, kind: &str, cluster: &Cluster, flags: &[String]) -> (Process, String) {
     let address = format!("127.0.0.1:{}", ports::free());
@@ -29,7 +29,7 @@ fn said(endpoint: &str, arguments: &[&str]) -> String {
     ended.stdout
 }
 
-/// Waits until a member answers at the endpoint.
+/// Waits until the endpoint routes a request to this member.
 async fn wait_turn(endpoint: &str, cluster: &Cluster, member: usize) {
     let id = |status: StatusResponse| status.header.map(|header| header.member_id);
     let wanted = id(cluster.client(member).status().await.expect("it serves"));
@@ -49,7 +49,7 @@ async fn a_gateway_leaves_dead_members_out_until_they_return() {
         wait_turn(&endpoint, &cluster, 0).await;
 
         cluster.kill(0);
-        // Each command connects anew, so some of them would get the dead member.
+        // Each command opens a new connection, so some would be routed to the dead member.
         for round in 0..6 {
             assert_eq!(said(&endpoint, &["put", "k", &round.to_string()]), "OK\n");
         }
@@ -79,8 +79,8 @@ async fn watched(client: &Client, key: &str, end: &str, count: usize) -> Vec<Str
     events
 }
 
-/// Sends each member a call without a path. What becomes of it doesn't matter, only that calls of
-/// others still get through.
+/// Sends each member a request without a path. Its outcome is irrelevant; other clients' RPCs must
+/// still succeed.
 async fn send_without_path(endpoint: &str) {
     let stream = tokio::net::TcpStream::connect(endpoint).await.expect("it accepts");
     let io = hyper_util::rt::TokioIo::new(stream);
@@ -166,8 +166,8 @@ async fn a_proxy_shows_only_its_namespace() {
     }
 }
 
-/// All calls share a connection to the member. What 24 clients leave unread would fill it, if that
-/// weren't prevented.
+/// Head-of-line blocking: all RPCs share one upstream connection, whose window 24 stalled clients
+/// could otherwise exhaust.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_do_not_read_keep_nobody_waiting() {
     let cluster = Cluster::running(1, &[]).await;
@@ -190,8 +190,8 @@ async fn clients_that_do_not_read_keep_nobody_waiting() {
     }
 }
 
-/// Clients show the proxy a certificate, and the proxy shows members its own. That may not have a
-/// name, which would be the user of all clients.
+/// mTLS on both sides. The proxy's client certificate must have no Common Name, which would become
+/// the user of all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_speaks_tls_on_both_sides() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -222,7 +222,7 @@ async fn a_proxy_speaks_tls_on_both_sides() {
             let (endpoint, ca) = (format!("https://{address}"), format!("--cacert={ca}"));
             let shown = [format!("--cert={certificate}"), format!("--key={key}")];
             assert_eq!(said(&endpoint, &[&shown[0], &shown[1], &ca, "put", "k", "v"]), "OK\n");
-            assert_ne!(etcdctl(&[endpoint], &[&ca, "put", "k", "v"]).code, Some(0), "nobody gets in without a certificate");
+            assert_ne!(etcdctl(&[endpoint], &[&ca, "put", "k", "v"]).code, Some(0), "a client certificate is required");
         }
         let (command, _) = command(&[format!("--cert={certificate}"), format!("--key={key}")]);
         let ended = run(command, PATIENCE);

@@ -1,5 +1,5 @@
-//! Members find each other in a registry that another cluster keeps. The registry may be a rusd's
-//! or an etcd's, and so may the members.
+//! Bootstrap through a discovery service (a registry in another cluster). Both registry and members
+//! may be rusd or etcd.
 
 use crate::boot::domain::{programs, sentence};
 use crate::harness::cluster::{Cluster, Member};
@@ -11,7 +11,7 @@ use std::path::Path;
 const JOINED: &str = "discovery joined cluster successfully";
 const ALREADY_USED: &str = "failed to bootstrap; discovery token was already used";
 
-/// A cluster of one that knows how many members the cluster `token` is to have.
+/// Starts a single-member registry with the expected size for `token`.
 async fn keeper(program: &Path, flags: &[&str], token: &str, size: &str) -> Cluster {
     let mut keeper = Cluster::prepare(1, flags);
     keeper.members[0].program = program.into();
@@ -29,7 +29,7 @@ fn discovery(keeper: &Cluster, token: &str) -> Vec<String> {
     vec![format!("--discovery-token={token}"), format!("--discovery-endpoints=127.0.0.1:{}", keeper.members[0].client_port)]
 }
 
-/// The registry asks for TLS and a password, and one of its endpoints is down.
+/// The registry requires TLS and a password, and one of its endpoints is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_find_each_other_in_a_registry() {
     for program in programs() {
@@ -59,7 +59,7 @@ async fn three_members_find_each_other_in_a_registry() {
         cluster.start_all();
         cluster.wait_all().await;
 
-        // All is as if each member had been given the list.
+        // The result equals a static `--initial-cluster`.
         let urls = |member: &Member| (member.name.clone(), vec![member.peer_url()]);
         let founders: Vec<_> = cluster.members.iter().map(urls).collect();
         for (at, member) in cluster.members.iter().enumerate() {
@@ -72,7 +72,7 @@ async fn three_members_find_each_other_in_a_registry() {
         pairs.sort_unstable();
         assert_eq!(pairs.join(","), listed);
 
-        // A fourth one isn't wanted, and who has found the others never asks again.
+        // A fourth member is rejected, and a bootstrapped member never queries the registry again.
         let fourth = cluster.add(&flags);
         let ended = run(cluster.command(fourth), PATIENCE);
         let full = "failed to join discovery cluster (discovery: cluster is full)";
@@ -84,7 +84,7 @@ async fn three_members_find_each_other_in_a_registry() {
     }
 }
 
-/// An etcd and a rusd can't be one cluster, but each finds the other's entry, whoever came first.
+/// etcd and rusd can't form one cluster, but each reads the other's entry, in either order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_and_rusd_see_each_others_entries() {
     let [rusd, etcd] = &programs()[..] else { return };
@@ -106,7 +106,7 @@ async fn etcd_and_rusd_see_each_others_entries() {
     }
 }
 
-/// Runs a member that must end by itself.
+/// Runs a member that is expected to exit.
 fn refused(program: &Path, flags: &[String]) -> Ended {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.initial_cluster = String::new();
@@ -155,7 +155,7 @@ async fn members_with_the_same_name_are_refused() {
         let line = process.line("discovery failed").expect("it says why");
         assert!(line["error"].as_str().is_some_and(|error| error.contains("has the name \"same\" more than once")), "{line}");
     }
-    // With names of their own and a new token, as the advice says, they find each other.
+    // With unique names and a new token, as the message advises, discovery succeeds.
     put(&keeper, "own/_config/size", "2");
     for member in 0..2 {
         cluster.kill(member);

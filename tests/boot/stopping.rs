@@ -1,5 +1,5 @@
-//! A member that takes long to end says what it waits for, and a second signal ends the waiting.
-//! Nothing that was acknowledged is lost by it.
+//! Slow shutdown: the member logs what it waits for, and a second signal skips the wait without
+//! losing acknowledged writes.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -14,7 +14,7 @@ async fn a_second_signal_ends_the_waiting_and_loses_nothing() {
         let mut cluster = Cluster::running(count, &[]).await;
         let leader = cluster.wait_leader().await;
         let client = Client::patient(&cluster.members[leader].client_url());
-        // A watch never ends by itself, so the member waits for its client.
+        // A watch never closes by itself, so the member waits for its client.
         let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let input = tokio_stream::once(request).chain(tokio_stream::pending());

@@ -1,5 +1,5 @@
-//! What the log says, so that whoever reads it knows what to do: who is meant, what is wrong, and
-//! the next command.
+//! Actionable log messages: each names the member or client, the fault, and the command to run
+//! next.
 
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;
@@ -14,15 +14,14 @@ fn lines(log: &str) -> Vec<Value> {
     log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }
 
-/// The first line whose message contains these words.
+/// The first line whose message contains `fragment`.
 async fn line(cluster: &Cluster, member: usize, words: &str) -> Value {
     let found =
         || async { lines(&cluster.log(member)).into_iter().find(|line| line["msg"].as_str().is_some_and(|text| text.contains(words))) };
     eventually(words, found).await
 }
 
-/// One member that speaks TLS to clients, on a port of its own beside the harness's. Returns that
-/// port's address.
+/// Adds a TLS client port to the first member, besides the harness's port. Returns its address.
 fn secured(cluster: &mut Cluster, authority: &Authority) -> String {
     let address = format!("127.0.0.1:{}", crate::harness::ports::free());
     let it = &mut cluster.members[0];
@@ -37,7 +36,7 @@ fn ending_in(secs: u64) -> impl FnOnce(&mut rcgen::CertificateParams) {
     move |params| params.not_after = (SystemTime::now() + Duration::from_secs(secs)).into()
 }
 
-/// Collectors go on finding the id where it was.
+/// The id fields are unchanged, so log collectors keep working.
 #[tokio::test]
 async fn members_have_names_beside_their_ids() {
     let mut cluster = Cluster::running(3, &[]).await;
@@ -55,7 +54,7 @@ async fn members_have_names_beside_their_ids() {
     assert_eq!(eventually("it is missed", missed).await["peer-name"], format!("m{leader}"));
 }
 
-/// Three members in one terminal, as somebody has them who tries rusd.
+/// Needed when three members share one terminal, as in a trial setup.
 #[tokio::test]
 async fn lines_for_people_say_whose_they_are() {
     let mut cluster = Cluster::prepare(1, &["--log-format=console"]);
@@ -67,8 +66,8 @@ async fn lines_for_people_say_whose_they_are() {
     assert!(log.contains("leader=m0 ("), "{log}");
 }
 
-/// Whatever comes again and again from one client is told a few times, and each is counted at the
-/// latest when the member ends.
+/// A line repeated for one client is logged a few times. The rest are counted, at shutdown at the
+/// latest.
 #[tokio::test]
 async fn a_flood_is_counted_and_not_written() {
     const CONNECTIONS: u64 = 60;
@@ -157,7 +156,7 @@ async fn whoever_is_refused_is_told_of_with_the_reason() {
     }
 }
 
-/// The commands that the log names are run as they stand there.
+/// The commands in the log line are run verbatim.
 #[tokio::test]
 async fn a_full_quota_names_the_commands_that_help() {
     let cluster = Cluster::running(1, &["--quota-backend-bytes=4000000"]).await;

@@ -1,5 +1,5 @@
-//! `--enable-distributed-tracing`: a collector in this test takes the spans. Names and attributes
-//! are those that etcd's own test expects.
+//! OpenTelemetry tracing (`--enable-distributed-tracing`) against a mock collector. Span names and
+//! attributes are those that etcd's own test expects.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// Hands on what it gets.
+/// Forwards each export request to a channel.
 struct Collector(mpsc::UnboundedSender<ExportTraceServiceRequest>);
 
 #[tonic::async_trait]
@@ -28,7 +28,7 @@ impl TraceService for Collector {
     }
 }
 
-/// Starts a collector, and returns its address and what arrives there.
+/// Starts a collector. Returns its address and the receiver of its exports.
 async fn collector() -> (String, mpsc::UnboundedReceiver<ExportTraceServiceRequest>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
@@ -49,7 +49,7 @@ fn told(attributes: &[KeyValue]) -> String {
     attributes.iter().map(|attribute| format!("{}={}", attribute.key, value(attribute))).collect::<Vec<_>>().join(" ")
 }
 
-/// A request of a client that is traced, or says that it isn't.
+/// A request with a `traceparent` header, sampled or not.
 fn traced<T>(message: T, sampled: &str) -> Request<T> {
     let mut request = Request::new(message);
     let parent = format!("00-{TRACE}-00f067aa0ba902b7-{sampled}");
@@ -94,7 +94,7 @@ async fn ask_for_everything(client: &Client) {
     while !answers.message().await.expect("an answer").expect("an answer").canceled {}
 }
 
-/// Each step of a call: its name, and what is told of it.
+/// The expected spans: name and attributes.
 const STEPS: [(&str, &str); 10] = [
     ("compact", "is_physical=false rev=1000000"),
     ("delete_range", "range_begin=a range_end=b"),
@@ -112,12 +112,12 @@ const STEPS: [(&str, &str); 10] = [
     ("etcdserverpb.KV/Compact", "OUT_OF_RANGE"),
 ];
 
-/// Takes spans until all steps are there, and returns them by name.
+/// Receives spans until all expected ones have arrived. Returns them by name.
 async fn spans(received: &mut mpsc::UnboundedReceiver<ExportTraceServiceRequest>) -> BTreeMap<String, Vec<Span>> {
     let mut spans: BTreeMap<String, Vec<Span>> = BTreeMap::new();
     while !STEPS.iter().all(|(name, _)| spans.contains_key(*name)) {
         let missing = || STEPS.iter().filter(|(name, _)| !spans.contains_key(*name)).collect::<Vec<_>>();
-        let batch = tokio::time::timeout(PATIENCE, received.recv()).await.unwrap_or_else(|_| panic!("never told: {:?}", missing()));
+        let batch = tokio::time::timeout(PATIENCE, received.recv()).await.unwrap_or_else(|_| panic!("spans never received: {:?}", missing()));
         for resource in batch.expect("the collector runs").resource_spans {
             let mut attributes = resource.resource.expect("it has one").attributes;
             attributes.sort_by(|a, b| a.key.cmp(&b.key));
@@ -173,7 +173,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The collector may be away, when the member starts and when it ends.
+/// The collector may be down at startup and at shutdown.
 #[tokio::test]
 async fn without_a_collector_the_member_serves() {
     let flags =

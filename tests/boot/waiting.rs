@@ -1,10 +1,10 @@
-//! A member that can't serve yet says why: whom it waits for, at which address, and what came of an
-//! attempt to speak to each.
+//! Startup progress messages: a member that can't serve yet logs each peer it waits for, with its
+//! address and the result of probing it.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, ports, tool};
 
-/// The last log line that begins so, once there is one that `fits`.
+/// Waits for a log message that starts with `begin` and satisfies `fits`. Returns the last one.
 async fn told(cluster: &Cluster, member: usize, begin: &str, fits: impl Fn(&str) -> bool) -> String {
     eventually(begin, || async {
         let log = cluster.log(member);
@@ -41,7 +41,7 @@ async fn a_restarted_member_without_a_leader_names_the_others() {
     cluster.wait_ready(2).await;
 }
 
-/// Each of the others is something else than the member that is expected there.
+/// Each peer URL points at something other than the expected member.
 #[tokio::test]
 async fn whatever_is_found_instead_of_a_member_is_named() {
     let mut etcd = Cluster::prepare(1, &[]);

@@ -1,9 +1,9 @@
-//! Log lines that alerts, scripts for support and etcd's documentation look for exist under etcd's
-//! words, with its fields and its level. Each row of the table names the fault that brings its line
-//! about, and the test makes that fault on real members.
+//! Log compatibility: lines that alerts, support scripts and etcd's docs search for have etcd's
+//! message, fields and level. Each table row names the fault that triggers its line, and the test
+//! injects that fault into real members.
 //!
-//! The scripts with which OpenShift's support counts lines look for most of these. Ids and times
-//! differ, and fields may be added.
+//! OpenShift's support scripts count most of these lines. Ids and times differ, and fields may be
+//! added.
 
 use crate::cluster::operator::{QUICK, add, http, newcomer, start_joining};
 use crate::cluster::shim::Shim;
@@ -14,17 +14,17 @@ use rusd::pb::etcdserverpb::{AlarmRequest, PutRequest};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// So long a leader gets no CPU: longer than two heartbeats, and less than an election timeout.
+/// How long the leader is paused: more than two heartbeats, less than an election timeout.
 const PAUSE: Duration = Duration::from_millis(400);
 
-/// What an operator, a disk or a network does.
+/// An injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// The leader is killed, and another member follows it.
+    /// The leader is killed, and another member is elected.
     LeaderDies,
-    /// Two of three members die, and clients and probes go on asking the third one.
+    /// Two of three members die, while clients and probes keep querying the third.
     MajorityDies,
-    /// The leader's process gets no CPU for a moment.
+    /// The leader's process is paused briefly.
     LeaderPauses,
     /// Syncs take more than a second.
     SlowDisk,
@@ -32,15 +32,15 @@ enum Fault {
     WrongClock,
     /// Each request counts as slow.
     SlowRequests,
-    /// A client writes with a lease that has ended.
+    /// A client writes with an expired lease.
     LostLease,
-    /// An alarm is on.
+    /// An alarm is active.
     Alarm,
-    /// A member joins whose log was purged long ago.
+    /// A member joins after the log was purged.
     Joins,
 }
 
-/// A line that somebody looks for.
+/// A log line that tools search for.
 struct Line {
     /// Part of the message.
     words: &'static str,
@@ -110,7 +110,7 @@ fn has_told(cluster: &Cluster, fault: Fault) -> bool {
     LINES.iter().filter(|line| line.fault == fault).all(|line| line.is_in(cluster))
 }
 
-/// Waits until the members have written every line of this fault. `go_on` is done in between.
+/// Waits until every line of this fault is logged. Calls `between_polls` on each attempt.
 async fn wait_told<F: Future<Output = ()>>(cluster: &Cluster, fault: Fault, mut go_on: impl FnMut() -> F) {
     let wanted: Vec<&Line> = LINES.iter().filter(|line| line.fault == fault).collect();
     assert!(!wanted.is_empty(), "{fault:?} has no row");
@@ -142,7 +142,7 @@ async fn the_loss_of_a_majority_is_told_to_whoever_asks() {
     let leader = cluster.wait_leader().await;
     (0..3).filter(|member| *member != leader).for_each(|member| cluster.kill(member));
     let (url, client) = (cluster.members[leader].client_url(), Client::patient(&cluster.members[leader].client_url()));
-    // A reader waits for seconds before it is told, and probes don't wait for it.
+    // A read takes seconds to fail, so it runs concurrently with the probes.
     let reads = tokio::spawn(async move {
         loop {
             let _ = client.get("k").await;
@@ -162,7 +162,7 @@ async fn late_heartbeats_are_told() {
     let mut cluster = Cluster::running(3, &[]).await;
     let deadline = Instant::now() + PATIENCE;
     while !has_told(&cluster, Fault::LeaderPauses) {
-        assert!(Instant::now() < deadline, "no late heartbeat was told");
+        assert!(Instant::now() < deadline, "no late heartbeat was logged");
         let leader = cluster.wait_leader().await;
         cluster.stop(leader);
         tokio::time::sleep(PAUSE).await;
@@ -171,7 +171,7 @@ async fn late_heartbeats_are_told() {
     }
 }
 
-/// A member with a disk and a clock that can be made wrong; `None` without a C compiler.
+/// Enables disk and clock fault injection for a member; `None` without a C compiler.
 pub fn faulty(cluster: &mut Cluster, member: usize) -> Option<Shim> {
     let control = cluster.root().join(format!("faults{member}"));
     match Shim::new(&control) {
@@ -181,7 +181,7 @@ pub fn faulty(cluster: &mut Cluster, member: usize) -> Option<Shim> {
             Some(shim)
         }
         Err(error) => {
-            skipped("lines about sick disks and wrong clocks", &format!("they need a C compiler: {error}"));
+            skipped("lines about slow disks and clock drift", &format!("they need a C compiler: {error}"));
             None
         }
     }
@@ -235,7 +235,7 @@ async fn the_way_of_a_snapshot_is_told() {
     let flags = [&QUICK[..], &["--snapshot-count=10", "--snapshot-catchup-entries=1"]].concat();
     let mut cluster = Cluster::running(1, &flags).await;
     let client = Client::patient(&cluster.members[0].client_url());
-    // The log is purged every so often, so that a new member finds none of its beginning.
+    // Trigger a log purge, so that the new member needs a snapshot.
     for number in 0..500 {
         client.put(format!("k{number}"), "v").await.expect("a put");
     }

@@ -1,6 +1,5 @@
-//! Tests `--force-new-cluster`: after the majority is lost, one member goes on with
-//! everything it has, and the cluster grows again. Also tests the cases in which the flag is
-//! a mistake and refused.
+//! `--force-new-cluster`: after quorum loss one member continues with all its data, and the cluster
+//! grows again. Also covers misuse of the flag, which is rejected.
 
 use crate::cluster::operator::{QUICK, add, ctl, error_of, grow, id_of, insist, members, newcomer, start_joining, wait_equal};
 use crate::cluster::writer::Writer;
@@ -35,7 +34,7 @@ async fn a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again() {
     let survivor = (cluster.wait_leader().await + 1) % 3;
     let lost: Vec<usize> = (0..3).filter(|member| *member != survivor).collect();
     let (id, lost_id) = (id_of(&cluster, survivor, survivor).await, id_of(&cluster, survivor, lost[0]).await);
-    // The third member is away from the start, so every acknowledged write is on the survivor.
+    // The third member is down from the start, so every acknowledged write is on the survivor.
     cluster.kill(lost[1]);
     let writer = Writer::start(&cluster);
     eventually("many writes", || async { cluster.client(survivor).read("w/00000200", true).await.ok().flatten() }).await;
@@ -56,13 +55,13 @@ async fn a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again() {
     let answer = client.lease.clone().lease_time_to_live(question).await.expect("an answer").into_inner();
     assert_eq!((answer.granted_ttl, answer.keys), (3600, vec!["leased".into()]));
 
-    // The member starts with the flag once more, as with a unit file that nobody has cleaned up.
+    // Restart with the flag still set, as with a stale unit file.
     cluster.kill(survivor);
     cluster.start(survivor);
     cluster.wait_ready(survivor).await;
     assert_eq!(cluster.client(survivor).get("after").await.expect("it reads").as_deref(), Some(&b"v"[..]));
 
-    // A lost member that comes back is told of its removal, and ends for good.
+    // A lost member that returns learns of its removal and exits.
     cluster.start(lost[0]);
     let status = cluster.members[lost[0]].process().wait().await;
     assert_eq!(status.code(), Some(0), "{}", cluster.log(lost[0]));
@@ -77,14 +76,13 @@ async fn a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again() {
         wait_equal(&cluster, &[survivor, member]).await;
         written.must_be_at(&cluster.client(member)).await;
     }
-    // With its two new members the cluster has a majority without the survivor, so the flag that is
-    // still set is a mistake now.
+    // The two new members form a quorum without the survivor, so the leftover flag is an error.
     cluster.kill(survivor);
     insist("a majority is left", || async { cluster.client(second).put("two", "of three").await }).await;
     cluster.start(survivor);
     must_refuse(&mut cluster, survivor, "quorum is not lost").await;
-    // After a power cut it may be the first that is up. What the others have acknowledged without
-    // it must not be lost by that.
+    // After a power cut it may start first. That must not lose writes which the others acknowledged
+    // without it.
     [second, third].into_iter().for_each(|member| cluster.kill(member));
     cluster.start(survivor);
     eventually("a warning", || async { cluster.log(survivor).contains("was already applied and is ignored").then_some(()) }).await;
@@ -93,7 +91,7 @@ async fn a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again() {
     let client = cluster.client(survivor);
     assert_eq!(client.get("two").await.expect("it reads").as_deref(), Some(&b"of three"[..]));
     assert_eq!(members(&client).await.expect("it lists").len(), 3);
-    // And if they are lost indeed:
+    // If the others really are lost:
     [second, survivor].into_iter().for_each(|member| cluster.kill(member));
     let flags = cluster.members[survivor].flags.clone();
     cluster.members[survivor].flags.retain(|flag| flag != FORCE);

@@ -1,5 +1,5 @@
-//! A TCP bridge in front of a member's peer port that breaks connections in the middle, or makes
-//! them slow.
+//! Fault-injecting TCP proxy in front of a member's peer port: cuts connections, adds latency,
+//! limits bandwidth.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::ports;
@@ -23,19 +23,18 @@ struct State {
     cuts: AtomicU64,
     /// The delay in each direction.
     delay_millis: AtomicU64,
-    /// What a connection carries in each direction; 0 = no limit.
+    /// Bandwidth per connection and direction; 0 = no limit.
     bytes_per_sec: AtomicU64,
 }
 
-/// The bridge. It ends when it is dropped.
+/// The proxy. Stops on drop.
 pub struct Bridge {
     state: Arc<State>,
     task: JoinHandle<()>,
 }
 
 impl Bridge {
-    /// Forwards connections from `port`, which the others are told, to the port `to`, where the
-    /// member listens.
+    /// Forwards connections from the advertised `port` to the port `to`, where the member listens.
     pub async fn open(port: u16, to: u16) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("a reserved port");
         let state = Arc::new(State::default());
@@ -69,7 +68,7 @@ impl Bridge {
         self.cut_after(bytes);
     }
 
-    /// From now on all connections have this round trip, and this bandwidth each (0 = no limit).
+    /// Sets the round-trip time and per-connection bandwidth (0 = no limit).
     pub fn shape(&self, round_trip: Duration, bytes_per_sec: u64) {
         self.state.delay_millis.store(round_trip.as_millis() as u64 / 2, Relaxed);
         self.state.bytes_per_sec.store(bytes_per_sec, Relaxed);
@@ -120,7 +119,7 @@ async fn carry(near: TcpStream, far: TcpStream, state: &State) {
     }
 }
 
-/// Carries one direction, until it ends or `goes_on` says no to the bytes that have just passed.
+/// Relays one direction until it closes, or `keep_open` returns false for the bytes just sent.
 async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, mut goes_on: impl FnMut(u64) -> bool) {
     let (sender, mut in_flight) = tokio::sync::mpsc::channel(64);
     let read = async move {

@@ -1,4 +1,4 @@
-//! Members that are added and promoted, and requests that are refused.
+//! Membership changes: adding members, promoting learners, and rejected requests.
 
 use crate::cluster::operator::{
     self, QUICK, add, ctl, error_of, grow, id_of, insist, insist_added, insist_removed, members, newcomer, promote, remove, start_joining,
@@ -69,7 +69,7 @@ async fn a_learner_is_promoted_when_it_is_ready() {
     start_joining(&mut cluster, learner, &[0]);
     cluster.wait_ready(learner).await;
     let client = cluster.client(learner);
-    assert!(client.status().await.expect("a learner tells its status").is_learner);
+    assert!(client.status().await.expect("a learner reports its status").is_learner);
     eventually("the learner has the keys", || async { client.read("k19", true).await.ok().flatten() }).await;
     for refused in [client.get("k1").await.err(), client.put("k1", "x").await.err(), members(&client).await.err()] {
         assert_eq!(refused.expect("a learner refuses").message(), "etcdserver: rpc not supported for learner");
@@ -81,8 +81,8 @@ async fn a_learner_is_promoted_when_it_is_ready() {
     assert!(!client.status().await.expect("a status").is_learner);
 }
 
-/// A real etcd gives the same answers to the same sequence of wrong requests, on a leader
-/// and on a follower.
+/// A real etcd returns the same errors for the same invalid requests, on a leader and on a
+/// follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_are_etcds() {
     let mut cluster = Cluster::running(1, &QUICK).await;
@@ -139,8 +139,8 @@ impl RealEtcd {
     }
 }
 
-/// etcd's rules for which changes a cluster can bear, including that links must be up for five
-/// seconds. The cluster has three members, and then one of them dies.
+/// etcd's strict reconfiguration check, including that peers must have been connected for five
+/// seconds. One of three members dies midway.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_strict_check_protects_the_quorum() {
     let begin = Instant::now();
@@ -151,7 +151,7 @@ async fn the_strict_check_protects_the_quorum() {
         Err(refused) => {
             assert!(young.elapsed() >= Duration::from_secs(4) || refused.message() == "etcdserver: unhealthy cluster", "{refused}");
         }
-        // This is only allowed if founding the cluster took that long.
+        // Only allowed if the bootstrap took that long.
         Ok(id) => {
             assert!(begin.elapsed() >= Duration::from_secs(5), "links must have been up for five seconds");
             insist_removed(&cluster, 0, id).await;
@@ -189,7 +189,7 @@ async fn the_last_voter_stays() {
     for flags in [&QUICK[..], &QUICK[..2]] {
         let cluster = Cluster::running(1, flags).await;
         let id = id_of(&cluster, 0, 0).await;
-        let refused = remove(&cluster, 0, id).await.expect_err("nobody would be left");
+        let refused = remove(&cluster, 0, id).await.expect_err("no voter would be left");
         assert_eq!(
             (refused.code(), refused.message()),
             (Code::Unknown, "etcdserver: re-configuration failed due to not enough started members")
@@ -227,7 +227,7 @@ async fn who_joins_with_a_wrong_list_is_turned_away() {
     cluster.wait_ready(joiner).await;
 }
 
-/// Like etcd, a member shows the names of founders that have never been up.
+/// Like etcd, a member lists the names of initial members that have never started.
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_have_their_names_before_they_come() {
     let mut cluster = Cluster::prepare(3, &QUICK);

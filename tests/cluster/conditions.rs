@@ -1,8 +1,8 @@
-//! Slow disks, distant members and narrow links. `make envelope` compares a whole grid of them with
+//! Slow disks, high latency and low bandwidth. `make envelope` compares a whole grid of them with
 //! etcd; these are its worst cases.
 //!
-//! The election timeout is long, so that a busy machine causes no election. The delays are long in
-//! proportion.
+//! The election timeout is long, so that a busy machine causes no election. The delays are scaled
+//! to match.
 
 use crate::cluster::alerts::faulty;
 use crate::cluster::bridge;
@@ -34,7 +34,7 @@ async fn slow_disks_elect_a_leader_in_one_term() {
     assert_eq!(leadership(&cluster).await.1, term + 1);
 }
 
-/// The target needs longer for its vote than the others' election timeout.
+/// The target takes longer to persist its vote than the others' election timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_a_member_with_a_slow_disk() {
     let mut cluster = Cluster::prepare(3, &["--heartbeat-interval=100", "--election-timeout=2000"]);
@@ -46,13 +46,13 @@ async fn leadership_moves_to_a_member_with_a_slow_disk() {
     let target = (leader + 1) % 3;
     let target_id = id_of(&cluster, leader, target).await;
     disks[target].slow(Duration::from_millis(3100));
-    // The request may time out, but the transfer goes on.
+    // The request may time out, but the leader transfer continues.
     let _ = client(&cluster, leader).maintenance.clone().move_leader(pb::MoveLeaderRequest { target_id }).await;
     let won = format!("elected leader {target_id:x} at term {}", term + 1);
     eventually("the target's election", || async { cluster.log(leader).contains(&won).then_some(()) }).await;
 }
 
-/// A round trip takes several heartbeat intervals, and longer than etcd's retry of a read.
+/// A round trip takes several heartbeat intervals, and longer than etcd's ReadIndex retry interval.
 #[tokio::test(flavor = "multi_thread")]
 async fn distant_members_keep_their_leader_and_serve() {
     let mut cluster = Cluster::prepare(3, &FLAGS);

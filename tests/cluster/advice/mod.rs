@@ -1,6 +1,6 @@
-//! Whatever rusd advises, somebody does at night, to the letter. So these tests do it, too: they
-//! take commands out of the log, run them, and must end with a healthy cluster that has all its
-//! data. `table.rs` knows which test follows which advice, and fails if there is one without.
+//! Tests the remedies in rusd's messages, since operators follow them literally. Each test runs the
+//! commands from the log and must end with a healthy cluster and no data loss. `table.rs` maps
+//! remedies to tests and fails if one is untested.
 
 mod obey;
 mod table;
@@ -19,19 +19,19 @@ use std::process::Command;
 
 const FORCE: &str = "--force-new-cluster";
 
-/// Starts a member that must end, and returns what it has logged.
+/// Starts a member that is expected to exit. Returns its log.
 async fn last_words(cluster: &mut Cluster, member: usize) -> String {
     cluster.start(member);
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
-    // Who was removed has done nothing wrong, and ends with 0.
+    // Removal isn't a failure, so the exit code is 0.
     let expected = if log.contains("\"data-dir used by this member must be removed\"") { 0 } else { 1 };
     assert_eq!(status.code(), Some(expected), "{log}");
     cluster.kill(member);
     log
 }
 
-/// Everybody has the key from before, the same history, and takes writes.
+/// Asserts that these members have the earlier key and the same history, and accept writes.
 async fn healthy(cluster: &Cluster, which: &[usize]) {
     wait_equal(cluster, which).await;
     must_have(cluster, which, &["kept"]).await;
@@ -47,8 +47,8 @@ async fn three() -> Cluster {
     cluster
 }
 
-/// Its directory is empty because the disk isn't mounted. Nobody may be told to replace it
-/// before that is asked.
+/// The data dir is empty because the disk isn't mounted. The message must suggest checking that
+/// before replacing the member.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_disk_is_not_mounted_finds_its_data_again() {
     let mut cluster = three().await;
@@ -75,7 +75,8 @@ async fn a_member_that_has_lost_its_data_is_replaced() {
     healthy(&cluster, &[0, 1, 2]).await;
 }
 
-/// Two of three have lost their data, so nobody can remove them before the third goes on alone.
+/// Two of three members have lost their data. They can't be removed until the third forces a new
+/// cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_the_one_with_data_goes_on_first() {
     let mut cluster = three().await;
@@ -91,12 +92,12 @@ async fn without_a_majority_the_one_with_data_goes_on_first() {
     cluster.wait_ready(0).await;
     let listed = cluster.initial_cluster.clone();
     obey(&mut cluster, 1, &[0], &said).await;
-    // The third one still has the flags that it always had.
+    // The third member keeps its original flags.
     cluster.initial_cluster = listed;
     let said = last_words(&mut cluster, 2).await;
     obey(&mut cluster, 2, &[0, 1], &said).await;
     healthy(&cluster, &[0, 1, 2]).await;
-    // The flag that was left there says that it has done its work.
+    // The leftover flag is reported as already applied.
     cluster.members[0].flags.retain(|flag| flag != FORCE);
     cluster.kill(0);
     cluster.start(0);
@@ -120,7 +121,7 @@ async fn a_flag_that_is_no_longer_needed_is_taken_out() {
     healthy(&cluster, &[0]).await;
 }
 
-/// With an empty data dir alone it would be told the same again.
+/// Wiping the data dir alone would give the same error again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_member_comes_back() {
     let mut cluster = three().await;
@@ -144,7 +145,7 @@ async fn a_member_that_differs_is_replaced() {
     put(&cluster, 1, "after").await;
 }
 
-/// Restores a backup for the only member, with its data dir as it was kept elsewhere.
+/// Restores the single member from a backup, after moving its data dir aside.
 fn restore(cluster: &mut Cluster, backup: &Path) {
     let kept = cluster.root().join("kept");
     fs::rename(&cluster.members[0].data_dir, &kept).expect("a copy is kept");
@@ -156,7 +157,7 @@ fn restore(cluster: &mut Cluster, backup: &Path) {
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
-/// Nobody can remove and add the only member, so a backup is what is left.
+/// A single member can't be removed and re-added, so only a restore helps.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_member_that_is_damaged_is_restored() {
     let mut cluster = Cluster::running(1, &[]).await;
@@ -172,7 +173,7 @@ async fn the_only_member_that_is_damaged_is_restored() {
     healthy(&cluster, &[0]).await;
 }
 
-/// The database of an etcd is on a disk of its own, which isn't mounted, or is lost.
+/// etcd's database is on a separate disk that is unmounted or lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_without_its_database_is_restored() {
     let Some(etcd) = find_tool("etcd") else { return skipped("an etcd's data dir", "tools/bin/etcd is missing") };
@@ -193,7 +194,7 @@ async fn an_etcd_without_its_database_is_restored() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     healthy(&cluster, &[0]).await;
-    // With its disk the old directory is whole, too.
+    // With the disk mounted, the old directory works too.
     cluster.kill(0);
     cluster.members[0].data_dir = cluster.root().join("kept");
     fs::rename(&disk, cluster.members[0].data_dir.join("member/snap/db")).expect("mounted");
@@ -202,8 +203,7 @@ async fn an_etcd_without_its_database_is_restored() {
     healthy(&cluster, &[0]).await;
 }
 
-/// The last change of the members is in the log of an etcd that was killed, and not yet
-/// in its database.
+/// A killed etcd has its last membership change in the WAL, but not yet in its database.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_that_was_killed_is_started_once_more() {
     let Some(etcd) = find_tool("etcd") else { return skipped("an etcd's data dir", "tools/bin/etcd is missing") };
@@ -214,7 +214,7 @@ async fn an_etcd_that_was_killed_is_started_once_more() {
     let url = [cluster.members[0].client_url()];
     assert_eq!(etcdctl(&url, &["put", "kept", "here"]).code, Some(0));
     cluster.terminate(0).await;
-    // It writes nothing into its database for an hour.
+    // etcd won't commit its backend for an hour.
     cluster.members[0].flags = vec!["--backend-batch-interval=1h".into(), "--backend-batch-limit=1000000".into()];
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -239,7 +239,7 @@ async fn an_etcd_that_was_killed_is_started_once_more() {
 async fn who_is_forced_without_need_starts_without_the_flag() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     put(&cluster, 0, "kept").await;
-    // The majority lives.
+    // The other two still have a quorum.
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
     let said = last_words(&mut cluster, 0).await;
@@ -248,7 +248,7 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     healthy(&cluster, &[0, 1, 2]).await;
-    // They are not to go on.
+    // The operator abandons the other members.
     (0..3).for_each(|member| cluster.kill(member));
     cluster.members[0].flags.push(FORCE.into());
     // At first its data dir is misspelled.
@@ -280,8 +280,7 @@ async fn in_the_place_of_a_learner_a_voter_goes_on() {
     healthy(&cluster, &[0]).await;
 }
 
-/// Some were restored, and one comes back with the old data. Whichever data are the right ones,
-/// there is a way on.
+/// Some members were restored, and one returns with the old data. Either incarnation can be chosen.
 async fn two_histories(theirs: bool) {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let backup = disaster(&mut cluster).await;
@@ -318,8 +317,8 @@ fn copy(from: &Path, to: &Path) {
     assert_eq!(run(copy, PATIENCE).code, Some(0));
 }
 
-/// Its disk was set back, and it is all that is left. The file that keeps it from starting says how
-/// it starts nevertheless.
+/// The last surviving member has a rolled-back disk. The marker file that blocks its start explains
+/// the override.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_set_back_goes_on_if_it_is_alone() {
     let mut cluster = three().await;
@@ -344,7 +343,8 @@ async fn a_member_that_was_set_back_goes_on_if_it_is_alone() {
     healthy(&cluster, &[2]).await;
 }
 
-/// A majority was set back and has gone on, so only one member has what was acknowledged before.
+/// A quorum was rolled back and kept serving, so only one member has the writes acknowledged
+/// earlier.
 async fn only_one_remembers(it_counts: bool) {
     let mut cluster = Cluster::running(3, &STEADY).await;
     put(&cluster, 0, "kept").await;
@@ -370,8 +370,8 @@ async fn only_one_remembers(it_counts: bool) {
         cluster.start(member);
     }
     cluster.wait_ready(0).await;
-    // The leader of a new term, and more entries than were lost: so it has others in the place
-    // of all of them.
+    // A new term and more entries than were lost, so that every lost entry conflicts with a new
+    // one.
     move_leader(&cluster).await;
     for _ in 0..60 {
         put(&cluster, 0, "instead").await;
@@ -401,7 +401,7 @@ async fn what_only_one_remembers_is_given_up() {
     only_one_remembers(false).await;
 }
 
-/// The port is another's. The flag that the advice names chooses one that is free.
+/// The port is in use. The flag in the message selects a free one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_port_is_replaced() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -416,8 +416,7 @@ async fn a_taken_port_is_replaced() {
     drop(taken);
 }
 
-/// A member can't be brought to contradict itself from outside. What it would advise then must
-/// work all the same.
+/// An index inconsistency can't be injected from outside, but its remedy must still work.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_builds_its_index_anew_and_compares() {
     let mut cluster = three().await;
@@ -431,7 +430,7 @@ async fn a_member_builds_its_index_anew_and_compares() {
     healthy(&cluster, &[0, 1, 2]).await;
 }
 
-/// A backup comes back compressed, and then cut short. The commands are run as they are printed.
+/// One backup is compressed, another truncated. The printed commands are run verbatim.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_unpacked_or_copied_once_more() {
     let mut cluster = Cluster::running(1, &[]).await;

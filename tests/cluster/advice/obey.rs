@@ -1,4 +1,4 @@
-//! Does what a member has said, to the letter.
+//! Executes the remedy in a log message verbatim.
 
 use crate::cluster::operator::ctl;
 use crate::harness::cluster::Cluster;
@@ -7,7 +7,7 @@ use crate::harness::{PATIENCE, eventually, rusd};
 use std::fs;
 use std::process::Command;
 
-/// Returns the commands that stand in brackets in a sentence.
+/// Returns the commands that a message has in parentheses.
 fn commands(said: &str) -> Vec<&str> {
     let bracketed = said.split('(').skip(1).filter_map(|rest| rest.split(')').next());
     let mut found: Vec<&str> = bracketed.filter(|text| text.starts_with("rusd ") || text.starts_with("etcdctl ")).collect();
@@ -16,7 +16,7 @@ fn commands(said: &str) -> Vec<&str> {
     found
 }
 
-/// Types a command that was advised, and another one if that is what it says.
+/// Runs an advised command, and the follow-up command if its error names one.
 async fn execute(cluster: &Cluster, member: usize, others: &[usize], command: &str) {
     let (name, url) = (&cluster.members[member].name, cluster.members[member].peer_url());
     let words = |command: &str| -> Vec<String> { command.split(' ').map(|word| word.replace("NAME", name).replace("URL", &url)).collect() };
@@ -33,15 +33,15 @@ async fn execute(cluster: &Cluster, member: usize, others: &[usize], command: &s
     };
     let first = type_in(&[all, vec![format!("--endpoints={}", endpoints.join(","))]].concat());
     if first.code != Some(0) {
-        // Who went on alone has removed it already, and then it is only added.
+        // After `--force-new-cluster` the member is already removed, and only needs adding.
         let next = first.stderr.split('`').nth(1).unwrap_or_else(|| panic!("{command}: {first:?}"));
         let second = type_in(&words(next));
         assert_eq!(second.code, Some(0), "{command}, then {next}: {second:?}");
     }
 }
 
-/// Does what a member has said: runs the commands with the other members, and starts it with an
-/// empty data dir and the flags that it always had.
+/// Follows a remedy: runs its commands against the other members, then starts the member with an
+/// empty data dir and its original flags.
 pub async fn obey(cluster: &mut Cluster, member: usize, others: &[usize], said: &str) {
     assert!(said.contains("with an empty data dir"), "{said}");
     let (now, later): (Vec<&str>, Vec<&str>) = commands(said).into_iter().partition(|command| command.starts_with("rusd "));

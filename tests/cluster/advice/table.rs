@@ -1,10 +1,10 @@
-//! Which test follows which advice. The texts are read from the source, so that a new advice
-//! without a test is noticed.
+//! Maps each remedy to its test. Messages are extracted from the source, so a new remedy without a
+//! test is caught.
 
 use std::path::Path;
 
-/// A part of each sentence that tells somebody to do something with members or data, and the test
-/// that does it and ends with a healthy cluster.
+/// A fragment of each message that advises an action on members or data, and the test that follows
+/// it to a healthy cluster.
 const FOLLOWED: &[(&str, &str)] = &[
     ("is mounted, and that --data-dir is right", "cluster/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again"),
     ("first start a member that has its data with --force-new-cluster", "cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first"),
@@ -66,7 +66,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ("it can be restored with that flag", "etcd_files/damaged.rs a_copied_database_is_restored_as_it_says"),
 ];
 
-/// What sentences have that tell somebody to do something with members or data.
+/// Phrases that mark a message as advising an action on members or data.
 const TELLING: &[&str] = &[
     "remove it",
     "remove this",
@@ -105,11 +105,11 @@ const TELLING: &[&str] = &[
     "alarm disarm",
 ];
 
-/// These say what has happened.
+/// Messages that only report what happened.
 const FACTS: &[&str] = &["the others are permanently removed", "was applied here"];
 
-/// What servers say. Whoever types a command has its help, and `src/config` says what
-/// to write instead.
+/// Only server messages are scanned. CLI commands have their help, and `src/config` suggests
+/// corrections itself.
 const CRATES: [&str; 5] = ["src", "storage/src", "network/src", "transport/src", "etcdfiles/src"];
 const OTHER_TEXTS: [&str; 4] = ["src/cli", "src/config", "src/doctor", "src/metrics"];
 
@@ -117,7 +117,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns the texts in quotation marks of a source file, without its tests.
+/// Returns the string literals of a source file, excluding its tests.
 fn texts(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     let lines: Vec<&str> = source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
@@ -126,7 +126,7 @@ fn texts(source: &str) -> Vec<String> {
     while let Some(letter) = letters.next() {
         match (&mut open, letter) {
             (Some(text), '\\') => match letters.next() {
-                // The text goes on in the next line, behind its blanks.
+                // A line continuation: skip the next line's indentation.
                 Some('\n') => while letters.next_if(|letter| letter.is_whitespace()).is_some() {},
                 Some(escaped) => text.push(escaped),
                 None => {}
@@ -134,7 +134,7 @@ fn texts(source: &str) -> Vec<String> {
             (Some(_), '"') => texts.extend(open.take()),
             (Some(text), letter) => text.push(letter),
             (None, '"') => open = Some(String::new()),
-            // A quotation mark, or a backslash, may be a letter by itself.
+            // A character literal may hold a quote or a backslash.
             (None, '\'') if letters.peek() == Some(&'"') => drop(letters.next()),
             (None, '\'') if letters.next_if_eq(&'\\').is_some() => drop(letters.next()),
             (None, _) => {}
@@ -143,7 +143,7 @@ fn texts(source: &str) -> Vec<String> {
     texts
 }
 
-/// All sentences of the server that tell somebody to do something.
+/// All server messages that advise an action.
 fn telling() -> Vec<(String, String)> {
     let (mut found, mut open) = (Vec::new(), CRATES.map(|folder| root().join(folder)).to_vec());
     while let Some(path) = open.pop() {
@@ -182,7 +182,7 @@ fn each_advice_is_followed_by_a_test() {
     }
 }
 
-/// Whoever is told to delete data is asked first whether their disk is there.
+/// A remedy that deletes data must first ask whether the disk is mounted.
 #[test]
 fn nobody_deletes_data_before_looking_at_the_disk() {
     let sentences = telling();
