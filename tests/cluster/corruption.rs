@@ -1,5 +1,5 @@
-//! The history of one member differs. The leader notices it, an alarm is raised, and no member goes
-//! on as if nothing were wrong. In healthy clusters there must never be such an alarm.
+//! Corruption detection: when one member's MVCC history diverges, the leader detects it and raises
+//! the CORRUPT alarm, which every member obeys. A healthy cluster must never raise it.
 
 use crate::cluster::operator::{QUICK, ctl, id_of, insist, insist_added, insist_removed, start_joining, wait_equal};
 use crate::cluster::writer::Writer;
@@ -93,20 +93,20 @@ async fn a_member_that_differs_is_found_and_stops_serving() {
     }
     for serializable in [true, false] {
         assert_eq!(clients[0].read("k0", serializable).await.expect("it is well").as_deref(), Some(&b"right"[..]));
-        // It compares itself with the others first, for clients can raise the alarm, too.
+        // It first compares hashes with its peers, because clients can raise the alarm too.
         let refused = eventually("a refusal", || async { clients[1].read("k0", serializable).await.err() }).await;
         assert_eq!((refused.code(), refused.message()), (tonic::Code::DataLoss, "etcdserver: corrupt cluster"));
     }
     let listed = ctl(&cluster, &[0], &["alarm", "list"]);
-    // The number of blanks between the two words depends on the build of etcdctl.
+    // The number of spaces between the two fields depends on the build of etcdctl.
     assert!(listed.stdout.starts_with(&format!("memberID:{id} ")) && listed.stdout.ends_with("alarm:CORRUPT\n"), "{listed:?}");
 
-    // Disarming the alarm heals nothing, so the difference is found again. The member that is asked
-    // has seen the alarm disarmed.
+    // Disarming repairs nothing, so the divergence is detected again. The queried member has
+    // applied the disarm.
     assert!(ctl(&cluster, &[0], &["alarm", "disarm"]).stdout.contains("CORRUPT"));
     eventually("the alarm again", || async { alarms(&clients[0]).await.filter(|alarms| !alarms.is_empty()) }).await;
 
-    // The documented steps heal it.
+    // The documented procedure repairs it.
     insist_removed(&cluster, 0, id).await;
     cluster.members[1].process().wait().await;
     cluster.kill(1);
@@ -143,16 +143,15 @@ async fn a_member_that_differs_does_not_start_when_it_is_to_check() {
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains(&format!("{id:x} found data inconsistency with peers")), "{log}");
     cluster.kill(1);
-    // The others may restart: they agree with each other, and the member that differs isn't
-    // there to disagree.
+    // The others can restart: they agree with each other, and the diverged member is down.
     cluster.kill(2);
     cluster.start(2);
     cluster.wait_ready(2).await;
     assert!(cluster.log(2).contains("initial corruption checking passed"));
 }
 
-/// A frame of the state vanishes from the disk of a running member. The member finds out by
-/// checking itself, and says what to do.
+/// A state frame vanishes from a running member's disk. The self-check detects it, and the error
+/// gives the remedy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_checks_itself_finds_damage() {
     let mut cluster = Cluster::running(1, &[]).await;
@@ -211,7 +210,7 @@ async fn a_healthy_cluster_never_has_the_alarm() {
         eventually("a check of all three", || async {
             let equal =
                 |line: &str| line.contains("corruption check passed: hashes match") && line.contains("\"members\":3") && line.contains(kind);
-            // Only the leader checks, and another member may lead by now.
+            // Only the leader checks, and the leader may have changed.
             (0..3).any(|member| cluster.log(member).lines().any(equal)).then_some(())
         })
         .await;

@@ -1,4 +1,4 @@
-//! Kills members with `kill -9` at the worst moments of a membership change.
+//! Crash tests: `kill -9` at the critical points of a membership change.
 
 use crate::cluster::operator::{
     QUICK, add, id_of, insist_added, insist_removed, members, newcomer, remove, start_joining, wait_equal, wait_votes,
@@ -22,8 +22,8 @@ async fn ids(client: &Client) -> Option<BTreeSet<u64>> {
     Some(members(client).await.ok()?.into_iter().map(|member| member.id).collect())
 }
 
-/// The leader is killed around the commit of a change. If the change was answered, the answer is
-/// true; if it wasn't, the change was either made or not, and all members agree on which.
+/// The leader is killed around the commit of a change. An acknowledged change survives; an
+/// unacknowledged one may or may not be applied, but all members agree.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_killed_amid_a_change_leaves_one_truth() {
     let mut random = StdRng::seed_from_u64(seed());
@@ -48,7 +48,7 @@ async fn a_leader_killed_amid_a_change_leaves_one_truth() {
         let known = ids(&cluster.client(leader)).await.expect("it lists");
         println!("round {round}: asked {asked}, leader {leader}, added {added:x?}, {} members", known.len());
         if let Some(added) = added {
-            assert!(known.contains(&added), "an answered change is lost");
+            assert!(known.contains(&added), "an acknowledged change was lost");
         }
         for extra in members(&cluster.client(asked)).await.expect("it lists").into_iter().filter(|member| member.name.is_empty()) {
             insist_removed(&cluster, asked, extra.id).await;
@@ -61,12 +61,12 @@ async fn a_leader_killed_amid_a_change_leaves_one_truth() {
     }
 }
 
-/// Several members are asked for changes at the same time. Each change is made or refused, and none
-/// is lost or made twice.
+/// Concurrent changes through several members. Each is applied or rejected; none is lost or applied
+/// twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_in_flight_together_are_made_one_after_the_other() {
-    // The requests wait for one another, each at most for the time limit of a request, which grows
-    // with the election timeout.
+    // The requests are serialized. Each waits up to the request timeout, which grows with the
+    // election timeout.
     let cluster = Cluster::running(3, &[&QUICK[..], &["--max-learners=100", "--election-timeout=5000"]].concat()).await;
     let calls: Vec<_> = (0..12u16)
         .map(|number| {
@@ -96,8 +96,8 @@ async fn changes_in_flight_together_are_made_one_after_the_other() {
     assert_eq!(ids(&cluster.client(2)).await.expect("it lists").len(), 3);
 }
 
-/// A member was added and has joined. Every leader that should give it its vote is killed at a
-/// random moment around that. In the end the member votes.
+/// A new member has joined, and each leader that should promote it is killed at a random time. It
+/// must become a voter eventually.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promotion_is_finished_by_whoever_leads() {
     let mut random = StdRng::seed_from_u64(seed());

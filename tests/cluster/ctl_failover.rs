@@ -1,5 +1,5 @@
-//! The built-in etcdctl moves to another endpoint when its own fails, also with `--user`. All
-//! endpoints are bridges to one member, so that a test decides which one the client uses.
+//! Endpoint failover in the built-in etcdctl, also with `--user`. All endpoints are proxies to one
+//! member, so the test controls which one the client uses.
 
 use crate::cluster::bridge::Bridge;
 use crate::cluster::metrics::value;
@@ -89,7 +89,8 @@ async fn a_watch_passes_an_endpoint_that_answers_no_login() {
     prints(&watch, "after").await;
 }
 
-/// A write is never repeated, but one that finds its connection closed was never sent.
+/// A write is never retried, unless its connection was already closed, in which case it was never
+/// sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_after_the_loss_of_its_endpoint_goes_to_another() {
     let mut endpoints = Endpoints::new().await;

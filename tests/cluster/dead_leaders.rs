@@ -1,5 +1,5 @@
-//! A leader that is killed is replaced at once, but one that is only silent isn't replaced before
-//! the election timeout.
+//! Leader failover: a killed leader is replaced immediately, an unresponsive one only after the
+//! election timeout.
 
 use crate::cluster::operator::{id_of, insist, members, promote, remove, wait_equal};
 use crate::cluster::writer::Writer;
@@ -50,7 +50,7 @@ async fn a_paused_leader_is_not_taken_for_dead() {
     assert!((0..3).all(|member| !cluster.log(member).contains(SENTENCE)));
 }
 
-/// The calls begin while the follower still believes in the leader that hangs.
+/// The requests start while the follower still takes the paused member for the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_asked_of_a_paused_leader_is_answered_by_its_successor() {
     let mut cluster = Cluster::running(3, &["--strict-reconfig-check=false"]).await;

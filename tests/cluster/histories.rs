@@ -1,5 +1,5 @@
-//! A cluster can come to have two histories under the same ids: its members are restored from a
-//! backup, or found the cluster anew, and then somebody comes back with the data from before.
+//! Fencing of stale members. A restore or a second bootstrap creates another cluster incarnation
+//! with the same ids; then a member returns with its old data.
 
 use crate::cluster::operator::{
     QUICK, ctl, id_of, insist, insist_added, insist_removed, leadership, members, start_joining, wait_equal, wait_votes,
@@ -14,12 +14,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Why a member ends whose data the others have gone on without.
+/// The exit message of a member from another incarnation.
 pub const OTHER_HISTORY: &str = "another history of this cluster";
-/// Why a member ends whose disk was set back.
+/// The exit message of a member whose disk was rolled back.
 const SET_BACK: &str = "has lost entries that it had acknowledged";
 
-/// An election doesn't take long, and doesn't happen just because the machine is busy.
+/// Election timeout short enough for quick tests, and long enough that a busy machine causes no
+/// election.
 pub const STEADY: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=2000", "--strict-reconfig-check=false"];
 
 pub async fn put(cluster: &Cluster, member: usize, key: &str) {
@@ -47,13 +48,14 @@ pub fn save(cluster: &Cluster, name: &str) -> PathBuf {
     file
 }
 
-/// Backs up the key `kept`, writes `lost`, and kills everybody. Only the old data dirs have `lost`.
+/// Backs up the key `kept`, writes `lost`, and kills all members. Only the old data dirs have
+/// `lost`.
 pub async fn disaster(cluster: &mut Cluster) -> PathBuf {
     let all: Vec<usize> = (0..cluster.len()).collect();
     put(cluster, 0, "kept").await;
     let backup = save(cluster, "backup.db");
-    // The old members come to a later term and a longer log than the backup tells of, so they could
-    // win an election against restored ones.
+    // The old members reach a later term and a longer log than the backup's, so they could win an
+    // election against restored ones.
     move_leader(cluster).await;
     for _ in 0..50 {
         put(cluster, 0, "lost").await;
@@ -67,7 +69,7 @@ pub async fn move_leader(cluster: &Cluster) {
     let (before, term) = leadership(cluster).await;
     eventually("another leader", || async {
         for member in (0..cluster.len()).filter(|member| *member != before) {
-            // It may be down, and then the next one is asked.
+            // If it is down, try the next one.
             if let Ok(status) = cluster.client(member).status().await {
                 ctl(cluster, &[before], &["move-leader", &format!("{:x}", status.header?.member_id)]);
                 return (leadership(cluster).await.1 > term).then_some(());
@@ -126,7 +128,7 @@ pub async fn must_end(cluster: &mut Cluster, member: usize, why: &str) {
     cluster.kill(member);
 }
 
-/// Starts members that must end. The others answer all the time meanwhile, and elect nobody.
+/// Starts members that must exit. Meanwhile the others keep serving, without an election.
 async fn must_end_unnoticed(cluster: &mut Cluster, which: &[usize], why: &str) {
     let others = (0..cluster.len()).filter(|member| !which.contains(member));
     let clients: Vec<Client> = others.map(|member| cluster.client(member)).collect();
@@ -153,7 +155,7 @@ async fn must_end_unnoticed(cluster: &mut Cluster, which: &[usize], why: &str) {
     written.must_be_at(&clients[0]).await;
 }
 
-/// Old members end, and leave their data as they are: nobody else may have the last writes.
+/// Old members exit and leave their data untouched: it may be the only copy of the last writes.
 async fn old_one_returns(cluster: &mut Cluster, which: &[usize]) {
     must_end_unnoticed(cluster, which, OTHER_HISTORY).await;
     for member in which {
@@ -179,7 +181,7 @@ async fn who_returns_with_old_data_ends_and_the_restored_ones_go_on() {
     must_have(&cluster, &[0, 1, 2], &["kept", "lost"]).await;
 }
 
-/// A restored member has the id of a founder. Here the old one knows that founder as removed.
+/// A restored member has the id of an initial member, which the old member has recorded as removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_member_cannot_remove_a_restored_one() {
     let mut cluster = Cluster::running(3, &STEADY).await;
@@ -213,7 +215,7 @@ async fn two_old_members_of_five_end_too() {
     old_one_returns(&mut cluster, &[3, 4]).await;
 }
 
-/// One old and one restored member can't know yet which history will go on.
+/// With one old and one restored member, it is undecided which incarnation survives.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_ends_before_a_majority_is_restored() {
     let mut cluster = Cluster::running(3, &QUICK).await;
@@ -221,7 +223,7 @@ async fn nobody_ends_before_a_majority_is_restored() {
     cluster.start(2);
     restore(&mut cluster, 0, &backup, rusd());
     cluster.start(0);
-    // The clients lose patience after many election timeouts, in which there was no majority.
+    // The clients time out after many election timeouts without a quorum.
     let (restored, old) = (cluster.client(0), cluster.client(2));
     let answers = tokio::join!(restored.get("kept"), old.get("kept"));
     assert!(answers.0.is_err() && answers.1.is_err(), "one of them serves alone: {answers:?}");
@@ -254,7 +256,7 @@ async fn restored_ones_that_start_together_with_an_old_one_find_each_other() {
 
 /// Starts one restored member and two empty ones, the members of `first` before the others.
 async fn half_restored(member: usize, first: &[usize]) {
-    // The restored one campaigns later than the empty ones could have founded a cluster without it.
+    // The empty members could bootstrap a cluster before the restored one campaigns.
     let mut cluster = Cluster::running(3, &STEADY).await;
     let backup = disaster(&mut cluster).await;
     (0..3).for_each(|other| empty(&mut cluster, other));
@@ -327,7 +329,7 @@ async fn it_does_not_matter_which_program_restores_a_member() {
     }
 }
 
-/// Forces one member to go on alone while the others only sleep.
+/// Starts one member with `--force-new-cluster` while the others are merely paused.
 async fn forced_by_mistake(which: impl FnOnce(usize) -> usize) {
     let mut cluster = Cluster::running(3, &QUICK).await;
     put(&cluster, 0, "kept").await;
@@ -343,7 +345,7 @@ async fn forced_by_mistake(which: impl FnOnce(usize) -> usize) {
 
     others.iter().for_each(|member| cluster.resume(*member));
     put(&cluster, others[0], "together").await;
-    // Who starts again asks everybody, the forced one too, before it has a leader.
+    // A restarting member probes all peers, including the forced one, before it has a leader.
     for member in others {
         cluster.kill(member);
         cluster.start(member);
@@ -391,7 +393,7 @@ async fn who_was_set_back_ends_until_it_is_replaced() {
 
     must_end_unnoticed(&mut cluster, &[follower], SET_BACK).await;
     must_end_unnoticed(&mut cluster, &[follower], SET_BACK).await;
-    // The new leader was never told what this member had.
+    // The new leader doesn't know what this member had acknowledged.
     move_leader(&cluster).await;
     must_end_unnoticed(&mut cluster, &[follower], SET_BACK).await;
     replace(&mut cluster, follower).await;

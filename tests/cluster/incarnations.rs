@@ -1,5 +1,5 @@
-//! A cluster is founded a second time under the same ids. The two incarnations never mix, and only
-//! one of them serves.
+//! Split-brain prevention: a cluster is bootstrapped again with the same ids. The two incarnations
+//! never merge, and only one serves.
 
 use crate::cluster::histories::{OTHER_HISTORY, STEADY, disaster, must_end, must_have, put, restore, restored, save};
 use crate::cluster::operator::{QUICK, grow, insist, wait_equal};
@@ -9,8 +9,8 @@ use std::fs;
 
 const SPLIT_BRAIN: &str = "split brain";
 
-/// A cluster that has grown from one member to three, as with kubeadm. Returns it with the flags
-/// that the first member has always had.
+/// A cluster grown from one member to three, as with kubeadm. The first member keeps its original
+/// flags.
 async fn grown() -> Cluster {
     let mut cluster = Cluster::running(1, &QUICK).await;
     let alone = cluster.initial_cluster.clone();
@@ -34,7 +34,7 @@ async fn a_wiped_first_member_does_not_go_on_beside_the_others() {
     put(&cluster, 1, "without").await;
     for _ in 0..2 {
         cluster.start(0);
-        // On a busy machine it may found its cluster before the first ping arrives.
+        // On a busy machine it may bootstrap before the first ping arrives.
         must_end(&mut cluster, 0, "rusd replace").await;
     }
     must_have(&cluster, &[1, 2], &["kept", "without"]).await;
@@ -50,7 +50,7 @@ async fn a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others
     (1..3).for_each(|member| cluster.start(member));
     must_end(&mut cluster, 0, SPLIT_BRAIN).await;
     must_have(&cluster, &[1, 2], &["kept"]).await;
-    // It stays out of service when nobody can tell it.
+    // It stays fenced even when no peer is up.
     (1..3).for_each(|member| cluster.kill(member));
     cluster.start(0);
     must_end(&mut cluster, 0, SPLIT_BRAIN).await;
@@ -92,8 +92,8 @@ async fn a_lone_old_follower_stops_no_cluster() {
     must_have(&cluster, &others, &["new"]).await;
 }
 
-/// m0 and m1 found the cluster, and then m1, wiped, does it again with m2. Neither m0 nor m2 knows
-/// the other's data dir.
+/// m0 and m1 bootstrap the cluster; then m1, wiped, bootstraps again with m2. Neither m0 nor m2
+/// knows the other's data dir.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_foundings_do_not_merge() {
     let mut cluster = Cluster::prepare(3, &STEADY);
@@ -116,8 +116,8 @@ async fn two_foundings_do_not_merge() {
     }
 }
 
-/// m1 misses the first start of m2, and so takes it for new after it was wiped. Both sides use the
-/// same terms and indexes for other entries.
+/// m1 misses m2's first start, so it accepts the wiped m2 as new. Both sides then have different
+/// entries at the same terms and indexes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_has_forked_does_not_merge() {
     let mut cluster = Cluster::prepare(3, &STEADY);
@@ -140,8 +140,8 @@ async fn a_log_that_has_forked_does_not_merge() {
     must_have(&cluster, &[1, 2], &["kept", "second"]).await;
 }
 
-/// Makes a member start as a pod of the chart does, before that knows that the cluster has run. It
-/// looks for its cluster at the client URL of `asks`; at its own it finds none at once.
+/// Starts a member like a Helm chart pod before the chart knows that the cluster has run. It looks
+/// for its cluster at the client URL of `asks`; at its own URL that fails immediately.
 fn as_pod(cluster: &mut Cluster, member: usize, asks: usize) {
     let endpoint = cluster.members[asks].client_url();
     cluster.members[member].prefix = ["sh", "-c", r#"exec "$0" join "$@""#].map(String::from).into();

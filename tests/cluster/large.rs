@@ -16,8 +16,8 @@ async fn follower(cluster: &Cluster) -> usize {
 /// applied, and read from the log again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_largest_request_is_taken_everywhere() {
-    // A request may take 5 s and two election timeouts. A busy machine needs a part of that to
-    // write everything on three members.
+    // The request timeout is 5 s plus two election timeouts. A busy machine needs part of that to
+    // write this on three members.
     let mut cluster = Cluster::running(3, &["--election-timeout=25000", &format!("--max-request-bytes={REQUEST_BYTES_MAX}")]).await;
     let follower = follower(&cluster).await;
     let client = Client::over(channel(&cluster.members[follower].client_url(), PATIENCE));

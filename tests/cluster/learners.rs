@@ -1,5 +1,5 @@
-//! Learners that a client promotes, in a new cluster and in one that was restored from a snapshot.
-//! The indexes of the latter begin at 2^32, so there no member has less than 99 % of the highest.
+//! Learner promotion, in a new cluster and in a restored one. The latter's log indexes start at
+//! 2^32, so every member has over 99 % of the leader's index.
 
 use crate::cluster::operator::{QUICK, add, members, newcomer, promote, start_joining, wait_votes};
 use crate::cluster::writer::Writer;
@@ -8,7 +8,7 @@ use crate::harness::process::run;
 use crate::harness::{PATIENCE, eventually, rusd};
 use std::process::Command;
 
-/// How many entries a dead learner lacks: nearly all that a new cluster has.
+/// How many entries a dead learner lags behind: nearly the whole log of a new cluster.
 const LACKING: usize = 200;
 
 /// Two clusters of one member with the same keys: the second is restored from a snapshot.
@@ -36,7 +36,7 @@ async fn new_and_restored() -> [Cluster; 2] {
     [new, restored]
 }
 
-/// Adds a learner, and waits until it has what the first member has. Returns its place and its id.
+/// Adds a learner and waits until it has caught up. Returns its index and id.
 async fn learner(cluster: &mut Cluster) -> (usize, u64) {
     let learner = newcomer(cluster, &QUICK);
     let id = add(cluster, 0, learner, true).await.expect("added");
@@ -47,11 +47,11 @@ async fn learner(cluster: &mut Cluster) -> (usize, u64) {
     (learner, id)
 }
 
-/// Asks for its promotion, which must be refused and change nothing.
+/// Requests the promotion, which must be rejected without effect.
 async fn gets_no_vote(cluster: &Cluster, id: u64) {
-    let refused = promote(cluster, 0, id).await.expect_err("with its vote nobody could write");
+    let refused = promote(cluster, 0, id).await.expect_err("promoting it would lose the quorum");
     assert_eq!(refused.message(), "etcdserver: can only promote a learner member which is in sync with leader");
-    cluster.client(0).put("after", "it").await.expect("the only voter needs nobody");
+    cluster.client(0).put("after", "it").await.expect("the single voter is a quorum");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,7 +71,7 @@ async fn a_dead_learner_gets_no_vote() {
     }
 }
 
-/// The entries that others write meanwhile are no reason to refuse it.
+/// Concurrent writes must not prevent the promotion.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_that_keeps_up_gets_its_vote_at_once() {
     for mut cluster in new_and_restored().await {

@@ -1,4 +1,4 @@
-//! Members that are removed: it is final, and the others don't wait for them.
+//! Member removal: it is permanent, and the others don't wait for the removed member.
 
 use crate::cluster::operator::{
     self, CALM, QUICK, add, grow, id_of, insist, insist_added, insist_removed, members, newcomer, remove, start_joining, wait_equal,
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const SENTENCE: &str = "the member has been permanently removed from the cluster";
 
-/// Waits until a removed member ends, and checks its last words and its exit code.
+/// Waits for a removed member to exit, and checks its log and exit code.
 async fn must_leave(cluster: &mut Cluster, member: usize) -> Duration {
     let begin = Instant::now();
     let status = cluster.members[member].process().wait().await;
@@ -27,7 +27,7 @@ async fn a_removed_member_goes_and_never_returns() {
     let leader = cluster.wait_leader().await;
     let victim = (leader + 1) % 3;
     let id = id_of(&cluster, leader, victim).await;
-    // The member itself is asked for its removal. It answers, and then it ends.
+    // The request goes to the member being removed. It responds, then exits.
     remove(&cluster, victim, id).await.expect("removed");
     println!("left after {:?}", must_leave(&mut cluster, victim).await);
     let rest: Vec<usize> = (0..3).filter(|member| *member != victim).collect();
@@ -64,8 +64,8 @@ async fn who_was_away_learns_of_its_removal() {
     cluster.start(killed);
     must_leave(&mut cluster, killed).await;
 
-    // Two members are left. If one of them sleeps while it is removed, only the leader's lease
-    // allows the removal, so there must be a third member first.
+    // Two members are left. Removing a paused one would depend on the leader's lease, so add a
+    // third first.
     let third = grow(&mut cluster, leader, &QUICK, &[leader, stopped]).await;
     let id = id_of(&cluster, leader, stopped).await;
     cluster.stop(stopped);
@@ -75,7 +75,7 @@ async fn who_was_away_learns_of_its_removal() {
     wait_equal(&cluster, &[leader, third]).await;
 }
 
-/// A member was down while another one was replaced. It goes on with the current members.
+/// A member was down while another was replaced. It rejoins the current membership.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_was_away_finds_the_new_members() {
     let mut cluster = Cluster::running(3, &QUICK).await;
@@ -96,7 +96,7 @@ async fn who_was_away_finds_the_new_members() {
     assert_eq!(cluster.client(new).get("k").await.expect("it reads"), Some(b"v".to_vec()));
 }
 
-/// A leader that is removed hands over its leadership first.
+/// A leader that is removed transfers leadership first.
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_the_leader_leaves_no_gap() {
     let mut cluster = Cluster::running(3, &CALM).await;
@@ -127,8 +127,8 @@ async fn a_mistyped_member_costs_nothing() {
     for number in 0..50 {
         cluster.client(0).put(format!("k{number}"), "v").await.expect("a cluster of one");
     }
-    // This also works after a restart, because the state records that the new member
-    // hasn't come yet.
+    // This also works after a restart, because the state records that the new member hasn't joined
+    // yet.
     cluster.kill(0);
     cluster.start(0);
     cluster.wait_ready(0).await;

@@ -1,4 +1,4 @@
-//! `rusd limit`: what one member is told holds on all of them, and for ever.
+//! `rusd limit`: a limit set through one member is replicated and persistent.
 
 use crate::cluster::operator::{QUICK, grow, insist, wait_equal};
 use crate::cluster::undo::{command, told};
@@ -19,7 +19,7 @@ fn done(ended: &Ended) {
     assert_eq!((ended.code, &ended.stdout[..]), (Some(0), "OK\n"), "{ended:?}");
 }
 
-/// Whether a member refuses to make the keys larger, and takes what leaves them as they are.
+/// Asserts that a member rejects a put that grows the prefix, and accepts one that doesn't.
 async fn must_be_full(client: &Client) {
     let refused = insist("an answer", || async {
         match client.put("/a/more", "x").await {
@@ -52,7 +52,7 @@ async fn all_members_keep_a_limit_through_restarts() {
     };
     let expected = [row("size", "/a/", 100), row("writes", "/a/", 1000), row("client", "127.0.0.9", 7)];
     assert_eq!(rows(&cluster), expected);
-    // Each member has refused a put, and what they say adds up.
+    // Each member has rejected a put, and their counts are summed.
     let first = &told(&limit(&cluster, "list -wjson"))[0]["limits"][0];
     assert!(first["used"] == 100 && first["refused"].as_u64().is_some_and(|refused| refused >= 3), "{first}");
     let text = limit(&cluster, "list").stdout;
@@ -70,7 +70,7 @@ async fn all_members_keep_a_limit_through_restarts() {
     wait_equal(&cluster, &[0, 1, 2, new]).await;
     assert_eq!(rows(&cluster), expected);
 
-    // The survivor of a lost majority keeps them, too.
+    // Limits also survive `--force-new-cluster`.
     (0..4).for_each(|member| cluster.kill(member));
     cluster.members[0].flags.push("--force-new-cluster".into());
     cluster.start(0);
@@ -89,7 +89,7 @@ async fn all_members_keep_a_limit_through_restarts() {
     assert!(gone.code == Some(1) && gone.stderr.contains("limit not found"), "{gone:?}");
 }
 
-/// A member of a release without limits would stop for good when it meets one.
+/// A member of a release without limits would fail permanently on such an entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_limit_is_set_before_all_members_know_limits() {
     let mut cluster = Cluster::prepare(3, &QUICK);
@@ -99,7 +99,7 @@ async fn no_limit_is_set_before_all_members_know_limits() {
     announce(&mut cluster, "1-3");
     cluster.start_all();
     cluster.wait_all().await;
-    // It is decided when all members have said which release they are.
+    // Wait until all members have reported their version.
     for member in 0..3 {
         let client = cluster.client(member);
         eventually("a version", || async { (!client.status().await.ok()?.storage_version.is_empty()).then_some(()) }).await;

@@ -1,5 +1,5 @@
-//! Who logs in while the leader is being replaced gets a token. etcd's clients log in once, when
-//! they start, and give up if that fails.
+//! Authentication during a leader change must succeed: etcd's clients log in once, at startup, and
+//! give up on failure.
 
 use crate::cluster::metrics::value;
 use crate::cluster::operator::QUICK;
@@ -29,7 +29,7 @@ async fn a_login_outlives_a_leader() {
         let ended = cluster.etcdctl(&words.split(' ').collect::<Vec<_>>());
         assert_eq!(ended.code, Some(0), "{words}: {}", ended.stderr);
     }
-    // The first leader is there and says nothing, which is the longest way to another one.
+    // The first leader hangs, which gives the slowest failover.
     for is_silent in [true, false] {
         let leader = leader(&cluster).await;
         let others = (0..3).filter(|member| *member != leader);

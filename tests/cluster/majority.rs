@@ -1,5 +1,5 @@
-//! The log says when the majority is lost, who is missing, and when it is over: on leaders and on
-//! followers.
+//! Quorum loss logging: leaders and followers report the loss, the missing members, and the
+//! recovery.
 
 use crate::cluster::operator::{QUICK, insist};
 use crate::harness::cluster::Cluster;
@@ -7,7 +7,7 @@ use crate::harness::eventually;
 
 const LOST: &str = "quorum lost, no majority: 1 of 3 voters reachable, 2 needed to write or elect a leader";
 
-/// How often a member has told of a majority that is back.
+/// How often a member has logged that the quorum is restored.
 fn returned(cluster: &Cluster, member: usize) -> usize {
     cluster.log(member).matches("quorum restored after ").count()
 }
@@ -21,7 +21,7 @@ async fn who_is_left_names_the_others_and_tells_when_they_are_back() {
         let (others, before): (Vec<usize>, _) = ((0..3).filter(|member| *member != survivor).collect(), returned(&cluster, survivor));
         let told = cluster.log(survivor).len();
         others.iter().for_each(|member| cluster.kill(*member));
-        let line = eventually("the loss is told", || async {
+        let line = eventually("quorum loss is logged", || async {
             let log = cluster.log(survivor);
             log[told..].lines().find(|line| line.contains(LOST)).map(str::to_owned)
         })
@@ -32,7 +32,7 @@ async fn who_is_left_names_the_others_and_tells_when_they_are_back() {
             assert!(line.contains(&named) && line.contains("connection refused"), "{named:?} in {line}");
         }
         others.iter().for_each(|member| cluster.start(*member));
-        eventually("its end is told", || async { (returned(&cluster, survivor) > before).then_some(()) }).await;
+        eventually("recovery is logged", || async { (returned(&cluster, survivor) > before).then_some(()) }).await;
         insist("a put", || async { cluster.client(survivor).put("k", "v").await }).await;
         for member in others {
             cluster.wait_ready(member).await;
@@ -40,25 +40,25 @@ async fn who_is_left_names_the_others_and_tells_when_they_are_back() {
     }
 }
 
-/// Nobody refuses a connection then; only the silence tells.
+/// Paused members don't refuse connections; only timeouts reveal them.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_hang_are_missed_too() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let leader = cluster.wait_leader().await;
     let others: Vec<usize> = (0..3).filter(|member| *member != leader).collect();
     others.iter().for_each(|member| cluster.stop(*member));
-    eventually("the loss is told", || async { cluster.log(leader).contains(LOST).then_some(()) }).await;
+    eventually("quorum loss is logged", || async { cluster.log(leader).contains(LOST).then_some(()) }).await;
     others.iter().for_each(|member| cluster.resume(*member));
-    eventually("its end is told", || async { (returned(&cluster, leader) > 0).then_some(()) }).await;
+    eventually("recovery is logged", || async { (returned(&cluster, leader) > 0).then_some(()) }).await;
 }
 
-/// One of three is no loss, and a member that is alone has nobody to miss.
+/// Losing one of three members keeps the quorum.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minority_is_not_called_a_majority() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let leader = cluster.wait_leader().await;
     cluster.kill((leader + 1) % 3);
-    eventually("the death is told", || async { cluster.log(leader).contains("prober detected unhealthy status").then_some(()) }).await;
+    eventually("the dead peer is logged", || async { cluster.log(leader).contains("prober detected unhealthy status").then_some(()) }).await;
     for member in [leader, (leader + 2) % 3] {
         assert!(!cluster.log(member).contains("no majority"), "{}", crate::harness::process::tail(&cluster.log(member)));
     }

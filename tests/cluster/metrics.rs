@@ -1,5 +1,4 @@
-//! What the metrics of a member say about its peers and about reads that failed because no quorum
-//! confirmed them.
+//! Metrics for peers, for clients, and for linearizable reads that no quorum confirmed.
 
 use crate::cluster::operator::{QUICK, id_of, insist, leadership, wait_equal};
 use crate::harness::client::Client;
@@ -21,8 +20,7 @@ pub async fn value(cluster: &Cluster, member: usize, series: &str) -> Option<f64
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_and_failed_reads_are_counted() {
     let cluster = &mut Cluster::running(3, &QUICK).await;
-    // The same member must lead all the time, so that it is the one that sends the value
-    // to both others.
+    // The leader must not change, so that it is the one that sends the value to both followers.
     let leader = loop {
         let before = leadership(cluster).await;
         let client = Client::patient(&cluster.members[before.0].client_url());
@@ -44,7 +42,7 @@ async fn peers_and_failed_reads_are_counted() {
         let received = format!("etcd_network_peer_received_bytes_total{{From=\"{local:x}\"}}");
         eventually(&received, || async { (value(cluster, other, &received).await? >= 10_000.0).then_some(()) }).await;
     }
-    // What a follower is asked to write it sends to the leader.
+    // A follower forwards writes to the leader.
     eventually("a follower that forwards", || async {
         let leader = cluster.leader().await?;
         let follower = (leader + 1) % 3;
@@ -60,8 +58,8 @@ async fn peers_and_failed_reads_are_counted() {
         cluster.stop(other);
     }
     let reads = (0..5).map(|_| client.get("k"));
-    assert!(futures::future::join_all(reads).await.iter().all(Result::is_err), "nobody confirms them");
-    // All of them have waited for the same one.
+    assert!(futures::future::join_all(reads).await.iter().all(Result::is_err), "no quorum confirms them");
+    // All reads shared one ReadIndex batch.
     assert_eq!(value(cluster, leader, "etcd_server_slow_read_indexes_total").await, Some(1.0));
     for other in (0..3).filter(|member| *member != leader) {
         cluster.resume(other);
@@ -93,7 +91,8 @@ async fn it_is_told_who_writes_and_who_is_slow() {
     assert_eq!(value(cluster, 0, &of("writes_total", "")).await, Some(7.0));
     assert!(value(cluster, 0, &of("written_bytes_total", "")).await > Some(7000.0));
 
-    // A watch whose client doesn't read: what the connection doesn't take waits in the member.
+    // A watch whose client doesn't read: events beyond the flow-control window queue up in the
+    // member.
     let create = WatchCreateRequest { key: "secret-key".into(), ..Default::default() };
     let request = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
     let requests = futures::stream::iter([request]).chain(futures::stream::pending());

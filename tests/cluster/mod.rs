@@ -1,5 +1,5 @@
-//! Clusters that grow, shrink and heal under an operator's hands: real processes, the real
-//! `etcdctl`, and sometimes a `kill -9`.
+//! Cluster operations: membership changes, failover and recovery, with real processes, the real
+//! `etcdctl` and `kill -9`.
 
 mod advice;
 mod alerts;

@@ -1,4 +1,4 @@
-//! Members that move to new addresses, and leadership that moves between members.
+//! Peer URL updates and leader transfer.
 
 use crate::cluster::operator::{CALM, QUICK, id_of, insist, insist_added_at, members, wait_equal};
 use crate::cluster::writer::Writer;
@@ -30,9 +30,8 @@ fn connections_to(port: u16) -> usize {
         .count()
 }
 
-/// A member listens on two addresses. When the second becomes its peer URL, all others connect
-/// there and leave the first. This includes a member that has led before, whose connection for
-/// appends is idle.
+/// A member listens on two addresses. When the second becomes its peer URL, all peers reconnect
+/// there, including a former leader whose append connection is idle.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_peer_url_takes_effect_on_live_connections() {
     let mut cluster = Cluster::prepare(3, &QUICK);
@@ -55,7 +54,7 @@ async fn a_new_peer_url_takes_effect_on_live_connections() {
     let writer = Writer::start(&cluster);
     let url = format!("http://127.0.0.1:{second}");
     update(&cluster, 1, id, &url).await.expect("updated");
-    eventually("everybody has moved", || async { (connections_to(first) == 0 && connections_to(second) > 0).then_some(()) }).await;
+    eventually("all peers have reconnected", || async { (connections_to(first) == 0 && connections_to(second) > 0).then_some(()) }).await;
     let written = writer.stop().await;
     assert_eq!(written.failed, []);
     wait_equal(&cluster, &[0, 1, 2]).await;
@@ -107,8 +106,7 @@ async fn leadership_moves_on_request() {
     println!("3 moves, {} writes, longest gap {:?}", written.acknowledged.len(), written.gap);
     assert!(written.gap < Duration::from_secs(5), "an election timeout was waited for: {:?}", written.gap);
 
-    // Moving the leadership to a dead member takes an election timeout, ends in an error, and
-    // changes nothing else.
+    // A leader transfer to a dead member fails after an election timeout, with no other effect.
     cluster.kill(other);
     let term = cluster.client(leader).status().await.expect("a status").raft_term;
     let refused = move_leader(&cluster, leader, ids[other]).await.expect_err("it is dead");
@@ -117,7 +115,7 @@ async fn leadership_moves_on_request() {
     assert_eq!(cluster.client(leader).status().await.expect("a status").raft_term, term);
 }
 
-/// A leader that gets SIGTERM hands over its leadership, and clients notice nothing.
+/// On SIGTERM the leader transfers leadership, and no client request fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_told_to_stop_hands_over() {
     let mut cluster = Cluster::running(3, &QUICK).await;
@@ -143,8 +141,7 @@ async fn a_leader_that_is_told_to_stop_hands_over() {
     }
 }
 
-/// Members that reach each other by Unix sockets found a cluster, survive the death of their
-/// leader, and another member joins.
+/// Over Unix sockets, members bootstrap a cluster, survive a leader failure, and add a member.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_may_live_at_socket_files() {
     let mut cluster = Cluster::prepare(3, &CALM);
@@ -181,8 +178,7 @@ async fn members_may_live_at_socket_files() {
     wait_equal(&cluster, &[0, 1, 2, 3]).await;
 }
 
-/// When all members stop one after the other, the last ones have nobody to hand over to, and don't
-/// wait for anybody.
+/// When all members stop in turn, the last ones have no transferee and must not wait for one.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_has_no_successor_stops_at_once() {
     let mut cluster = Cluster::running(3, &[]).await;

@@ -1,5 +1,4 @@
-//! `rusd ctl` knows whom a name means, and which revision is the newest, so that operators need no
-//! second command to find out.
+//! `rusd ctl` resolves member names, URLs and the revision `now`, which saves operators a lookup.
 
 use crate::cluster::operator::{CALM, members};
 use crate::harness::cluster::Cluster;
@@ -24,7 +23,7 @@ async fn members_are_meant_by_their_names_and_urls() {
 
     let nobody = ctl(cluster, &["member", "remove", "nobody"]);
     assert!(nobody.code == Some(128) && nobody.stderr.contains("expecting ID in Hex"), "{}", nobody.stderr);
-    // One is meant by its name, and one that has never started has only its URL.
+    // One is given by name; one that has never started has only its URL.
     let never = "http://127.0.0.1:9";
     let added = ctl(cluster, &["member", "add", "never", "--peer-urls", never]);
     assert_eq!(added.code, Some(0), "{}", added.stderr);

@@ -1,4 +1,4 @@
-//! The steps that an operator takes: listing members, and changing the membership.
+//! Helpers for operator actions: listing members and changing the membership.
 
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;
@@ -12,8 +12,8 @@ use tonic::{Code, Status};
 /// Elections are quick, and a change needn't wait until a link has been up for five seconds.
 pub const QUICK: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
 
-/// Like `QUICK`, but with an election timeout so long that nobody campaigns while a leader lives,
-/// however busy the machine is.
+/// Like `QUICK`, but with an election timeout so long that no member campaigns while the leader is
+/// up, even on a busy machine.
 pub const CALM: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=5000", "--strict-reconfig-check=false"];
 
 /// The members as one member knows them.
@@ -103,7 +103,7 @@ pub async fn wait_votes(cluster: &Cluster, asked: usize, id: u64) {
     .await;
 }
 
-/// Reads a JSON page of a member.
+/// Fetches a JSON endpoint of a member.
 pub async fn http(url: &str, path: &str) -> Option<serde_json::Value> {
     use http_body_util::{BodyExt, Empty};
     let address = url.strip_prefix("http://")?;
@@ -127,7 +127,7 @@ pub fn error_of(ended: &Ended) -> String {
     ended.stderr.lines().filter_map(|line| line.strip_prefix("Error: ")).next_back().unwrap_or_default().to_string()
 }
 
-/// Repeats a call until it succeeds.
+/// Retries an RPC until it succeeds.
 pub async fn insist<T, F: Future<Output = Result<T, Status>>>(what: &str, mut call: impl FnMut() -> F) -> T {
     let deadline = std::time::Instant::now() + PATIENCE;
     loop {
@@ -139,14 +139,13 @@ pub async fn insist<T, F: Future<Output = Result<T, Status>>>(what: &str, mut ca
     }
 }
 
-/// Adds a member, repeating the call until it succeeds, and returns the new id.
+/// Adds a member, with retries, and returns its id.
 pub async fn insist_added(cluster: &Cluster, asked: usize, member: usize, learner: bool) -> u64 {
     insist_added_at(cluster, asked, &cluster.members[member].peer_url(), learner).await
 }
 
-/// Adds a member with any URL, repeating the call until it succeeds. A call that failed may
-/// have added the member all the same. Then the next call is refused, and the id is found in
-/// the member list.
+/// Adds a member by URL, with retries. A failed attempt may still have been applied; the retry is
+/// then rejected, and the id is read from the member list.
 pub async fn insist_added_at(cluster: &Cluster, asked: usize, url: &str, learner: bool) -> u64 {
     let unsure = AtomicBool::new(false);
     insist("added", || async {
@@ -167,8 +166,8 @@ pub async fn insist_added_at(cluster: &Cluster, asked: usize, url: &str, learner
     .await
 }
 
-/// Removes a member, repeating the call until it succeeds. A call that failed may have removed the
-/// member all the same; then the next call finds no such member.
+/// Removes a member, with retries. A failed attempt may still have been applied; the retry then
+/// gets NotFound.
 pub async fn insist_removed(cluster: &Cluster, asked: usize, id: u64) {
     let unsure = AtomicBool::new(false);
     insist("removed", || async {

@@ -1,4 +1,4 @@
-//! What a member tells of all others, for the page at `/ui`.
+//! The `Overview` RPC, which gives the web UI (`/ui`) the state of all members.
 
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
@@ -8,7 +8,7 @@ use rusd::pb::inspect::inspect_client::InspectClient;
 use rusd::pb::inspect::{MemberState, OverviewRequest, OverviewResponse};
 use std::time::{Duration, Instant};
 
-/// A member that doesn't answer may cost a second. The rest is for a busy machine.
+/// An unresponsive member may add a second. The rest is margin for a busy machine.
 const SOON: Duration = Duration::from_secs(5);
 
 async fn overview(cluster: &Cluster, member: usize) -> OverviewResponse {
@@ -45,7 +45,7 @@ async fn each_member_knows_how_the_others_are() {
             assert!(state.last_index >= state.applied_index && state.db_in_use > 100_000 && !state.is_learner, "{state:?}");
         }
     }
-    // One hangs, one is dead. The third still answers soon.
+    // One member hangs and one is dead. The third still responds promptly.
     cluster.stop(1);
     cluster.kill(2);
     eventually("an overview with one member", || async {

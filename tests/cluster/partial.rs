@@ -1,4 +1,4 @@
-//! What a member keeps of a snapshot that it received only in part, as the sender sees it.
+//! Partial snapshot transfers: what the receiver keeps for resumption, as seen by the sender.
 
 use crate::cluster::metrics::value;
 use crate::cluster::peers::{FALSE_TERM, chunk, crc32c, false_vote, head, image, peer, running, unharmed};
@@ -79,8 +79,8 @@ async fn whole_frames_are_kept_unless_something_was_damaged() {
 /// Far more bytes than members exchange otherwise during this test.
 const VALUE_BYTES: u32 = 400_000;
 
-/// The connection is dead, and the receiver doesn't know it yet. The question of the next sender
-/// ends the old transfer.
+/// The connection is dead, but the receiver hasn't noticed. The next sender's progress request
+/// aborts the old transfer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_that_waits_on_a_dead_connection_gives_way() {
     let (mut cluster, revision, before) = running().await;

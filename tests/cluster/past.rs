@@ -1,4 +1,4 @@
-//! What has changed, and when: `rusd history` and `rusd diff`, on the real etcd as on rusd.
+//! `rusd history` and `rusd diff`, against both a real etcd and rusd.
 
 use crate::cluster::undo::{both, command, delete, put_on, told};
 use crate::harness::PATIENCE;
@@ -57,7 +57,7 @@ async fn a_key_tells_what_has_become_of_it() {
         assert_eq!((&history["key"], &history["revision"], &history["compacted_before"]), (&json!("L2s="), &json!(last), &json!(1)));
         let newest = object(&cluster, &["history", "/k", "--limit=1"]);
         assert_eq!((fields(&newest["changes"], &["revision"]), &newest["left_out"]), (vec![json!([last])], &json!(3)), "{name}");
-        // The change before the compaction isn't known any more, only what it has made of the key.
+        // The compacted change is gone; only the resulting value remains.
         compact(&client, second).await;
         let ended = ask(&cluster, &["history", "/k"]);
         let expected = format!("History before revision {second} is compacted; only backups have it.\nrevision {second}");
@@ -111,7 +111,7 @@ async fn two_revisions_are_compared() {
         assert_eq!(differing["keys"][3]["is"]["value"], json!("eyJyZXBsaWNhcyI6NH0="), "{name}: {differing}");
         let names = object(&cluster, &["diff", &revisions[0], "--prefix=", "--keys-only"]);
         assert_eq!((names["keys"].as_array().map(Vec::len), &names["keys"][0]["is"]["value"]), (Some(6), &Value::Null), "{name}: {names}");
-        // What can't be compared is said.
+        // Invalid revisions give errors.
         for (words, code, part) in [
             (&["diff", "/c/"][..], 2, "--from=N, or --before=5m"),
             (&["diff", "/c/", "--from=9000"], 1, "revision 9000 is in the future"),
@@ -126,7 +126,7 @@ async fn two_revisions_are_compared() {
     }
 }
 
-/// More keys than fit into a page, and more changes than a watch tells at once.
+/// More keys than one page, and more changes than one watch response.
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_changes_are_told() {
     for (cluster, name) in both().await {
@@ -185,7 +185,7 @@ async fn users_see_the_past_of_what_they_may_read() {
 async fn members_tell_when_it_was() {
     let [_, (cluster, _)] = both().await;
     let client = Client::patient(&cluster.members[0].client_url());
-    // The very first note says nothing of when its revision was made.
+    // The first timestamp sample doesn't show when its revision was created.
     eventually("a time of a change", || async {
         client.put("a", "1").await.expect("a put");
         let history = object(&cluster, &["history", "a"]);

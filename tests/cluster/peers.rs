@@ -1,5 +1,5 @@
-//! What strangers and faulty peers send to the peer port is refused and logged, and the member
-//! goes on as before.
+//! Peer protocol validation: messages from non-members and faulty peers are rejected and logged,
+//! and the member is unaffected.
 
 use crate::cluster::operator::{QUICK, id_of, insist, insist_added, insist_removed, leadership, newcomer, wait_equal};
 use crate::harness::client::channel;
@@ -21,10 +21,10 @@ use rusd_storage::command::{ChangeMember, Operation, Proposal, Put, Txn, change_
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-/// The member that is called. The calls are made in the name of another member.
+/// The member that receives the RPCs, which carry another member's identity.
 const VICTIM: usize = 0;
 
-/// Sends single messages to a member in the name of `caller`, and returns the answers.
+/// Sends single peer messages with the identity `caller`, and returns the responses.
 pub struct Mouth {
     client: RaftInternalClient<Channel>,
     pub caller: Caller,
@@ -77,8 +77,7 @@ impl Mouth {
     }
 }
 
-/// Forwards a put that counts in `term` alone to the leader, and returns the reason if
-/// it was refused.
+/// Forwards a put that is valid only in `term` to the leader. Returns the reason if it is rejected.
 async fn forward(mouth: &Mouth, term: u64) -> Option<Refusal> {
     let put = Put { key: "forwarded".into(), value: "v".into(), ..Put::default() };
     forward_command(mouth, term, Some(proposal::Command::Put(put))).await
@@ -97,9 +96,9 @@ async fn forward_bytes(mouth: &Mouth, term: u64, proposal: Bytes) -> Option<Refu
     Some(answer.refusals[0].refusal())
 }
 
-/// A leader appends no write that was meant for another term, whether it was deposed or elected
-/// again. Such an entry would count for nothing, and its proposer would wait in vain. A refused
-/// write can be proposed again.
+/// A leader appends no write meant for another term, whether it was deposed or re-elected. The
+/// entry would have no effect, and its proposer would wait in vain. A rejected write can be
+/// retried.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_write_of_another_term_goes_back() {
     let (mut cluster, revision, before) = running().await;
@@ -124,7 +123,7 @@ async fn a_forwarded_write_of_another_term_goes_back() {
     }
 }
 
-/// If such an entry got into the log, it would end every member, and again at each start.
+/// In the log such an entry would crash every member, and again at each restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_no_member_could_apply_is_not_taken_from_a_peer() {
     let (mut cluster, revision, before) = running().await;

@@ -1,5 +1,5 @@
-//! `rusd replace` and `rusd add`: one command brings a dead member back, or a new one in, on the
-//! real etcd as on rusd.
+//! `rusd replace` and `rusd add`: replacing or adding a member with one command, against both a
+//! real etcd and rusd.
 
 use crate::cluster::operator::{members, newcomer};
 use crate::harness::cluster::Cluster;
@@ -8,7 +8,7 @@ use crate::harness::{PATIENCE, eventually, ports, rusd, tool};
 use std::fs;
 use std::process::Command;
 
-/// What it prints once the member may start.
+/// Printed once the member can be started.
 const MAY_START: &str = "On the host of ";
 
 /// Three members that have a key, of rusd and of etcd.
@@ -36,14 +36,14 @@ fn ended(cluster: &Cluster, words: &[&str]) -> Ended {
     run(command(cluster, words), PATIENCE)
 }
 
-/// Starts a command that waits, and returns it once it has said so.
+/// Spawns a waiting command, and returns it once it has printed `MAY_START`.
 async fn waiting(cluster: &Cluster, words: &[&str]) -> Process {
     let process = Process::spawn(command(cluster, words), &cluster.root().join(format!("{}.log", words[0])));
     eventually("the member may start", || async { process.log().contains(MAY_START).then_some(()) }).await;
     process
 }
 
-/// Takes the settings that were printed for a member.
+/// Applies the settings that were printed for a member.
 fn set(cluster: &mut Cluster, member: usize, printed: &str) {
     let list = printed.split("ETCD_INITIAL_CLUSTER=\"").nth(1).and_then(|rest| rest.split('"').next());
     cluster.initial_cluster = list.unwrap_or_else(|| panic!("no settings: {printed}")).into();
@@ -73,16 +73,16 @@ async fn a_dead_member_comes_back_by_one_command() {
         cluster.kill(2);
         fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
         let mut replacing = waiting(&cluster, &["replace", "m2"]).await;
-        // Whoever ends it between the two changes can add the member by hand.
+        // If it is interrupted between the two changes, the operator can add the member manually.
         let by_hand = format!("`rusd add m2 --peer-urls={} ", cluster.members[2].peer_url());
         assert!(replacing.log().contains(&by_hand), "{name}: {}", replacing.log());
-        // Without an answer from the member it says every few seconds what it waits for.
+        // While the member is down, it reports every few seconds what it waits for.
         eventually("it says for what it waits", || async { replacing.log().contains("not started yet").then_some(()) }).await;
         if name == "etcd" {
             let printed = replacing.log();
             set(&mut cluster, 2, &printed);
         }
-        // A rusd has the flags that it always had.
+        // A rusd member keeps its original flags.
         cluster.start(2);
         let status = replacing.wait().await;
         assert!(status.success() && replacing.log().contains("m2 has caught up and is a voter"), "{name}: {}", replacing.log());
@@ -90,7 +90,7 @@ async fn a_dead_member_comes_back_by_one_command() {
         all_vote(&cluster, name).await;
         let after = members(&cluster.client(0)).await.expect("a list");
         let id_of = |members: &[rusd::pb::etcdserverpb::Member]| members.iter().find(|member| member.name == "m2").map(|member| member.id);
-        assert_ne!(id_of(&before), id_of(&after), "{name}: nobody comes back under an old id");
+        assert_ne!(id_of(&before), id_of(&after), "{name}: a member id must not be reused");
     }
 }
 
@@ -104,7 +104,7 @@ async fn a_new_member_comes_by_one_command() {
         assert!(added.code == Some(0) && added.stdout.contains(MAY_START), "{name}: {added:?}");
         set(&mut cluster, member, &added.stdout);
         cluster.start(member);
-        // The same command again goes on with it.
+        // Running the command again resumes it.
         let again = ended(&cluster, &["add", "m3", &url]);
         assert!(again.code == Some(0) && again.stderr.contains("m3 has already been added"), "{name}: {again:?}");
         assert!(again.stdout.contains("m3 has caught up and is a voter"), "{name}: {again:?}");
@@ -113,7 +113,7 @@ async fn a_new_member_comes_by_one_command() {
     }
 }
 
-/// A majority is lost: nobody can be replaced, and it says how to get on.
+/// Without a quorum no member can be replaced, and the error gives the remedy.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_can_not_be_replaced_is_left_alone() {
     let mut cluster = Cluster::running(3, &[]).await;
@@ -137,7 +137,8 @@ async fn who_can_not_be_replaced_is_left_alone() {
     assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 3);
 }
 
-/// Ports for clients that speak gRPC only don't tell who is connected, so somebody has to know it.
+/// gRPC-only client ports don't expose which peers are connected, so the operator must confirm that
+/// the member is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_metrics_a_member_is_replaced_only_if_one_says_that_it_is_down() {
     let mut cluster = Cluster::prepare(3, &[]);

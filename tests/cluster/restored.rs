@@ -1,4 +1,4 @@
-//! `rusd restore`: a whole cluster is lost, and one command on each host brings it back.
+//! Disaster recovery with `rusd restore`: one command on each host restores a lost cluster.
 
 use crate::cluster::histories::{STEADY, disaster, must_have, put, save};
 use crate::cluster::operator::{insist, wait_equal};
@@ -10,12 +10,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The command that starts the member, with two words more.
+/// Runs the member's start command with `restore BACKUP` inserted.
 fn restore(cluster: &Cluster, member: usize, backup: &Path, more: &[&str]) -> Ended {
     restore_with(cluster, member, &["--bump-revision=1000"], backup, more)
 }
 
-/// The same with flags of the command's own.
+/// The same, with flags for `restore` itself.
 fn restore_with(cluster: &Cluster, member: usize, own: &[&str], backup: &Path, more: &[&str]) -> Ended {
     let start = cluster.command(member);
     let mut command = Command::new(rusd());
@@ -23,7 +23,8 @@ fn restore_with(cluster: &Cluster, member: usize, own: &[&str], backup: &Path, m
     run(command, PATIENCE)
 }
 
-/// The words by which people see that all were restored from the same file, into the same cluster.
+/// The output by which operators check that all members were restored from the same file into the
+/// same cluster.
 fn history(ended: &Ended) -> String {
     assert_eq!(ended.code, Some(0), "{ended:?}");
     ended.stdout.split("history ").nth(1).and_then(|rest| rest.split('.').next()).unwrap_or_else(|| panic!("{ended:?}")).to_owned()
@@ -33,7 +34,7 @@ fn history(ended: &Ended) -> String {
 async fn a_lost_cluster_comes_back_and_stays() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let backup = disaster(&mut cluster).await;
-    // One has lost its disk, and the others have data that nobody wants any more.
+    // One member has lost its disk; the others have obsolete data.
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
     let histories: Vec<String> = (0..3).map(|member| history(&restore(&cluster, member, &backup, &[]))).collect();
     assert!(histories.windows(2).all(|pair| pair[0] == pair[1]), "{histories:?}");
@@ -46,7 +47,7 @@ async fn a_lost_cluster_comes_back_and_stays() {
     must_have(&cluster, &[0, 1, 2], &["kept"]).await;
     let lost = insist("a read", || async { cluster.client(0).get("lost").await }).await;
     assert_eq!(lost, None, "it was written after the backup");
-    // What is written now survives every start, for nothing restores again.
+    // New writes survive restarts, since the restore isn't repeated.
     put(&cluster, 0, "since").await;
     (0..3).for_each(|member| cluster.kill(member));
     cluster.start_all();
@@ -55,7 +56,7 @@ async fn a_lost_cluster_comes_back_and_stays() {
     wait_equal(&cluster, &[0, 1, 2]).await;
 }
 
-/// Flags are ignored at restarts, so those of one host may name members of another time.
+/// Restarts ignore `--initial-cluster`, so a host's copy may be stale.
 #[tokio::test(flavor = "multi_thread")]
 async fn old_lists_of_members_found_no_second_cluster() {
     let mut cluster = Cluster::running(1, &[]).await;
@@ -76,8 +77,8 @@ async fn old_lists_of_members_found_no_second_cluster() {
     assert!(meant.0 == differs.0 && meant.1 != differs.1, "{meant:?} {differs:?}");
 }
 
-/// A lease needs no revision. But a write that names it is refused by members without it, and made
-/// by the others.
+/// A lease grant creates no revision, but a put with that lease fails on members that lack it and
+/// succeeds on the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_of_one_revision_are_told_apart_by_their_leases() {
     let mut cluster = Cluster::running(1, &[]).await;
@@ -104,7 +105,7 @@ async fn nothing_is_changed_that_should_stay() {
         let entries = fs::read_dir(&cluster.members[0].data_dir).expect("it lists").flatten();
         entries.map(|entry| entry.file_name().into_string().expect("text")).collect::<Vec<_>>()
     };
-    // It runs.
+    // The member is running.
     let refused = restore(&cluster, 0, &backup, &[]);
     assert!(refused.code == Some(1) && refused.stderr.contains("in use by another process"), "{refused:?}");
     must_have(&cluster, &[0], &["kept", "since"]).await;
@@ -121,7 +122,7 @@ async fn nothing_is_changed_that_should_stay() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     must_have(&cluster, &[0], &["kept", "since"]).await;
-    // Twice is one time too many, and even then nothing is deleted.
+    // Even a repeated restore deletes nothing.
     cluster.kill(0);
     for _ in 0..2 {
         assert_eq!(restore(&cluster, 0, &backup, &[]).code, Some(0));
@@ -182,13 +183,13 @@ async fn a_second_restore_reuses_neither_revisions_nor_terms() {
     assert!(restore(&cluster, &[&advised]).stdout.contains("has no record of the revisions"));
     must_advance(serve(&mut cluster).await);
 
-    // Without a jump the operator accepts old revisions. The term still rises.
+    // Without a bump the operator accepts reused revisions. The term still rises.
     assert_eq!(restore(&cluster, &["--bump-revision=0"]).code, Some(0));
     let last = serve(&mut cluster).await;
     assert!(last.revision == 2 && last.raft_term > seen.raft_term, "{seen:?} {last:?}");
 }
 
-/// People use a timestamp in microseconds as the jump.
+/// Some operators use a timestamp in microseconds as the revision bump.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_was_restored_with_a_huge_jump_can_grow() {
     let mut cluster = Cluster::running(1, &[]).await;

@@ -1,5 +1,5 @@
-//! Snapshot transfers whose connection breaks again and again. The next transfer goes on where the
-//! last one broke, whichever member sends it.
+//! Resumable snapshot transfer: after each broken connection the transfer continues where it
+//! stopped, even from another sender.
 
 use crate::cluster::bridge::Bridge;
 use crate::cluster::metrics::value as value_of;
@@ -66,7 +66,7 @@ fn installed(cluster: &Cluster, member: usize) -> usize {
 
 /// Waits until a member has continued a transfer this many times.
 async fn wait_resumed(cluster: &Cluster, member: usize, times: usize) {
-    eventually("a transfer to be gone on with", || async { (resumed(cluster, member) >= times).then_some(()) }).await;
+    eventually("a resumed transfer", || async { (resumed(cluster, member) >= times).then_some(()) }).await;
 }
 
 async fn has_leased_key(cluster: &Cluster, member: usize) {
@@ -97,8 +97,8 @@ async fn a_joiner_whose_connection_breaks_goes_on() {
     client.put("after", "the compaction").await.expect("a put");
     wait_votes(&cluster, 0, id).await;
     let (cuts, bytes, times) = (bridge.cuts(), bridge.bytes(), resumed(&cluster, member));
-    println!("{cuts} cuts, {times} times gone on with, {bytes} bytes for a state of {STATE_BYTES}");
-    assert!(cuts >= 4 && times >= 4, "{cuts} cuts, {times} times gone on with");
+    println!("{cuts} cuts, resumed {times} times, {bytes} bytes for a state of {STATE_BYTES}");
+    assert!(cuts >= 4 && times >= 4, "{cuts} cuts, resumed {times} times");
     let leader = id_of(&cluster, 0, 0).await;
     let counted = value_of(&cluster, member, &format!("rusd_network_snapshot_receive_resumed_total{{From=\"{leader:x}\"}}")).await;
     assert_eq!(counted, Some(times as f64));
@@ -119,8 +119,8 @@ async fn a_joiner_whose_connection_breaks_goes_on() {
     wait_equal(&cluster, &[0, member]).await;
 }
 
-/// A member that is killed in the middle of a continued transfer starts the transfer anew. If it is
-/// killed right after the last part, it has either the old state or the new one.
+/// A member killed during a resumed transfer restarts it from the beginning. If killed right after
+/// the last part, it has either the old state or the new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_killed_in_a_resumed_transfer_starts_again() {
     let mut cluster = Cluster::running(2, &FLAGS).await;

@@ -53,7 +53,7 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     for _ in 0..5 {
         fill(&client, "/registry/events/default/", 500, 2000).await;
     }
-    // Whichever member is asked has a watcher.
+    // Put a watcher on every member, since any may be queried.
     let mut watches = Vec::new();
     let create = WatchCreateRequest { key: "/registry/nodes/".into(), range_end: "/registry/nodes0".into(), ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -82,7 +82,7 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     assert_eq!(pods["history"], pods["bytes"]);
     assert_eq!(row(&seen, "prefixes", "prefix", "/registry/nodes/")["watchers"], 1, "{seen:#}");
     assert_eq!(pods["watchers"], 0, "{seen:#}");
-    // What a compaction hides isn't counted any more, once it is erased.
+    // Compacted revisions stop counting once they are garbage-collected.
     let newest = seen["revision"].as_i64().expect("a revision");
     client.kv.clone().compact(CompactionRequest { revision: newest, physical: true }).await.expect("compacted");
     let first = eventually("a smaller history", || async {
@@ -91,7 +91,7 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     })
     .await;
     assert_eq!(first["keys"], 3000);
-    // Deeper there are single keys, more than can be told one by one.
+    // One level down there are too many keys to list individually.
     let deeper = top(&cluster, &["/registry/pods/default/"]);
     let keys = deeper["prefixes"].as_array().expect("a list").iter().map(|row| row["keys"].as_u64().expect("a number"));
     assert_eq!((keys.sum::<u64>(), &deeper["keys"]["keys"]), (3000, &3000.into()), "{deeper:#}");
@@ -125,7 +125,7 @@ async fn writes_and_their_client_are_seen() {
     assert!(put["content"].as_str().is_some_and(|content| content.starts_with("key:\"/busy/")), "{put}");
 }
 
-/// The deletion of a prefix is one revision among many. It doesn't stand for the others.
+/// A prefix deletion is one revision among many, and must not skew the estimate for the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_deletion_hides_no_writes() {
     let cluster = Cluster::running(1, &[]).await;
@@ -150,7 +150,7 @@ async fn a_large_deletion_hides_no_writes() {
     assert!(big < 32_000 && hot > 0, "{big}, {hot}");
 }
 
-/// Who may not read a prefix learns nothing of it, not even its size.
+/// A user without read permission learns nothing about a prefix, not even its size.
 #[tokio::test(flavor = "multi_thread")]
 async fn users_see_what_they_may_read() {
     let cluster = Cluster::running(1, &[]).await;
@@ -190,7 +190,7 @@ async fn of_an_etcd_its_members_are_seen() {
     assert!(ended.code == Some(2) && ended.stderr.contains("size, growth, writes"), "{ended:?}");
 }
 
-/// On a terminal it goes on until somebody presses a key, and leaves the terminal as it was.
+/// On a terminal it runs until a key is pressed, then restores the terminal.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_terminal_is_given_back() {
     let cluster = Cluster::running(1, &[]).await;

@@ -1,5 +1,4 @@
-//! Somebody has deleted what is still needed. `rusd undo` brings it back, on the real etcd as on
-//! rusd.
+//! `rusd undo` recovers accidentally deleted or changed keys, against both a real etcd and rusd.
 
 use crate::cluster::operator::http;
 use crate::harness::client::Client;
@@ -34,7 +33,7 @@ fn undo(cluster: &Cluster, words: &[&str]) -> Ended {
     run(command(cluster, &[&["undo"], words].concat()), PATIENCE)
 }
 
-/// What it says as JSON, an object a line.
+/// Parses the output as JSON, one object per line.
 pub fn told(ended: &Ended) -> Vec<Value> {
     assert_eq!(ended.code, Some(0), "{ended:?}");
     ended.stdout.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
@@ -78,7 +77,7 @@ async fn what_was_deleted_or_changed_comes_back() {
         put_on(&client, "/config/lives", 77).await;
         let then = put_on(&client, "/config/over", 78).await;
         let before = texts(&client, "/config/").await;
-        // Somebody deletes everything. One key is there again, and one is new.
+        // Delete everything. Then recreate one key and add a new one.
         delete(&client, "/config/").await;
         client.lease.clone().lease_revoke(LeaseRevokeRequest { id: 78 }).await.expect("revoked");
         client.put("/config/b", "other").await.expect("a put");
@@ -98,14 +97,14 @@ async fn what_was_deleted_or_changed_comes_back() {
             "{name}"
         );
         assert_eq!(texts(&client, "/config/").await, ["/config/b=other", "/config/new=new"], "{name}: showing changes nothing");
-        // Nobody says yes.
+        // Without confirmation nothing is written.
         let ended = undo(&cluster, &["--prefix=/config/", &revision]);
         assert!(ended.code == Some(1) && ended.stderr.contains("nothing was changed"), "{name}: {ended:?}");
         assert!(ended.stdout.contains("4 deleted since: will be restored") && ended.stdout.contains("deleted \"/config/a\", 10 B"), "{ended:?}");
         // One key by its name, and then the others.
         assert_eq!(told(&undo(&cluster, &["/config/c", &revision, "--yes", "-wjson"]))[1]["written"], 1, "{name}");
         assert_eq!(told(&undo(&cluster, &["--prefix=/config/", &revision, "--yes", "-wjson"]))[1]["written"], 4, "{name}");
-        // Without its lease a key would stay for ever, so somebody has to ask for that.
+        // Without its lease a key would never expire, so restoring it is opt-in.
         assert_eq!(client.get("/config/over").await.expect("a read"), None, "{name}");
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--skip-expired"]);
         assert!(ended.code == Some(0) && ended.stdout.contains("their leases have expired: 1."), "{name}: {ended:?}");
@@ -117,7 +116,7 @@ async fn what_was_deleted_or_changed_comes_back() {
         assert_eq!(texts(&client, "/config/").await, expected, "{name}");
         let leases: Vec<i64> = all(&client, "/config/").await.iter().map(|kv| kv.lease).filter(|lease| *lease != 0).collect();
         assert_eq!(leases, [77], "{name}: the other lease is over");
-        // Repeated, it finds nothing but the new key, and deletes that if it should.
+        // A second run finds only the new key, and deletes it on request.
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes"]);
         assert!(ended.code == Some(0) && ended.stdout.contains("1 created since: will be kept"), "{name}: {ended:?}");
         assert_eq!(undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--delete-new"]).code, Some(0), "{name}");
@@ -126,7 +125,7 @@ async fn what_was_deleted_or_changed_comes_back() {
     }
 }
 
-/// The leader of then is gone, and another one leads.
+/// An election key whose former holder is gone, and which has a new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_stay_with_the_lease_that_has_them_now() {
     for (cluster, name) in both().await {
@@ -172,7 +171,7 @@ async fn thousands_of_keys_and_large_ones_take_several_transactions() {
     }
 }
 
-/// The question is asked, and while somebody thinks about it others go on writing.
+/// Other clients keep writing while the confirmation prompt is open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_is_changed_meanwhile_is_left_alone() {
     for (cluster, name) in both().await {
