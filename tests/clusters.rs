@@ -1,7 +1,7 @@
-//! Clusters of several members, and the official clients on them.
+//! Multi-member clusters, and the official clients against them.
 //!
-//! The head of each module says what it tests; `cargo test --test clusters cluster::`
-//! runs one alone.
+//! Each module's head comment describes it; `cargo test --test clusters cluster::` runs a single
+//! module.
 
 mod cluster;
 mod go_client;

@@ -1,6 +1,7 @@
-//! Clusters, clients and disks under faults, and the judges of what was answered meanwhile.
+//! Fault injection for clusters, clients and disks, and linearizability checks of the responses.
 //!
-//! The head of each module says what it tests; `cargo test --test faults fault::` runs one alone.
+//! Each module's head comment describes it; `cargo test --test faults fault::` runs a single
+//! module.
 
 mod fault;
 mod harness;

@@ -1,7 +1,6 @@
-//! One member: how it starts and ends, its flags, its ports, what it refuses, and what it
-//! takes of a disk.
+//! Single-member tests: startup and shutdown, flags, ports, input validation and disk usage.
 //!
-//! The head of each module says what it tests; `cargo test --test member boot::` runs one alone.
+//! Each module's head comment describes it; `cargo test --test member boot::` runs a single module.
 
 mod boot;
 mod flags;

@@ -205,7 +205,7 @@ async fn after_a_compaction_a_backup_has_them() {
         let backup = cluster.root().join("backup.db").display().to_string();
         assert_eq!(cluster.etcdctl(&["snapshot", "save", &backup]).code, Some(0));
         delete(&client, "/config/").await;
-        // Who doesn't know the revision is told the last deletions.
+        // Without a revision it lists the most recent deletions.
         let ended = undo(&cluster, &["--prefix=/config/"]);
         assert!(
             ended.code == Some(2) && ended.stdout.contains(&format!("--to-revision={then} restores \"/config/a\" and 1 more")),
@@ -277,7 +277,7 @@ async fn members_know_which_revision_they_had_when() {
     eventually("a note of the put", || noted(then)).await;
     let gone = client.put("a", "2").await.expect("a put");
     eventually("a note of the next one", || noted(gone)).await;
-    // Between the question and the answer time goes on, so now and then it is another revision.
+    // Time passes between the two requests, so an attempt may resolve to another revision.
     eventually("the revision of that time", || async {
         let ago = noted(then).await?;
         let ended = undo(&cluster, &["a", &format!("--before={ago}s"), "--dry-run", "-wjson"]);

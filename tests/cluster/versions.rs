@@ -1,5 +1,5 @@
-//! Members of different releases in one cluster, which differ in the peer protocol that they
-//! announce and in the commands that they know.
+//! Mixed-version clusters: releases differ in the peer protocol they announce and in the commands
+//! they support.
 
 use crate::cluster::corruption::alter;
 use crate::cluster::operator::{QUICK, grow, insist, newcomer, start_joining, wait_equal};
@@ -42,7 +42,7 @@ async fn without_a_common_version_nothing_is_said() {
     let client = cluster.client(0);
     eventually("a refusal", || async { cluster.log(0).contains("verdict\":\"OtherVersion").then_some(()) }).await;
     insist("a write of the other two", || async { client.put("k", "v").await }).await;
-    assert!(cluster.client(2).status().await.is_err(), "it serves nobody");
+    assert!(cluster.client(2).status().await.is_err(), "it must not serve");
     cluster.kill(2);
 
     let joining = newcomer(&mut cluster, &QUICK);
@@ -54,8 +54,8 @@ async fn without_a_common_version_nothing_is_said() {
     assert!(cluster.log(joining).contains("incompatible with current running cluster"), "{}", cluster.log(joining));
 }
 
-/// A downgrade is a command that the first release doesn't know: such a member would stop for good
-/// when it meets it.
+/// Downgrade is a command that the first release doesn't support; such a member would fail
+/// permanently on the entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_member_gets_a_command_that_it_cannot_read() {
     let ask = |client: &Client, action| {
@@ -81,8 +81,8 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     insist("cancelled", || ask(&client, Cancel)).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
 
-    // It is in the log for ever. So who can't read it stays outside, whether it is new or was
-    // a member before.
+    // The entry stays in the log, so a member that can't read it is rejected, whether new or
+    // existing.
     let joining = newcomer(&mut cluster, &QUICK);
     insist("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
     announce(&mut cluster, joining, "1-1");
@@ -96,8 +96,8 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     insist("a write of the other two", || async { client.put("k", "v").await }).await;
 }
 
-/// Members of earlier releases make another role of some grants. As long as there is one, all make
-/// of them what it does.
+/// Earlier releases apply some permission grants differently. While one is in the cluster, all
+/// members use the old behaviour.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_of_two_releases_agree_on_roles() {
     let mut cluster = Cluster::prepare(3, &QUICK);
@@ -121,7 +121,7 @@ async fn members_of_two_releases_agree_on_roles() {
     announce(&mut cluster, 2, "1-3");
     cluster.start(2);
     cluster.wait_ready(2).await;
-    // All members must have heard that it is newer.
+    // All members must first learn of the upgrade.
     eventually("a range to read", || async {
         run(&cluster, "role delete before");
         grant(&cluster, "before").starts_with("\n\ta\n\t[a, b)").then_some(())

@@ -1,4 +1,4 @@
-//! A majority of the listed voters is a quorum, also while one of them is new.
+//! Pending voters: a majority of the listed voters is a quorum, even while one of them is new.
 
 use crate::cluster::bridge::Bridge;
 use crate::cluster::histories::{STEADY, must_have, put};

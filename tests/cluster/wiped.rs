@@ -1,5 +1,5 @@
-//! A member whose data dir was deleted has forgotten its votes and its log, so it must not come
-//! back under its old id.
+//! Fencing of wiped members: a member that lost its data dir has lost its votes and log, so it must
+//! not rejoin under its old id.
 
 use crate::cluster::operator::{QUICK, id_of, insist, insist_added, insist_removed, start_joining, wait_equal};
 use crate::harness::cluster::Cluster;
@@ -14,7 +14,7 @@ fn wipe(cluster: &mut Cluster, member: usize) {
     fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
 }
 
-/// The member must end with exit code 1, for one of these reasons.
+/// The member must exit with code 1, for one of these reasons.
 async fn must_be_refused(cluster: &mut Cluster, member: usize, reasons: &[&str]) {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
@@ -37,15 +37,15 @@ async fn a_wiped_member_is_refused_and_told_what_to_do() {
         cluster.start(2);
         must_be_refused(&mut cluster, 2, &[&bootstrapped, FOUND_OUT]).await;
         while told(&cluster) == before {
-            // A founder asks its peers for only a second. If none has answered, it is found out at
-            // its first call to a peer. By then it has a data dir.
+            // A bootstrapping member probes its peers for only a second. If none responds, the wipe
+            // is detected at its first peer RPC, by when it has a data dir.
             assert!(state == "new" && cluster.log(2).contains(FOUND_OUT), "{}", cluster.log(2));
             fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
             cluster.start(2);
             must_be_refused(&mut cluster, 2, &[&bootstrapped, FOUND_OUT]).await;
         }
     }
-    // The two documented commands heal it.
+    // The two documented commands repair it.
     insist_removed(&cluster, 0, id).await;
     insist_added(&cluster, 0, 2, false).await;
     start_joining(&mut cluster, 2, &[0, 1]);
@@ -53,8 +53,8 @@ async fn a_wiped_member_is_refused_and_told_what_to_do() {
     wait_equal(&cluster, &[0, 1, 2]).await;
 }
 
-/// The others don't answer when the wiped member starts, so it assumes that it founds the cluster.
-/// It is found out at the first call between them, whichever side makes it.
+/// Its peers don't respond when the wiped member starts, so it bootstraps. The wipe is detected at
+/// the first RPC in either direction.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_member_that_could_ask_nobody_is_found_out() {
     let mut cluster = Cluster::running(3, &QUICK).await;
@@ -63,17 +63,17 @@ async fn a_wiped_member_that_could_ask_nobody_is_found_out() {
     cluster.stop(0);
     cluster.stop(1);
     cluster.start(2);
-    // The member serves its peers once it has given up asking them.
+    // The member opens its peer port once the probe has timed out.
     let url = cluster.members[2].peer_url();
-    eventually("a founder", || async { crate::cluster::operator::http(&url, "/members").await }).await;
+    eventually("a bootstrapped member", || async { crate::cluster::operator::http(&url, "/members").await }).await;
     cluster.resume(0);
     cluster.resume(1);
     must_be_refused(&mut cluster, 2, &[FOUND_OUT]).await;
     insist("a write of the other two", || async { cluster.client(0).put("k", "w").await }).await;
 }
 
-/// The flags of a unit or a StatefulSet say for ever that the cluster is new. A member that was
-/// replaced joins nevertheless.
+/// A unit file or StatefulSet keeps `--initial-cluster-state=new` forever. A replaced member joins
+/// anyway.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_member_joins_with_the_flags_that_it_always_had() {
     let mut cluster = Cluster::running(3, &QUICK).await;
@@ -81,8 +81,8 @@ async fn a_replaced_member_joins_with_the_flags_that_it_always_had() {
     let id = id_of(&cluster, 0, 2).await;
     wipe(&mut cluster, 2);
     insist_removed(&cluster, 0, id).await;
-    // It starts before it was added again. Nobody waits for it, and it must not be marked as one
-    // that was removed for ever.
+    // It starts before being re-added. The cluster doesn't expect it yet, and it must not be marked
+    // as permanently removed.
     cluster.start(2);
     assert_eq!(cluster.members[2].process().wait().await.code(), Some(0), "{}", cluster.log(2));
     cluster.kill(2);
@@ -94,8 +94,8 @@ async fn a_replaced_member_joins_with_the_flags_that_it_always_had() {
     assert!(new != id && cluster.log(2).contains("a running cluster has an unstarted member with these peer URLs"), "{}", cluster.log(2));
 }
 
-/// All members are started at once, and the replaced one is first. It can ask nobody, and must not
-/// found a cluster with another empty one.
+/// All members start at once, the replaced one first. It reaches no peer, and must not bootstrap a
+/// cluster with another empty member.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_member_that_could_ask_nobody_joins_later() {
     let mut cluster = Cluster::running(3, &QUICK).await;
@@ -121,7 +121,7 @@ async fn a_damaged_member_is_told_the_same() {
         cluster.client(0).put(format!("k{number}"), "v".repeat(1000)).await.expect("a put");
     }
     let id = id_of(&cluster, 0, 2).await;
-    // In order, so that all of it is in the Db and nothing in the journal.
+    // Stop cleanly, so that all data is in the database and none in the journal.
     assert!(cluster.terminate(2).await.success());
     let db = fs::read_dir(cluster.members[2].data_dir.join("member")).expect("it lists");
     let db =

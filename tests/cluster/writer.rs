@@ -1,5 +1,4 @@
-//! A client that writes all the time, and records which writes were acknowledged and how long the
-//! longest wait was.
+//! Background writer that records which writes were acknowledged, and the longest gap between them.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;

@@ -1,6 +1,5 @@
-//! How the real process refuses wrong flags, and its exit codes. rusd is tested against one table.
-//! Where `tools/bin/etcd` is built, etcd 3.7.4 is tested against the same table, so the table can't
-//! deviate from etcd.
+//! Flag validation and exit codes of the real binary, table-driven. If `tools/bin/etcd` is built,
+//! etcd 3.7.4 runs against the same table, so the table can't deviate from etcd.
 
 mod rows;
 
@@ -10,7 +9,7 @@ use rows::{BAD_VALUES, CONTRADICTIONS, FAILED_STARTS, MEMBER, Row, file, row, va
 use std::path::Path;
 use std::process::Command;
 
-/// A temporary directory, and free ports that replace the words in braces.
+/// A temporary directory, and free ports for the placeholders in braces.
 struct Place {
     directory: tempfile::TempDir,
     ports: [(&'static str, u16); 3],
@@ -54,7 +53,7 @@ fn sentence(ended: &Ended) -> String {
 fn check(table: &[Row], message: Option<&str>) {
     let etcd = crate::harness::find_tool("etcd");
     if etcd.is_none() {
-        crate::harness::skipped("the same words from etcd itself", "tools/bin/etcd is missing");
+        crate::harness::skipped("the same messages from etcd itself", "tools/bin/etcd is missing");
     }
     let mut wrong = Vec::new();
     for row in table {
@@ -87,7 +86,7 @@ fn check(table: &[Row], message: Option<&str>) {
 #[test]
 fn a_wrong_flag_or_value_ends_with_2_and_a_hint() {
     check(BAD_VALUES, None);
-    // `systemctl status` shows the last ten lines. There the reason stands once more.
+    // `systemctl status` shows only the last ten lines, so the error is repeated at the end.
     for row in BAD_VALUES {
         let ended = Place::new().run(&crate::harness::rusd(), row);
         let last = ended.stderr.lines().last().unwrap_or_default();
@@ -95,7 +94,7 @@ fn a_wrong_flag_or_value_ends_with_2_and_a_hint() {
     }
 }
 
-/// What was probably meant: behind the last line, or in the log line for programs.
+/// The suggestion follows the last line, or is a field of the JSON log line.
 #[test]
 fn what_was_meant_is_told() {
     const MEANT: [(Row, &str); 11] = [
@@ -119,8 +118,7 @@ fn what_was_meant_is_told() {
     }
 }
 
-/// `rusd --wrong 2>&1 | head -n 1`, and whatever else loses its reader, ends with the code
-/// that it always has.
+/// A broken pipe, as in `rusd --wrong 2>&1 | head -n 1`, doesn't change the exit code.
 #[test]
 fn a_reader_that_has_gone_changes_no_code() {
     for (arguments, code) in [
@@ -150,7 +148,7 @@ fn a_reader_that_has_gone_changes_no_code() {
     }
 }
 
-/// etcd only has the flags, but a new user tries the words first.
+/// etcd has only the flags, but new users try the subcommands first.
 #[test]
 fn help_and_version_are_words_too() {
     const ROWS: [(Row, Row, &str); 2] = [
@@ -164,7 +162,7 @@ fn help_and_version_are_words_too() {
     }
 }
 
-/// The sentence is etcd's, the advice ours.
+/// The error message is etcd's; the advice is rusd's.
 #[test]
 fn a_wrong_word_gets_advice() {
     for (arguments, advice) in [

@@ -1,7 +1,6 @@
-//! Command lines that are refused, each with the code and the sentence of etcd.
+//! Invalid command lines, each with etcd's exit code and error message.
 
-/// A command line, and how the process ends. `{peer}`, `{client}` and `{other}` stand
-/// for free ports.
+/// A command line and its expected exit. `{peer}`, `{client}` and `{other}` stand for free ports.
 pub struct Row {
     pub arguments: &'static [&'static str],
     pub environment: &'static [(&'static str, &'static str)],

@@ -1,4 +1,4 @@
-//! A client made from the crate's own stubs, and the real `etcdctl`.
+//! Test clients: one built from the crate's gRPC stubs, and the real `etcdctl`.
 
 use super::process::{Ended, run};
 use super::{PATIENCE, POLL, tool};
@@ -30,12 +30,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client with short time limits, for calls that are repeated.
+    /// A client with a short timeout, for RPCs that are retried.
     pub fn new(url: &str) -> Self {
         Self::over(channel(url, Duration::from_secs(4)))
     }
 
-    /// A client with the time limit [`PATIENCE`], for streams and for calls that must succeed.
+    /// A client with the timeout [`TEST_TIMEOUT`], for streams and for RPCs that must succeed.
     pub fn patient(url: &str) -> Self {
         Self::over(channel(url, PATIENCE))
     }
@@ -64,8 +64,8 @@ impl Client {
         self.read(key, false).await
     }
 
-    /// Reads one key, linearizably or locally. A linearizable read during a change of leaders is
-    /// refused, and repeated here, as etcd's clients do.
+    /// Reads one key, linearizably or locally. A linearizable read that fails on a leader change is
+    /// retried, as etcd's clients do.
     pub async fn read(&self, key: impl Into<Vec<u8>>, serializable: bool) -> Result<Option<Vec<u8>>, Status> {
         let request = RangeRequest { key: key.into().into(), serializable, ..Default::default() };
         let deadline = Instant::now() + PATIENCE;
@@ -86,8 +86,7 @@ impl Client {
     }
 }
 
-/// A channel that connects when it is first used. `limit` applies to each call; for a stream only
-/// to its beginning.
+/// A lazily connected channel. `timeout` applies to each RPC; for a stream, only to opening it.
 pub fn channel(url: &str, limit: Duration) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
     endpoint.connect_timeout(limit.min(Duration::from_secs(1))).timeout(limit).connect_lazy()

@@ -1,4 +1,4 @@
-//! The members of one cluster.
+//! A test cluster of real server processes.
 
 use super::client::{Client, etcdctl};
 use super::process::{Ended, Process};
@@ -16,7 +16,7 @@ pub type Setup = Arc<dyn Fn(&mut Command) + Send + Sync>;
 
 /// A member: what it is started with, and its process while it runs.
 pub struct Member {
-    /// The server program: rusd, unless a test sets another one before the start.
+    /// The server binary: rusd, unless a test sets another before the start.
     pub program: PathBuf,
     /// `--name`.
     pub name: String,
@@ -32,7 +32,7 @@ pub struct Member {
     pub flags: Vec<String>,
     /// Environment variables.
     pub environment: Vec<(String, String)>,
-    /// Words before the server's own command, such as `ip netns exec x`.
+    /// A prefix for the server's command line, such as `ip netns exec x`.
     pub prefix: Vec<String>,
     /// Changes the command further before it starts.
     pub setup: Option<Setup>,
@@ -79,8 +79,8 @@ impl Cluster {
         cluster
     }
 
-    /// Runs the program of a client against three clusters: the real etcd, one rusd member, and
-    /// three. If it fails with the real etcd, it expects something that etcd doesn't do.
+    /// Runs a client test against three clusters: a real etcd, one rusd member, and three. A
+    /// failure against etcd means that the test expects something that etcd doesn't do.
     pub async fn for_clients(drive: impl Fn(&Self)) {
         let mut etcd = Self::prepare(1, &[]);
         etcd.members[0].program = super::tool("etcd");
@@ -175,13 +175,12 @@ impl Cluster {
         (0..self.len()).for_each(|member| self.start(member));
     }
 
-    /// Waits until a member has logged [`READY`]. Panics if its process ends.
+    /// Waits until a member has logged [`READY`]. Panics if its process exits.
     pub async fn wait_ready(&mut self, member: usize) {
         self.members[member].process().wait_line(READY).await;
     }
 
-    /// Waits until a member has logged [`READY`] and returns true, or until it has ended
-    /// and returns false.
+    /// Returns true once a member has logged [`READY`], or false once it has exited.
     pub async fn begins_or_ends(&mut self, member: usize) -> bool {
         let process = self.members[member].process();
         let deadline = std::time::Instant::now() + super::PATIENCE;
@@ -192,7 +191,7 @@ impl Cluster {
             if process.ended().is_some() {
                 return false;
             }
-            assert!(std::time::Instant::now() < deadline, "neither ready nor ended:\n{}", super::process::tail(&process.log()));
+            assert!(std::time::Instant::now() < deadline, "neither ready nor exited:\n{}", super::process::tail(&process.log()));
             tokio::time::sleep(super::POLL).await;
         }
     }
@@ -206,13 +205,13 @@ impl Cluster {
         }
     }
 
-    /// Sends `kill -9`, and waits for the end.
+    /// Sends `kill -9`, and waits for the exit.
     pub fn kill(&mut self, member: usize) {
         self.members[member].process = None;
     }
 
-    /// Sends SIGSTOP, and waits until it has taken effect. On a busy machine some threads go
-    /// on for a moment.
+    /// Sends SIGSTOP, and waits until it has taken effect. On a busy machine some threads keep
+    /// running briefly.
     pub fn stop(&mut self, member: usize) {
         self.signal(member, libc::SIGSTOP);
         if let Some(process) = &mut self.members[member].process {
@@ -233,7 +232,7 @@ impl Cluster {
         }
     }
 
-    /// Sends SIGTERM, and waits for the end.
+    /// Sends SIGTERM, and waits for the exit.
     pub async fn terminate(&mut self, member: usize) -> ExitStatus {
         let process = self.members[member].process();
         process.signal(libc::SIGTERM);
@@ -258,7 +257,7 @@ impl Cluster {
         etcdctl(&self.endpoints(), arguments)
     }
 
-    /// The member that says of itself that it leads; `None` if there is none.
+    /// The member that reports itself as the leader, if any.
     pub async fn leader(&self) -> Option<usize> {
         for member in 0..self.len() {
             let status = self.client(member).status().await;
@@ -284,8 +283,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The processes must end first, because what they still write would create the
-        // directory again.
+        // Kill the processes first, or their writes would recreate the directory.
         self.members.iter_mut().for_each(|member| member.process = None);
         if std::thread::panicking() && self.directory.is_some() {
             eprintln!("data and logs are kept in {}", self.keep().display());

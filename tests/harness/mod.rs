@@ -1,14 +1,14 @@
-//! Starts real processes for tests, and talks to them.
+//! Integration test harness: starts real server processes, and provides clients for them.
 //!
 //! ```text
 //! cluster    members of one cluster: start, kill -9, stop, resume; logs, leader, endpoints
 //! process    one child with its log file; killed when dropped, also when the test panics
 //! client     every etcd service over one channel, from the crate's own stubs
-//! ports      numbers that nobody else takes, neither other tests nor the system
+//! ports      ports reserved against both other tests and the kernel's ephemeral range
 //! ```
 //!
-//! Each test program (`tests/*.rs`) has it as `crate::harness`.
-//! Everything waits for conditions; [`PATIENCE`] only keeps a broken server from hanging the run. A
+//! Each test binary (`tests/*.rs`) has it as `crate::harness`.
+//! Everything waits for conditions; [`TEST_TIMEOUT`] only keeps a broken server from hanging the run. A
 //! test that panics keeps its directory, and prints its path and the end of every log. `RUSD_BIN`
 //! chooses another server than the one that cargo has built.
 #![allow(dead_code)] // Every test uses another part of it.
@@ -19,17 +19,16 @@ pub mod ports;
 pub mod process;
 mod skipped;
 
-#[allow(unused_imports)] // Not every test program has tests that can be skipped.
+#[allow(unused_imports)] // Not every test binary has tests that can be skipped.
 pub use skipped::skipped;
 
 use std::future::Future;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// After this time a condition counts as never met. The limit is generous, because the
-/// machine may be busy.
+/// Timeout for any awaited condition. It is generous, because the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// The pause between two looks at a condition.
+/// The interval between two checks of a condition.
 pub const POLL: Duration = Duration::from_millis(20);
 
 /// The path of the server under test.
@@ -49,14 +48,14 @@ pub fn find_tool(name: &str) -> Option<PathBuf> {
     path.exists().then_some(path)
 }
 
-/// Repeats `ask` until it returns something. Panics with `what` after [`PATIENCE`].
+/// Calls `poll` until it returns a value. Panics with `what` after [`TEST_TIMEOUT`].
 pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         if let Ok(Some(answer)) = tokio::time::timeout_at(deadline.into(), ask()).await {
             return answer;
         }
-        assert!(Instant::now() < deadline, "after {PATIENCE:?} still not: {what}");
+        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting for: {what}");
         tokio::time::sleep(POLL).await;
     }
 }

@@ -1,9 +1,8 @@
-//! Finds port numbers that stay free until a server uses them.
+//! Port allocation without races between test processes.
 //!
-//! The ports lie below the range that the kernel uses for outgoing connections, so none of a test's
-//! thousands of connections takes one by chance. To reserve a port among test processes, this
-//! process binds the UDP port with the same number. The servers never use UDP, and the kernel frees
-//! the port when the test ends, however it ends.
+//! The ports lie below the kernel's ephemeral range, so no outgoing connection takes one by chance.
+//! A TCP port is reserved by binding the UDP port with the same number. The servers never use UDP,
+//! and the kernel frees the port however the test exits.
 
 use std::net::{TcpListener, UdpSocket};
 use std::sync::Mutex;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// A child process, running or ended. Its stdout and stderr go to the log file. When it is dropped,
-/// the process is killed and reaped.
+/// A child process, running or exited. Its stdout and stderr go to the log file. On drop it is
+/// killed and reaped.
 pub struct Process {
     child: Child,
     log: PathBuf,
@@ -33,7 +33,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Sends a signal, such as `libc::SIGSTOP`. Nothing happens if the process has ended.
+    /// Sends a signal, such as `libc::SIGSTOP`. Does nothing if the process has exited.
     pub fn signal(&mut self, signal: i32) {
         if self.ended().is_none() {
             let pid = i32::try_from(self.pid()).expect("a pid");
@@ -45,32 +45,32 @@ impl Process {
         }
     }
 
-    /// Sends `kill -9`, and waits for the end.
+    /// Sends `kill -9`, and waits for the exit.
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         self.status = self.child.wait().ok();
     }
 
-    /// The exit status, if the process has ended.
+    /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.status = self.status.or_else(|| self.child.try_wait().expect("it is our child"));
         self.status
     }
 
-    /// Waits until the process ends. Panics after [`PATIENCE`].
+    /// Waits until the process exits. Panics after [`TEST_TIMEOUT`].
     pub async fn wait(&mut self) -> ExitStatus {
         let deadline = Instant::now() + PATIENCE;
         loop {
             if let Some(status) = self.ended() {
                 return status;
             }
-            assert!(Instant::now() < deadline, "process {} doesn't end:\n{}", self.pid(), tail(&self.log()));
+            assert!(Instant::now() < deadline, "process {} didn't exit:\n{}", self.pid(), tail(&self.log()));
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// Waits for a log line with this message. Panics if the process ends without it, or
-    /// after [`PATIENCE`].
+    /// Waits for a log line with this message. Panics if the process exits without it, or after
+    /// [`TEST_TIMEOUT`].
     pub async fn wait_line(&mut self, message: &str) -> Value {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -78,7 +78,7 @@ impl Process {
                 return line;
             }
             let ended = self.ended();
-            // The process may have written the line just before it ended.
+            // The process may have written the line just before it exited.
             if let Some(line) = self.line(message) {
                 return line;
             }
@@ -138,10 +138,10 @@ impl Drop for Process {
     }
 }
 
-/// The result of a command that has ended by itself.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Ended {
-    /// The exit code; `None` if it was ended by a signal.
+    /// The exit code; `None` if a signal killed it.
     pub code: Option<i32>,
     /// The standard output.
     pub stdout: String,
@@ -156,8 +156,8 @@ impl Ended {
     }
 }
 
-/// Runs a command until it ends, without the `ETCD_*` variables of this process. After `limit` it
-/// is killed, and this panics.
+/// Runs a command to completion, without this process's `ETCD_*` variables. Kills it and panics
+/// after `timeout`.
 pub fn run(mut command: Command, limit: Duration) -> Ended {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
         if command.get_envs().all(|(given, _)| given != name) {
@@ -176,7 +176,7 @@ pub fn run(mut command: Command, limit: Duration) -> Ended {
         if Instant::now() > deadline {
             let _ = child.kill();
             let _ = child.wait();
-            panic!("{command:?} doesn't end within {limit:?}:\n{}{}", tail(&text(&out)), tail(&text(&err)));
+            panic!("{command:?} didn't exit within {limit:?}:\n{}{}", tail(&text(&out)), tail(&text(&err)));
         }
         std::thread::sleep(POLL);
     }

@@ -1,14 +1,13 @@
-//! Tells what wasn't tested, so that a passed test isn't misunderstood.
+//! Reports skipped tests, so that a skip isn't mistaken for a pass.
 
 use std::io::Write;
 
-/// Reports that something wasn't tested. `make test` names it once more at its end, from the file
-/// to which this function adds a line.
+/// Reports a skipped test, and appends it to the file that `make test` prints at the end.
 pub fn skipped(what: &str, why: &str) {
     eprintln!("\n#### SKIPPED: {what}: {why} ####\n");
     let Some(path) = std::env::var_os("RUSD_SKIPPED") else { return };
     let line = format!("{what}: {}\n", why.replace('\n', " "));
-    // One call for one line, since other test programs may write at the same time.
+    // One write per line, since other test binaries may append concurrently.
     let written = std::fs::OpenOptions::new().create(true).append(true).open(&path).and_then(|mut file| file.write_all(line.as_bytes()));
     written.unwrap_or_else(|error| panic!("{path:?}: {error}"));
 }

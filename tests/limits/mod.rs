@@ -1,5 +1,5 @@
-//! Limits at the client port of one member: who exceeds one is told so in etcd's words, and nobody
-//! else notices.
+//! Admission control with operator limits (size, write rate, in-flight RPCs): a client over its
+//! limit gets etcd's error, and other clients are unaffected.
 
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
@@ -52,14 +52,14 @@ impl Member {
         LimitsClient::new(self.channel.clone()).remove(request).await.expect("it is removed");
     }
 
-    /// What is used, and how many calls were refused, of the only limit.
+    /// The usage and rejection count of the only limit.
     async fn usage(&self) -> (u64, u64) {
         let answer = LimitsClient::new(self.channel.clone()).list(pb::ListRequest {}).await.expect("a list").into_inner();
         let [only] = &answer.limits[..] else { panic!("{answer:?}") };
         (only.used, only.refused)
     }
 
-    /// The answer to a request over HTTP/1.1, with its head.
+    /// Sends an HTTP/1.1 request. Returns the response, including its headers.
     async fn page(&self, line: &str, body: &str) -> String {
         let port = self.cluster.members[0].client_port;
         let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
@@ -89,7 +89,7 @@ async fn a_full_prefix_takes_nothing_more_and_others_go_on() {
     assert_eq!(member.usage().await, (100, 1));
     assert_eq!(member.metric("rusd_limit_refusals_total{kind=\"size\",name=\"\"}").await, Some(1.0));
     assert_eq!(member.metric("rusd_limit_used_ratio{kind=\"size\",name=\"\"}").await, Some(1.0));
-    // A lock is a key, too. Its error has etcd's text without its code, as any other one of a lock.
+    // A lock is a key, too. Like all lock errors, this one has etcd's message but not its code.
     let lock = LockClient::new(member.channel.clone()).lock(LockRequest { name: "/a/lock".into(), lease: 0 }).await;
     assert_eq!(lock.expect_err("no space").message(), FULL);
     let clients = InspectClient::new(member.channel.clone()).clients(ClientsRequest::default()).await.expect("a list").into_inner().clients;
@@ -129,7 +129,7 @@ async fn whoever_writes_too_often_is_refused_before_anything_is_written() {
     client.put("/busy/x", "").await.expect("there is no limit any more");
 }
 
-/// A snapshot that nobody reads goes on for as long as one likes.
+/// An unread snapshot stream stays in flight indefinitely.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_is_in_flight_until_its_answer_is_taken() {
     let member = Member::running(&[]).await;
@@ -138,21 +138,21 @@ async fn a_call_is_in_flight_until_its_answer_is_taken() {
         client.put(format!("large{number}"), vec![number; 1 << 20]).await.expect("a put");
     }
     member.set(calls(Kind::Client, "127.0.0.1", 1)).await;
-    // One after the other they are never two, whether they succeed or not.
+    // Sequential RPCs never overlap, whether they succeed or fail.
     for number in 0..300 {
         client.get("large1").await.expect("it is alone");
         client.put(format!("k{number}"), "").await.expect("it is alone");
         let error = client.put("", "").await.expect_err("a key is missing");
         assert_eq!(error.code(), Code::InvalidArgument, "{error}");
     }
-    // Over a connection of its own, for on this one all others would wait behind it.
+    // Use a separate connection, to avoid head-of-line blocking on this one.
     let slow = Client::patient(&member.cluster.members[0].client_url());
     let mut snapshot = slow.maintenance.clone().snapshot(SnapshotRequest {}).await.expect("it begins").into_inner();
     snapshot.message().await.expect("the first part").expect("there is more");
     let refused = client.get("k1").await.expect_err("one is in flight");
     assert!(exhausted(&refused, TOO_MANY), "{refused}");
     assert_eq!(member.usage().await, (1, 1));
-    // What waits by its nature, or gives something back, doesn't count.
+    // RPCs that block by design, or that release something, are exempt.
     let lease = etcd::LeaseKeepAliveRequest { id: 7 };
     let answer = client.lease.clone().lease_keep_alive(tokio_stream::once(lease)).await.expect("it isn't refused");
     assert_eq!(answer.into_inner().message().await.expect("an answer").expect("one").ttl, 0, "there is no such lease");
@@ -161,7 +161,7 @@ async fn a_call_is_in_flight_until_its_answer_is_taken() {
     lock.unlock(UnlockRequest { key }).await.expect("it isn't refused");
     drop((snapshot, slow));
     eventually("the end of the snapshot", || async { client.get("k1").await.ok() }).await;
-    // Nobody locks himself out.
+    // An operator can't be locked out.
     member.set(calls(Kind::Client, "127.0.0.1", 0)).await;
     assert!(exhausted(&client.get("k1").await.expect_err("none may be in flight"), TOO_MANY));
     client.status().await.expect("an operator may look");
@@ -217,7 +217,7 @@ async fn users_are_limited_one_by_one() {
     limits.remove(by(&root, pb::RemoveRequest { limits: vec![calls(Kind::User, "ann", 0)] })).await.expect("it is removed");
     get(&ann).await.expect("there is no limit any more");
 
-    // Nobody else learns how much keys hold.
+    // Usage is visible only to root.
     let ratio = "rusd_limit_used_ratio{kind=\"size\",name=\"\"}";
     limits.set(by(&root, pb::SetRequest { limits: vec![keys(Kind::Size, "/secret/", 100)] })).await.expect("it is set");
     limits.list(by(&ann, pb::ListRequest {})).await.expect_err("she isn't root");

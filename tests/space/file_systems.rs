@@ -1,5 +1,5 @@
-//! Disks that others have filled to the last block: file systems that need space for more than ext4
-//! does, and the disk of `--wal-dir`.
+//! Disks filled to the last block by other processes: file systems that need free space for more
+//! operations than ext4 does, and the `--wal-dir` disk.
 
 use super::is_refused;
 use crate::harness::client::Client;

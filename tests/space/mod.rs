@@ -1,12 +1,12 @@
-//! Space: the quota, full disks, and files that get smaller.
+//! Disk space: the quota, full disks, and space reclamation.
 //!
-//! | file | what |
+//! | file | covers |
 //! |---|---|
-//! | `quota` | `--quota-backend-bytes` and the NOSPACE alarm, the same with etcd and rusd |
-//! | `small_disks` | members on disks that fill up, and come back without a larger one |
-//! | `file_systems` | a full XFS or btrfs, and a full disk of `--wal-dir` |
-//! | `reserve` | what a disk keeps for root |
-//! | `reclaim` | files that shrink by themselves and by `defrag`, under writes |
+//! | `quota` | `--quota-backend-bytes` and the NOSPACE alarm, against etcd and rusd |
+//! | `small_disks` | members whose disks fill up, and recovery without a larger disk |
+//! | `file_systems` | a full XFS or btrfs, and a full `--wal-dir` disk |
+//! | `reserve` | blocks reserved for root |
+//! | `reclaim` | files that shrink automatically and by `defrag`, under writes |
 
 #[allow(dead_code)] // Other tests use the rest of it.
 #[path = "../fault/disk.rs"]
@@ -22,10 +22,10 @@ use crate::harness::client::Client;
 use rusd::pb::etcdserverpb as pb;
 use tonic::{Code, Status};
 
-/// What etcd says when there is no space.
+/// etcd's NOSPACE error message.
 const EXCEEDED: &str = "etcdserver: mvcc: database space exceeded";
 
-/// Whether an answer says that there is no space.
+/// Whether this is the NOSPACE error.
 fn is_refused(error: &Status) -> bool {
     error.code() == Code::ResourceExhausted && error.message() == EXCEEDED
 }
@@ -48,9 +48,9 @@ async fn disarm(client: &Client) {
     }
 }
 
-/// Compacts everything up to now, and waits until that is done on the member that is asked.
+/// Compacts up to the current revision, and waits for the physical compaction on this member.
 async fn compact(client: &Client) {
-    // A linearizable read: this member may not have applied yet what another one was asked for.
+    // A linearizable read, since this member may lag behind writes sent to another.
     let everything = pb::RangeRequest { key: "a".into(), count_only: true, ..Default::default() };
     let header = client.kv.clone().range(everything).await.expect("a read").into_inner().header.expect("a header");
     let request = pb::CompactionRequest { revision: header.revision, physical: true };

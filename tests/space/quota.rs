@@ -1,4 +1,4 @@
-//! The quota, with the numbers of etcd's own tests: 13 pages.
+//! The backend quota and NOSPACE alarm, with the size that etcd's own tests use: 13 pages.
 
 use super::{alarms, compact, defragment, disarm, is_refused};
 use crate::harness::client::Client;
@@ -6,7 +6,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, tool};
 use rusd::pb::etcdserverpb as pb;
 
-/// etcd's own tests give their servers so much.
+/// The quota in etcd's own tests.
 const QUOTA: &str = "--quota-backend-bytes=53248";
 const VALUE_BYTES: usize = 4096;
 /// Far more writes than fit.
@@ -26,7 +26,7 @@ async fn fill(client: &Client) -> usize {
     panic!("{PUTS_MAX} puts of {VALUE_BYTES} bytes had room");
 }
 
-/// What costs nothing works, what needs space doesn't.
+/// Reads and deletes succeed; requests that need space are rejected.
 async fn only_makes_room(client: &Client) {
     let mut kv = client.kv.clone();
     let small = client.put("small", "v").await.expect_err("the alarm is on");
@@ -43,7 +43,7 @@ async fn only_makes_room(client: &Client) {
     assert!(client.get("key").await.expect("a read").is_some());
 }
 
-/// The whole story, told to the member that each call names. Fewer than `puts_max` may have room.
+/// Fills the quota and recovers, twice. Fewer than `puts_max` puts may fit.
 async fn story(cluster: &Cluster, puts_max: usize) {
     let clients: Vec<Client> = (0..cluster.len()).map(|member| cluster.client(member)).collect();
     let (first, last) = (&clients[0], &clients[clients.len() - 1]);
@@ -81,8 +81,8 @@ async fn a_quota_is_kept_and_left_as_with_etcd() {
     etcd.members[0].program = tool("etcd");
     etcd.start_all();
     etcd.wait_all().await;
-    // etcd learns its size only when it commits, ten times a second. So the faster the machine is,
-    // the more it takes.
+    // etcd updates its size only at commits, ten times a second, so a faster machine overshoots
+    // more.
     story(&etcd, PUTS_MAX).await;
     drop(etcd);
     for count in [1, 3] {

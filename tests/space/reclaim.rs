@@ -1,4 +1,4 @@
-//! Files that get smaller.
+//! Space reclamation: the data file shrinks after compaction and `defrag`.
 
 use super::{compact, defragment};
 use crate::harness::PATIENCE;
@@ -44,8 +44,7 @@ fn on_disk(directory: &Path) -> u64 {
         .sum()
 }
 
-/// The file may hold what is alive three times, and what no store can do without: log, headroom,
-/// sled's segments.
+/// The file may be three times the live data, plus fixed overhead: log, headroom, sled's segments.
 #[tokio::test]
 async fn what_is_overwritten_and_compacted_leaves_the_disk() {
     let cluster = Cluster::running(1, &[]).await;
@@ -58,7 +57,7 @@ async fn what_is_overwritten_and_compacted_leaves_the_disk() {
     let alive = (KEYS * (50 + VALUE_BYTES)) as u64;
     let directory = cluster.members[0].data_dir.clone();
     println!("alive {} MiB, on disk {} MiB", alive / MIB, on_disk(&directory) / MIB);
-    // The member takes its time, all the more on a busy machine.
+    // Reclamation is gradual, and slower on a busy machine.
     let smaller = async {
         while on_disk(&directory) >= 3 * alive + 128 * MIB {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -81,8 +80,7 @@ async fn what_is_overwritten_and_compacted_leaves_the_disk() {
     assert_eq!(value, [ROUNDS - 1; VALUE_BYTES]);
 }
 
-/// Writes go on during `defrag`, and all of them are there afterwards, also after a kill
-/// right behind it.
+/// Writes continue during `defrag`, and all of them survive a kill right after it.
 #[tokio::test]
 async fn writes_go_on_during_a_defragmentation() {
     let mut cluster = Cluster::running(1, &[]).await;

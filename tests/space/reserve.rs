@@ -1,5 +1,5 @@
-//! What ext4 keeps for root. A server that root runs may use it, as an etcd does, unless the mount
-//! gives it to somebody else.
+//! ext4's reserved blocks. A server run as root may use them, as etcd does, unless the mount
+//! reserves them for another user.
 
 use super::{alarms, is_refused};
 use crate::harness::client::Client;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 const DISK_MIB: u32 = 600;
-/// Nobody has this id.
+/// An unused user id.
 const SOMEBODY: &str = "64321";
 
 fn run(program: &str, arguments: &[&str], last: &Path) -> Result<String, String> {
@@ -22,7 +22,7 @@ fn run(program: &str, arguments: &[&str], last: &Path) -> Result<String, String>
     }
 }
 
-/// A disk of which 40 % are kept for root, or for the user that `options` name.
+/// A disk with 40 % reserved for root, or for the user named in `options`.
 fn disk(directory: &Path, options: &str) -> Result<Disk, String> {
     let disk = Disk::new(directory, "reserved", DISK_MIB)?;
     // This can't be changed while it is mounted.
@@ -33,7 +33,7 @@ fn disk(directory: &Path, options: &str) -> Result<Disk, String> {
     Ok(disk)
 }
 
-/// Somebody who isn't root writes until there is nothing left for him.
+/// Fills the disk as an unprivileged user.
 fn fill_for_others(disk: &Disk) {
     let file = File::create(disk.path().join("others")).expect("a file");
     let user = [format!("--reuid={SOMEBODY}"), format!("--regid={SOMEBODY}"), "--clear-groups".into()];
@@ -41,7 +41,7 @@ fn fill_for_others(disk: &Disk) {
     assert!(!filled.expect("it starts").status.success(), "the disk can't hold everything");
 }
 
-/// A member on such a disk, which has got some writes, and then others have filled the disk.
+/// Starts a member on such a disk, writes to it, then fills the disk as another user.
 async fn member(what: &str, options: &str, prefix: &[&str]) -> Option<(Cluster, Disk, Client)> {
     let mut cluster = Cluster::prepare(1, &[]);
     let disk = match disk(cluster.root(), options) {
@@ -71,7 +71,7 @@ async fn root_goes_on_where_others_find_the_disk_full() {
     drop((cluster, disk));
 }
 
-/// This can't be seen in advance. Writes must be refused before the system refuses them.
+/// This can't be detected in advance. The member must reject writes before the kernel does.
 #[tokio::test]
 async fn root_stops_in_time_where_the_reserve_belongs_to_another() {
     let options = format!("loop,resuid={SOMEBODY}");

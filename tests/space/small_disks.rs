@@ -1,5 +1,5 @@
-//! Disks that fill up. No member may end because of that, and what an operator has at hand must be
-//! enough to go on: deletions, compaction, `defrag`, `alarm disarm`.
+//! Full disks. No member may exit, and an operator must be able to recover with deletions,
+//! compaction, `defrag` and `alarm disarm`.
 
 use super::{alarms, compact, defragment, disarm, is_refused};
 use crate::harness::client::Client;
@@ -10,7 +10,7 @@ use rusd::pb::etcdserverpb::DeleteRangeRequest;
 
 const DISK_MIB: u32 = 200;
 const VALUE_BYTES: usize = 20_000;
-/// Far more than the disks have room for.
+/// Far more than the disks can hold.
 const PUTS_MAX: usize = 40_000;
 
 /// Members, each on a disk of its own.

@@ -1,4 +1,4 @@
-//! Damages the small control files of the data dir.
+//! Corruption of the data dir's small control files.
 
 use crate::store_faults::store::{Store, alter};
 

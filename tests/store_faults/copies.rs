@@ -1,5 +1,4 @@
-//! Data dirs that were copied with ordinary tools, which leave files of another time beside those
-//! that they copy.
+//! Data dirs copied with ordinary tools, which leave stale files beside the copied ones.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -34,8 +33,8 @@ async fn a_copy_in_two_passes_has_the_last_write() {
     assert_eq!(start(&mut cluster).await.get("k").await.expect("a read"), Some(b"last".to_vec()));
 }
 
-/// Backups of a first run, of a later one, of a killed member and of a second database are each
-/// copied over what the one before has become.
+/// Backups of a first run, a later run, a killed member and a defragmented database are each copied
+/// over the previous one's data dir.
 #[tokio::test]
 async fn a_cold_backup_may_be_copied_over_the_directory() {
     let mut cluster = Cluster::prepare(1, &[]);

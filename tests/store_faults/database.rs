@@ -1,4 +1,4 @@
-//! Damages sled's file. The member must refuse it at every start, and leave it as it is.
+//! Corruption of sled's file. The member must reject it at every start, and leave it untouched.
 
 use crate::store_faults::store::{Store, alter, differences, refusal, tree};
 

@@ -1,5 +1,5 @@
-//! `--wal-dir`: what an answer waits for is on that disk. The flag may come, go, and name another
-//! directory; nothing is lost by that.
+//! The write-ahead log on a separate disk (`--wal-dir`). Adding, removing or changing the flag
+//! loses no data.
 
 use crate::fault::disk::Disk;
 use crate::harness::client::Client;
@@ -11,8 +11,8 @@ use std::fs::{File, TryLockError};
 use std::io::Read;
 use std::path::Path;
 
-/// How many journals are in use here. One that a killed member has left where the next start wasn't
-/// told to look stays: the directory might belong to another member, of which this one is a copy.
+/// The number of journals in use here. A killed member's journal in a former `--wal-dir` is never
+/// deleted: it might belong to another member, of which this one is a copy.
 fn used(directory: &Path) -> usize {
     let is_used = |path: &Path| File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
     std::fs::read_dir(directory).map_or(0, |entries| entries.flatten().filter(|entry| is_used(&entry.path())).count())
@@ -38,8 +38,7 @@ async fn the_disk_of_the_log_may_change() {
     }
 }
 
-/// The disk may not be mounted yet. Without what was written last the member would forget what
-/// it has promised.
+/// The disk may not be mounted yet. Starting without the WAL would lose acknowledged writes.
 #[tokio::test]
 async fn a_log_that_is_away_is_waited_for() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -59,7 +58,7 @@ async fn a_log_that_is_away_is_waited_for() {
     assert_eq!(Client::patient(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
 }
 
-/// The disk of the log comes back from a power cut as it was some writes before.
+/// After a power cut the WAL disk is rolled back by several writes.
 #[tokio::test]
 async fn an_older_log_is_refused_after_a_power_cut() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -95,7 +94,7 @@ async fn an_older_log_is_refused_after_a_power_cut() {
     cluster.kill(0);
 }
 
-/// The database itself is whole, and there may be no other copy of it.
+/// The database itself is intact, and may be the only copy.
 #[tokio::test]
 async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -105,7 +104,7 @@ async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     Client::patient(&cluster.members[0].client_url()).put("kept", "v").await.expect("a put");
-    // After an orderly end the database has all of it.
+    // After a clean shutdown the database has all writes.
     cluster.terminate(0).await;
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -118,7 +117,7 @@ async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
     cluster.wait_ready(0).await;
     Client::patient(&cluster.members[0].client_url()).put("later", "v").await.expect("a put");
     cluster.kill(0);
-    // The flag is still there, and this time the disk is only late.
+    // The flag is still set, but this time the disk is merely mounted late.
     let elsewhere = cluster.root().join("elsewhere");
     std::fs::rename(&disk, &elsewhere).expect("unmounted");
     let ended = run(cluster.command(0), PATIENCE);

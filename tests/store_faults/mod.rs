@@ -1,18 +1,17 @@
-//! A member whose data dir is damaged or belongs to somebody else. It must report this in one
-//! sentence that names the file and the remedy, end, and change nothing. Everything that wasn't
-//! damaged must be there at the next start.
+//! Startup with a corrupt or foreign data dir. The member must log one error that names the file
+//! and the remedy, exit, and change nothing. All undamaged data must be there at the next start.
 //!
-//! | file | what is wrong |
+//! | file | fault |
 //! |---|---|
-//! | `control` | the small files beside the database are cut, flipped, of a later format, missing |
-//! | `copies` | nothing, but it was copied in two passes, or over a newer one |
-//! | `database` | sled's file is truncated, flipped, or missing |
-//! | `log_disk` | the disk of `--wal-dir` isn't there, or another one |
-//! | `offline` | nothing, or anything: commands that inspect it change nothing |
+//! | `control` | the control files are truncated, bit-flipped, of a later format, or missing |
+//! | `copies` | none, but the data dir was copied in two passes, or over a newer one |
+//! | `database` | sled's file is truncated, bit-flipped, or missing |
+//! | `log_disk` | the `--wal-dir` disk is missing or has changed |
+//! | `offline` | any or none: inspection commands change nothing |
 //! | `owners` | the data dir belongs to an etcd or another member, or another process uses it |
-//! | `shares` | the file system knows less than that of a disk |
-//! | `thin` | the disk refuses writes for a while |
-//! | `system` | the system refuses: a file in place of a directory, permissions, a full disk |
+//! | `shares` | the file system lacks features of a local one |
+//! | `thin` | the disk fails writes temporarily |
+//! | `system` | OS errors: a file in place of a directory, permissions, a full disk |
 
 mod control;
 mod copies;

@@ -1,5 +1,5 @@
-//! Commands that inspect the data dir of a stopped member. They change nothing, whatever they find,
-//! and they show what the member had acknowledged.
+//! Offline inspection of a stopped member's data dir. The commands never modify it, and they show
+//! every acknowledged write.
 
 use crate::fault::disk::Disk;
 use crate::harness::client::Client;
@@ -54,7 +54,7 @@ async fn inspections_change_nothing() {
     store.whole("after the inspections").await;
 }
 
-/// Its measurement of the disk needs a file, but no name for it.
+/// Its disk benchmark uses an unnamed temporary file.
 #[tokio::test]
 async fn the_doctor_changes_nothing() {
     let store = Store::filled().await;

@@ -1,4 +1,4 @@
-//! Data dirs that belong to somebody else.
+//! Data dirs that belong to an etcd, another member or another process.
 
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;

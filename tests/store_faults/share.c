@@ -1,5 +1,4 @@
-/* A file system that knows only what all of them know: loaded into a server, this answers in the place of the C library what the shares of
- * networks and virtual machines answer. */
+/* LD_PRELOAD shim that makes libc calls fail as they do on network and VM shares. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

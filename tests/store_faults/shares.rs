@@ -1,6 +1,5 @@
-//! Data dirs on the shares of networks and virtual machines, which know neither hard links nor
-//! permissions, allocate nothing ahead, and sync no directories. A server does without. Only
-//! without locks it can't.
+//! Data dirs on network and VM shares, which lack hard links, permissions, preallocation and
+//! directory fsync. The server needs none of these, but does need file locks.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;

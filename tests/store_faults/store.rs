@@ -1,5 +1,5 @@
-//! The member under test, an intact copy of its data dir, and the checks of how it
-//! refuses a damaged one.
+//! Fixture: the member under test, an intact copy of its data dir, and assertions on how it rejects
+//! a corrupt one.
 
 use crate::harness::PATIENCE;
 use crate::harness::client::Client;
@@ -51,13 +51,13 @@ impl Store {
         copy(&self.master, self.data_dir());
     }
 
-    /// Starts the member, and waits until it ends by itself.
+    /// Starts the member, and waits until it exits.
     pub fn ends(&self) -> Ended {
         run(self.cluster.command(0), PATIENCE)
     }
 
-    /// With this damage the member must refuse to start with an error that has all of `words`, and
-    /// must not change anything.
+    /// With this damage the member must refuse to start with an error that contains all
+    /// `fragments`, and must change nothing.
     pub fn refused_untouched(&self, case: &str, words: &[&str], damage: impl FnOnce(&Self)) {
         self.restore();
         damage(self);
@@ -93,8 +93,8 @@ fn value(number: usize) -> Vec<u8> {
     (0..VALUE_BYTES).map(|_| next()).collect()
 }
 
-/// Checks that the member has ended with exit code 1, without a panic, and with one sentence that
-/// has all of `words` in any letter case. Returns the sentence.
+/// Asserts exit code 1, no panic, and one error line that contains all `fragments`, ignoring case.
+/// Returns the error.
 pub fn refusal(case: &str, ended: &Ended, words: &[&str]) -> String {
     let output = format!("{}{}", ended.stdout, ended.stderr);
     assert_eq!(ended.code, Some(1), "{case}:\n{}", tail(&output));
@@ -104,10 +104,10 @@ pub fn refusal(case: &str, ended: &Ended, words: &[&str]) -> String {
     let lines =
         output.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap_or_else(|_| panic!("{case}: bare {line}")));
     let loud: Vec<_> = lines.filter(|line| matches!(line["level"].as_str(), Some("error" | "fatal"))).collect();
-    assert_eq!(loud.len(), 1, "{case}: one line is to be loud: {loud:#?}");
+    assert_eq!(loud.len(), 1, "{case}: expected exactly one error line: {loud:#?}");
     let sentence = loud[0]["error"].as_str().unwrap_or_default().to_owned();
-    // It is random which file meets the fault first. Also, the storage words system errors as Rust
-    // does, and the code above it as Go does.
+    // Which file hits the fault first is random. Also, storage formats OS errors as Rust does, and
+    // the code above it as Go does.
     let lower = sentence.to_lowercase();
     for word in words {
         assert!(lower.contains(&word.to_lowercase()), "{case}: no {word:?} in {sentence:?}");

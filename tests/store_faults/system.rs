@@ -1,4 +1,4 @@
-//! Errors of the operating system.
+//! OS errors at startup: a wrong file type, a read-only mount, a full disk.
 
 use crate::fault::disk::Disk;
 use crate::harness::skipped;

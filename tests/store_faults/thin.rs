@@ -1,6 +1,6 @@
-//! A disk whose writes fail for a while, as on a thin volume that has no space left, or when the
-//! path to a disk breaks. Linux reports such a failure once, and then shows what wasn't written as
-//! if it were on the disk, until the memory forgets it.
+//! Transient write errors, as on a full thin-provisioned volume or a broken path to a disk. Linux
+//! reports the failure once, then serves the unwritten data from the page cache until it is
+//! evicted.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -14,8 +14,7 @@ const DISK_MIB: u32 = 256;
 const POOL_MIB: u32 = 160;
 const VALUE_BYTES: usize = 20_000;
 
-/// An ext4 file system that gets its space only when it writes, from a pool that can be full. All
-/// is undone when it is dropped.
+/// A thin-provisioned ext4 file system whose backing pool can fill up. Torn down on drop.
 struct Thin {
     pool: PathBuf,
     mount: PathBuf,
@@ -45,10 +44,10 @@ impl Thin {
         let device = run("losetup --find --show", &[&image])?;
         thin.device = Some(device.clone());
         let device = Path::new(&device);
-        // Small requests, so that some of what belongs together is written and some isn't.
+        // Small I/O requests, so that writes are torn.
         let name = device.file_name().expect("a device").to_string_lossy().into_owned();
         std::fs::write(format!("/sys/block/{name}/queue/max_sectors_kb"), "4").map_err(|error| error.to_string())?;
-        // What the file system itself needs is written now: only data are to be refused.
+        // Initialize the file system's metadata now, so that only data writes fail.
         run(
             "mkfs.ext4 -q -F -O ^uninit_bg,^metadata_csum,^resize_inode -J size=4 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0",
             &[device],
@@ -61,13 +60,13 @@ impl Thin {
         run("mount", &[Path::new(self.device.as_deref().unwrap_or_default()), &self.mount]).map(drop)
     }
 
-    /// The memory forgets everything, as at a reboot.
+    /// Drops the page cache, as a reboot would.
     fn reboot(&self) {
-        run("umount", &[&self.mount]).expect("nobody uses it");
+        run("umount", &[&self.mount]).expect("it isn't in use");
         self.attach().expect("it was mounted before");
     }
 
-    /// Takes all that is left in the pool.
+    /// Fills the pool.
     fn fill(&self) {
         let mut ballast = File::create(self.pool.join("ballast")).expect("a file");
         while ballast.write_all(&[1; 4096]).is_ok() {}
