@@ -15,9 +15,9 @@ fn ask(cluster: &Cluster, words: &[&str]) -> Ended {
 
 /// The one object that a command prints.
 fn object(cluster: &Cluster, words: &[&str]) -> Value {
-    let mut told = told(&ask(cluster, &[words, &["-wjson"]].concat()));
-    assert_eq!(told.len(), 1, "{told:?}");
-    told.remove(0)
+    let mut objects = told(&ask(cluster, &[words, &["-wjson"]].concat()));
+    assert_eq!(objects.len(), 1, "{objects:?}");
+    objects.remove(0)
 }
 
 /// Some fields of each object in a list.

@@ -20,9 +20,9 @@ fn ask(cluster: &Cluster, words: &[&str]) -> Ended {
 }
 
 fn top(cluster: &Cluster, words: &[&str]) -> Value {
-    let mut told = told(&ask(cluster, &[words, &["-wjson"]].concat()));
-    assert_eq!(told.len(), 1, "{told:?}");
-    told.remove(0)
+    let mut objects = told(&ask(cluster, &[words, &["-wjson"]].concat()));
+    assert_eq!(objects.len(), 1, "{objects:?}");
+    objects.remove(0)
 }
 
 async fn fill(client: &Client, prefix: &str, count: usize, value: usize) {

@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Each test binary (`tests/*.rs`) has it as `crate::harness`.
-//! Everything waits for conditions; [`TEST_TIMEOUT`] only keeps a broken server from hanging the run. A
-//! test that panics keeps its directory, and prints its path and the end of every log. `RUSD_BIN`
-//! chooses another server than the one that cargo has built.
+//! Everything waits for conditions; [`TEST_TIMEOUT`] only keeps a broken server from hanging the run.
+//! A test that panics keeps its directory, and prints its path and the end of every log. `RUSD_BIN`
+//! overrides the server binary that cargo has built.
 #![allow(dead_code)] // Every test uses another part of it.
 
 pub mod client;
