@@ -1,9 +1,8 @@
-//! A disk for the tests: an ext4 file system in a file, mounted by a loop device. Its power can be
-//! cut, and it can be filled, without harm to others.
+//! A loopback test disk: an ext4 file system in an image file, so that power loss and a full disk
+//! can be simulated in isolation.
 //!
-//! The power is cut by `EXT4_IOC_SHUTDOWN` without flushing the journal. This is milder than a
-//! real power cut, since the drive's cache survives, but it loses everything that was written
-//! without a sync.
+//! Power loss is `EXT4_IOC_SHUTDOWN` without a journal flush. This is milder than the real thing,
+//! since the drive's cache survives, but all unsynced writes are lost.
 
 #![allow(unsafe_code)]
 
@@ -69,8 +68,8 @@ impl Disk {
         if std::mem::take(&mut self.mounted) { run("umount", &[&self.mount]) } else { Ok(()) }
     }
 
-    /// Cuts the power: what isn't on the disk yet is lost. The process that uses the disk must be
-    /// ended before [`Disk::repower`].
+    /// Cuts the power: unsynced data is lost. The process that uses the disk must have exited
+    /// before [`Disk::repower`].
     pub fn cut(&self) {
         let device = |path: &Path| std::fs::metadata(path).expect("a directory").dev();
         assert_ne!(device(&self.mount), device(self.image.parent().expect("a directory")), "this would be the machine's own disk");
@@ -101,7 +100,7 @@ impl Disk {
         let _ = file.sync_all();
     }
 
-    /// Takes whatever is free by now, also what a file system frees only when it is synced.
+    /// Fills any space freed since, including space that the file system releases only on sync.
     #[allow(dead_code)] // Only `tests/space` uses it.
     pub fn top_up(&self) {
         let mut file = File::options().create(true).append(true).open(self.ballast()).expect("a file");

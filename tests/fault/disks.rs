@@ -1,4 +1,5 @@
-//! Faults of disks, which are slow, hang, fail, fill up or lose power, and of clocks.
+//! Disk and clock fault injection: slow, stalled, failing and full disks, power loss, and clock
+//! jumps.
 
 use crate::fault::kinds::victim;
 use crate::fault::shim::DieAt;
@@ -14,11 +15,11 @@ pub enum Kind {
     Slow,
     /// Syncs and writes hang.
     Stall,
-    /// Every sync fails. The member must leave service, since it can't know what is on the disk.
+    /// Every sync fails. The member must exit, since it can't know what is on disk.
     SyncError,
-    /// Every write fails because there is no space. The member must leave service, too.
+    /// Every write fails with `ENOSPC`. The member must exit, too.
     NoSpace,
-    /// The process ends at some file system call.
+    /// The process crashes at a file system call.
     DieAtCall,
     /// The wall clock jumps.
     Clock,
@@ -30,7 +31,7 @@ pub enum Kind {
     Full,
 }
 
-/// Faults that the shim makes, a library between the server and libc.
+/// Faults injected by the shim, a library between the server and libc.
 pub const SHIM_KINDS: &[Kind] =
     &[Kind::Slow, Kind::Slow, Kind::Stall, Kind::SyncError, Kind::NoSpace, Kind::DieAtCall, Kind::DieAtCall, Kind::Clock];
 
@@ -45,7 +46,7 @@ pub struct Fault {
     members: Vec<usize>,
 }
 
-/// Begins a fault.
+/// Injects a fault.
 pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Fault> {
     let (one, leads) = victim(world, random).await;
     let mut members = vec![one];
@@ -92,16 +93,14 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
     Some(Fault { name, kind, members })
 }
 
-/// The disk loses its power first, and the process ends a moment later, so it may
-/// notice the failure.
+/// Cuts the power before killing the process, so the process may notice the failure.
 fn cut(world: &mut World, member: usize) {
     world.disks[member].cut();
     world.cluster.kill(member);
     world.disks[member].repower();
 }
 
-/// Ends a fault. A member that had to leave service because of it, or may have, is killed, and
-/// started again later.
+/// Heals a fault. A member that may have exited because of it is killed, and restarted later.
 pub fn end(fault: Fault, world: &mut World) {
     for member in fault.members {
         match fault.kind {
@@ -119,8 +118,8 @@ pub fn end(fault: Fault, world: &mut World) {
     }
 }
 
-/// Kills a member whose process may have ended because of the fault, so that this isn't counted
-/// as a violation.
+/// Kills a member that may have exited because of the fault, so that the exit isn't counted as a
+/// violation.
 fn forget(world: &mut World, member: usize) {
     world.cluster.kill(member);
 }

@@ -1,5 +1,5 @@
-//! Makes each kind of fault once under load, because a random mixture may leave one out. There is
-//! one test per family of faults.
+//! Injects each kind of fault once under load, because a random mix may miss one. One test per
+//! fault family.
 
 use crate::fault::kinds::Kind;
 use crate::fault::world::{Spec, World, with_world};
@@ -7,7 +7,7 @@ use crate::fault::{disks, membership, nemesis, partitions, processes, restores};
 use crate::linearizability::trial::{Load, Trial};
 
 const LOAD: Load = Load { clients: 6, value_bytes_max: 2000, tenants: 1 };
-/// The log is kept so short that a member that was away for a second needs a snapshot.
+/// Keeps the log so short that a member that was down for a second needs a snapshot.
 const SNAPSHOTS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
 
 fn each(spec: Spec, possible: impl FnOnce(&World) -> bool + Send + Sync, kinds: &[Kind]) {

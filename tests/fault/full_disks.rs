@@ -1,5 +1,5 @@
-//! A member's disk has no room for the snapshot that it needs. The member reports this, keeps its
-//! state, and catches up when there is room.
+//! Snapshot transfer to a full disk. The member reports the failure, keeps its state, and catches
+//! up once space is freed.
 
 use crate::fault::world::{Spec, World, with_world};
 use crate::harness::client::Client;
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const DISK_MIB: u32 = 384;
-/// The log is kept so short that a member that was away needs a snapshot.
+/// Keeps the log so short that a member that was down needs a snapshot.
 const SNAPSHOTS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=5"];
 const KEYS: usize = 120;
 const VALUE_BYTES: usize = 300_000;
@@ -27,7 +27,7 @@ async fn write(world: &World, member: usize, letter: u8) {
     }
 }
 
-/// Whether the state of this member has the values with this letter.
+/// Whether this member's state has the values filled with this byte.
 async fn holds(client: &Client, letter: u8) -> Option<()> {
     let value = client.read(format!("other/{:04}", KEYS - 1), true).await.ok()??;
     (value.first() == Some(&letter)).then_some(())
@@ -67,8 +67,7 @@ fn possible(world: &World) -> bool {
     !world.disks.is_empty() && !world.shims.is_empty()
 }
 
-/// There is too little room from the beginning. The member receives nothing, and serves its old
-/// state meanwhile.
+/// Space is short from the start. The member receives nothing, and serves its old state meanwhile.
 #[test]
 fn a_snapshot_that_has_no_room_is_refused_and_taken_in_once_there_is() {
     with_world(spec(21), |mut world| async move {
@@ -80,8 +79,8 @@ fn a_snapshot_that_has_no_room_is_refused_and_taken_in_once_there_is() {
         write(&world, leader, b'a').await;
         let client = world.client(follower, SHORT);
         eventually("the first values", || holds(&client, b'a')).await;
-        // The follower is stopped and not killed, because a member that has just started serves
-        // nobody before it has caught up.
+        // Pause the follower instead of killing it: a freshly started member serves no clients
+        // until it has caught up.
         world.cluster.stop(follower);
         write(&world, leader, b'b').await;
         world.disks[follower].fill_but(16);
@@ -97,8 +96,8 @@ fn a_snapshot_that_has_no_room_is_refused_and_taken_in_once_there_is() {
     });
 }
 
-/// The disk fills up while the snapshot is being received. The member may have to leave service,
-/// since its log has no room either.
+/// The disk fills up during the snapshot transfer. The member may have to exit, since its log can't
+/// grow either.
 #[test]
 fn a_disk_that_fills_up_while_a_snapshot_is_received_costs_nothing() {
     with_world(spec(22), |mut world| async move {

@@ -1,5 +1,5 @@
-//! Members that end in the middle of operations with several steps: installing a snapshot, purging
-//! the log, and compacting.
+//! Crash recovery in the middle of multi-step operations: snapshot install, log purge and
+//! compaction.
 
 use crate::fault::shim::DieAt;
 use crate::fault::world::{Spec, World, with_world};
@@ -11,18 +11,18 @@ use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
 
 const LOAD: Load = Load { clients: 6, value_bytes_max: 4000, tenants: 0 };
-/// The log is kept so short that a member that was away needs a snapshot, and that members
-/// purge all the time.
+/// Keeps the log so short that a member that was down needs a snapshot, and members purge
+/// constantly.
 const TINY: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
-/// How a start with a fault has ended.
+/// The outcome of a start with a fault injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Start {
     Ready,
     Died,
 }
 
-/// Starts a member that ends at a certain file system call, unless it is ready before.
+/// Starts a member that crashes at the given file system call, unless it becomes ready first.
 async fn start_to_die(world: &mut World, member: usize, call: DieAt, after: i32) -> Start {
     world.shims[member].die_at(call, after);
     world.cluster.start(member);
@@ -38,7 +38,7 @@ async fn start_to_die(world: &mut World, member: usize, call: DieAt, after: i32)
             if !world.shims[member].died() {
                 return Start::Ready;
             }
-            // The process has reported that it is ready, and ended before the fault was removed.
+            // The process reported ready, but crashed before the fault was removed.
             process.wait().await;
             return Start::Died;
         }
@@ -52,7 +52,7 @@ fn installs(world: &World, member: usize) -> usize {
     world.cluster.log(member).matches("snapshot installed").count()
 }
 
-/// For this long a leader may still take a dead member for a slow one, and keep the log for it.
+/// How long a leader may still treat a dead member as slow, and retain the log for it.
 const MISSED_AFTER: Duration = Duration::from_secs(1);
 
 /// Writes through the others, until the log entries that `member` needs next are purged.
@@ -67,9 +67,9 @@ async fn move_on(world: &World, member: usize) {
     }
 }
 
-/// Ends a follower at the first, second, ... call of each kind, from its start until it has
-/// installed a snapshot and serves. Each time it must come back with either the old state
-/// or the new one.
+/// Crashes a follower at the first, second, ... call of each kind, from startup until it has
+/// installed a snapshot and serves. Each time it must recover with either the old state or the new
+/// one.
 #[test]
 #[ignore = "takes a minute"]
 fn a_member_that_ends_while_it_takes_in_a_snapshot_comes_back() {
@@ -104,15 +104,15 @@ fn end_while_taking_in(ends: &[(DieAt, i32)], died_min: usize, installed_min: us
             }
             installed += installs(&world, member);
         }
-        println!("{died} sudden ends, {installed} snapshots taken in");
+        println!("{died} crashes, {installed} snapshots installed");
         let enough = died >= died_min && installed >= installed_min;
-        assert!(enough, "{died} sudden ends, {installed} snapshots taken in: this tests nothing");
+        assert!(enough, "{died} crashes, {installed} snapshots installed: this tests nothing");
         trial.judge(&mut world, Default::default()).await.assert_clean();
     });
 }
 
-/// Members end at random calls while clients write, and while members take snapshots,
-/// purge and compact.
+/// Members crash at random calls while clients write, and while members snapshot, purge and
+/// compact.
 #[test]
 fn members_that_end_while_they_purge_and_compact_come_back() {
     with_world(Spec::new(3, 2).flags(&TINY).shim(), |mut world| async move {

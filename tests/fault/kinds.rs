@@ -1,4 +1,4 @@
-//! The kinds of faults, and how each begins and ends. Each family of faults has a file of its own.
+//! The fault kinds, and how each is injected and healed. Each fault family has its own file.
 
 use crate::fault::world::World;
 use crate::fault::{disks, membership, partitions, processes, restores};
@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 /// A kind of fault, by its family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A process ends, stops, or starts.
+    /// A process is killed, paused or restarted.
     Process(processes::Kind),
     /// Packets are lost or late.
     Network(partitions::Kind),
@@ -16,7 +16,7 @@ pub enum Kind {
     Disk(disks::Kind),
     /// Members are added, promoted, removed or replaced.
     Membership(membership::Kind),
-    /// All members begin again from a backup, or from an etcd's data.
+    /// All members are restored from a backup, or take over an etcd's data.
     Restore(restores::Kind),
 }
 
@@ -35,12 +35,12 @@ pub enum Fault {
     Network(partitions::Fault),
     /// A fault of [`disks`].
     Disk(disks::Fault),
-    /// A change by [`membership`] or [`restores`], which needn't be ended.
+    /// A change by [`membership`] or [`restores`], which needs no healing.
     Done(&'static str),
 }
 
 impl Fault {
-    /// Begins a fault; `None` if it isn't possible now, for example because nobody leads.
+    /// Injects a fault; `None` if that isn't possible now, for example because there is no leader.
     pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Self> {
         Some(match kind {
             Kind::Process(kind) => Self::Process(processes::begin(kind, world, random).await?),
@@ -51,7 +51,7 @@ impl Fault {
         })
     }
 
-    /// Ends the fault. Processes that it has ended stay down, and are started again later.
+    /// Heals the fault. Processes that it killed stay down, and are restarted later.
     pub fn end(self, world: &mut World) {
         match self {
             Self::Process(fault) => processes::end(fault, world),
@@ -91,8 +91,8 @@ pub fn possible(world: &World) -> Vec<Kind> {
     kinds
 }
 
-/// A random member, which is the leader half of the time if there is one. Also says whether
-/// it is the leader.
+/// Picks a random member, the leader half of the time if there is one. Also returns whether the
+/// leader was targeted.
 pub async fn victim(world: &World, random: &mut StdRng) -> (usize, bool) {
     let members = world.members();
     let anyone = members[random.random_range(0..members.len())];

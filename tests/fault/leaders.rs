@@ -1,5 +1,5 @@
-//! Leaders that were replaced without knowing it, and leaders that the others have
-//! difficulty replacing.
+//! Stale reads and leader election: deposed leaders that don't know it yet, and partial partitions
+//! that hinder an election.
 
 use crate::fault::partitions::{CUT, isolate};
 use crate::fault::world::{Spec, World, with_world};
@@ -20,8 +20,8 @@ async fn successor(world: &World, old: usize) -> usize {
     eventually("another leader", || async { world.leader().await.filter(|leader| *leader != old) }).await
 }
 
-/// Starts many linearizable reads of one key at one member. Each returns the value, or `None`
-/// without an answer.
+/// Starts many linearizable reads of one key on one member. Each returns the value, or `None` if it
+/// fails.
 fn ask(world: &World, member: usize, count: usize, limit: Duration) -> Vec<tokio::task::JoinHandle<Option<Vec<u8>>>> {
     (0..count)
         .map(|_| {
@@ -83,7 +83,7 @@ fn a_leader_that_is_cut_off_answers_nothing_old_and_says_that_it_has_no_leader()
             world.client(old, SHORT).status().await.ok().filter(|status| status.leader == 0)
         })
         .await;
-        let stale = world.client(old, SHORT).read("other/key", true).await.expect("a serializable read needs nobody");
+        let stale = world.client(old, SHORT).read("other/key", true).await.expect("a serializable read needs no quorum");
         assert_eq!(stale.as_deref(), Some(b"old".as_slice()), "it can't have heard of the new value");
         world.network.as_ref().expect("it was asked for").heal();
         world.wait_writes(old).await;
@@ -91,12 +91,12 @@ fn a_leader_that_is_cut_off_answers_nothing_old_and_says_that_it_has_no_leader()
     });
 }
 
-/// A member that restarts has forgotten that it promised the leader not to vote for another member.
-/// So a leader that the others can't hear any more may be replaced before its lease ends by its own
-/// clock, and it must not answer reads by that clock alone.
+/// A restarted member forgets that it must not vote while the leader's lease holds. So a
+/// partitioned leader may be replaced before its lease expires by its own clock, and it must not
+/// serve reads by that clock alone.
 ///
 /// ```text
-/// leader -x- candidate              cut, until the candidate misses its leader
+/// leader -x- candidate              cut, until the candidate has no leader
 /// leader -x- voter -- candidate     the voter restarts
 /// ```
 #[test]
@@ -120,8 +120,8 @@ fn a_voter_that_restarts_makes_no_leader_read_anything_old() {
         let write =
             eventually("a write through the candidate", || async { world.client(candidate, SHORT).put("other/key", "new").await.ok() });
         write.await;
-        // The reads are repeated over an election timeout. A read that the leader doesn't answer by
-        // its clock waits until its time limit.
+        // Repeat the reads over an election timeout. A read that the leader doesn't serve from its
+        // lease waits until it times out.
         let mut reads = Vec::new();
         for _ in 0..30 {
             reads.extend(ask(&world, old, 2, SHORT));
@@ -138,9 +138,9 @@ fn cut(world: &World, one: usize, other: usize) {
     world.network.as_ref().expect("it was asked for").set_both(one, other, CUT);
 }
 
-/// The election timeout is so long that nobody else campaigns. A leader that restarts must
-/// not go on in its old term, because its state may be older than what it has answered. It
-/// must be elected again.
+/// The election timeout is so long that no other member campaigns. A restarted leader must not
+/// resume its old term, because its state may be older than what it has served. It must be
+/// re-elected.
 #[test]
 fn a_leader_that_restarts_must_be_elected_again() {
     with_world(Spec::new(3, 3).flags(&["--heartbeat-interval=100", "--election-timeout=4000"]), |mut world| async move {
@@ -157,14 +157,14 @@ fn a_leader_that_restarts_must_be_elected_again() {
     });
 }
 
-/// This is openraft's issue #2080. One of five members is dead. The leader reaches only one other
-/// member, which reaches all that are alive:
+/// openraft issue #2080. One of five members is dead. The leader reaches only one other member,
+/// which reaches all live members:
 ///
 /// ```text
 /// leader --- shared --- two others (who see each other, but not the leader)       one dead
 /// ```
-/// The leader has no quorum, but its heartbeats keep the shared member from voting for anybody
-/// else. So the leader must pause its heartbeats from time to time.
+/// The leader has no quorum, but its heartbeats keep the shared member from voting for another
+/// candidate. So the leader must pause its heartbeats periodically.
 #[test]
 fn a_leader_without_a_quorum_makes_way() {
     with_world(Spec::new(5, 4).network(), |mut world| async move {
@@ -189,9 +189,8 @@ fn a_leader_without_a_quorum_makes_way() {
     });
 }
 
-/// The connection between two of three members is cut, and the third reaches both. This changes
-/// nothing: the leader has its quorum, and the member that can't hear it must not depose it,
-/// neither during the cut nor after it.
+/// The link between two of three members is cut, and the third reaches both. The leader keeps its
+/// quorum, and the member that can't reach it must not depose it, during the partition or after.
 #[test]
 fn a_bridged_cut_deposes_nobody() {
     let flags = ["--heartbeat-interval=100", "--election-timeout=2000", "--log-level=debug"];
@@ -206,14 +205,14 @@ fn a_bridged_cut_deposes_nobody() {
             world.client(deaf, SHORT).status().await.ok().filter(|status| status.leader == 0)
         })
         .await;
-        // Its term doesn't show that it campaigns, because the pre-vote that comes before a
-        // campaign is refused. But its log shows the refused pre-votes at this level.
+        // Its pre-votes are rejected, so its term doesn't show that it campaigns. At this level its
+        // log does.
         let asked = "while requesting pre-vote";
         eventually("it campaigns, more than once", || async { (world.cluster.log(deaf).matches(asked).count() > 1).then_some(()) }).await;
         world.wait_writes(leader).await;
         world.network.as_ref().expect("it is there").heal();
         world.wait_writes(deaf).await;
-        assert_eq!((world.wait_leader().await, term(&world, deaf).await), (leader, before), "nobody was elected");
+        assert_eq!((world.wait_leader().await, term(&world, deaf).await), (leader, before), "no election took place");
         trial.judge(&mut world, Default::default()).await.assert_clean();
     });
 }

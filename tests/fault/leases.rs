@@ -1,5 +1,5 @@
-//! Leases when leaders are stopped or cut off. A leader that was replaced must neither end
-//! nor renew a lease.
+//! Lease safety with paused or partitioned leaders. A deposed leader must neither expire nor renew
+//! a lease.
 
 use crate::fault::partitions::isolate;
 use crate::fault::processes::blink;
@@ -22,7 +22,7 @@ async fn grant(client: &Client, id: i64) {
     eventually("its key", || async { client.kv.clone().put(request()).await.ok() }).await;
 }
 
-/// Renews a lease. Returns the TTL, which is 0 if the lease is gone, or `None` without an answer.
+/// Renews a lease. Returns the TTL, which is 0 if the lease is gone, or `None` without a response.
 async fn renew(client: &Client, id: i64) -> Option<i64> {
     let mut lease = client.lease.clone();
     let asked = async {
@@ -70,8 +70,7 @@ fn a_leader_that_slept_does_not_end_what_the_next_one_renewed() {
     });
 }
 
-/// The leader hears its clients but no quorum, so it must not tell them that their
-/// lease is renewed.
+/// The leader reaches its clients but no quorum, so it must not acknowledge keep-alives.
 #[test]
 fn a_leader_that_is_cut_off_renews_nothing() {
     with_world(Spec::new(3, 2).network(), |mut world| async move {
@@ -96,13 +95,13 @@ fn a_leader_that_is_cut_off_renews_nothing() {
     });
 }
 
-/// The leader trusts its quorum for 2.25 s after it last heard from it, and no follower campaigns
-/// before 3 s. Between these two the leases' clock ticks once.
+/// The leader trusts its quorum for 2.25 s after the last contact, and no follower campaigns before
+/// 3 s. The lease clock ticks once in between.
 const PATIENT: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=3000"];
 const MOMENT: Duration = Duration::from_millis(2650);
 
-/// Renews a lease that is about to expire, or already has, until it is gone. It must not be gone
-/// before the time that was promised.
+/// Renews a lease that is about to expire, or already has, until it is gone. It must not expire
+/// before the acknowledged TTL has passed.
 async fn renew_late(client: Client, id: i64, first: Duration) -> usize {
     tokio::time::sleep(first).await;
     let begun = Instant::now();
@@ -125,8 +124,8 @@ async fn renew_late(client: Client, id: i64, first: Duration) -> usize {
     count
 }
 
-/// The followers are stopped for moments too short for an election. Meanwhile the leader can't know
-/// what becomes of the revokes that it has proposed.
+/// The followers are paused repeatedly, too briefly for an election. Meanwhile the leader can't
+/// know whether its proposed revokes will commit.
 #[test]
 fn a_leader_that_loses_its_quorum_for_moments_keeps_its_word_and_its_clock() {
     const LEASES: i64 = 200;
@@ -141,25 +140,24 @@ fn a_leader_that_loses_its_quorum_for_moments_keeps_its_word_and_its_clock() {
         let ids = abandoned + 1..=abandoned + LEASES;
         let granted = ids.clone().map(|id| {
             let mut lease = client.lease.clone();
-            // Half of the leases expire during the first of these moments; the others can be
-            // renewed after it.
+            // Half of the leases expire during the first pause; the others can be renewed after it.
             let ttl = if id % 2 == 0 { TTL_SECS } else { TTL_SECS + 3 };
             async move { lease.lease_grant(LeaseGrantRequest { id, ttl }).await }
         });
         futures::future::join_all(granted).await.into_iter().for_each(|granted| drop(granted.expect("a lease")));
-        // The renewals of the first half come too late. Many of them arrive while nobody can know
-        // whether a revoke will be committed.
+        // The renewals of the first half come too late. Many arrive while it is unknown whether a
+        // revoke will commit.
         let first = |id: i64| Duration::from_millis(4900) + Duration::from_millis(10) * u32::try_from(id - abandoned).expect("small");
         let late: Vec<_> = ids.map(|id| tokio::spawn(renew_late(client.clone(), id, first(id)))).collect();
         tokio::time::sleep(Duration::from_millis(4600)).await;
         for moment in 1.. {
             blink(&mut world, leader, MOMENT).await;
             if eventually("an answer", || async { client.get(KEY).await.ok() }).await.is_none() {
-                println!("it ended after {moment} moments without a quorum");
+                println!("it expired after {moment} quorum losses");
                 break;
             }
             let another = eventually("a term", term).await != begun;
-            assert!(another || moment < 5, "nobody renews it, and it still lives after {moment} moments without a quorum");
+            assert!(another || moment < 5, "the abandoned lease is still alive after {moment} quorum losses");
             if another {
                 println!("another leader was elected, which may give leases a whole TTL again");
                 break;
@@ -167,7 +165,7 @@ fn a_leader_that_loses_its_quorum_for_moments_keeps_its_word_and_its_clock() {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         let renewed: usize = futures::future::join_all(late).await.into_iter().map(|count| count.expect("no early end")).sum();
-        println!("{renewed} keep-alives were promised something");
+        println!("{renewed} keep-alives were acknowledged");
         eventually("its end", || async { world.client(leader, SHORT).get(KEY).await.ok()?.is_none().then_some(()) }).await;
     });
 }

@@ -1,4 +1,5 @@
-//! Members that are removed, added, promoted and replaced while other faults are active.
+//! Membership changes under faults: members are removed, added, promoted and replaced. A seat is an
+//! index into the harness's member list; a new member may reuse it.
 
 use crate::fault::kinds::shuffled;
 use crate::fault::world::{World, disarm, in_time};
@@ -29,7 +30,7 @@ pub enum Kind {
 pub const KINDS: &[Kind] =
     &[Kind::Remove, Kind::Remove, Kind::Remove, Kind::Add, Kind::Add, Kind::AddLearner, Kind::Promote, Kind::Replace];
 
-/// A bit longer than etcd's own time limit.
+/// Slightly longer than etcd's request timeout.
 const LIMIT: Duration = Duration::from_secs(8);
 const SHORT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(50);
@@ -46,7 +47,7 @@ pub async fn change(kind: Kind, world: &mut World, random: &mut StdRng) -> Optio
     }
 }
 
-/// The member list, from any member that answers.
+/// The member list, from any member that responds.
 async fn list(world: &World) -> Option<Vec<Member>> {
     for member in world.members() {
         let (mut client, request) = (world.client(member, LIMIT).cluster, MemberListRequest { linearizable: true });
@@ -87,11 +88,11 @@ async fn remove(world: &mut World, random: &mut StdRng) -> Option<&'static str> 
     })
 }
 
-/// Asks for the removal of a member, and returns whether it is gone. If that isn't known,
-/// [`resolve`] finds out later.
+/// Requests the removal of a member, and returns whether it is gone. [`resolve`] settles an unknown
+/// outcome later.
 async fn dismiss(world: &mut World, asked: usize, victim: usize, id: u64) -> bool {
     let answer = in_time(LIMIT, world.client(asked, LIMIT).cluster.member_remove(MemberRemoveRequest { id })).await;
-    // Without an answer the member may have been removed all the same.
+    // Without a response the member may still have been removed.
     let gone = answer.is_some() || list(world).await.is_some_and(|members| members.iter().all(|member| member.id != id));
     if gone {
         world.doubted.remove(&victim);
@@ -117,9 +118,8 @@ async fn replace(world: &mut World, random: &mut StdRng) -> Option<&'static str>
     Some(if leads { "leader replaced" } else { "member replaced" })
 }
 
-/// Finds out, once everything is healed, which of the unanswered changes have happened. It
-/// writes first, because the log keeps the order: after the write no earlier change can
-/// still be on its way.
+/// After healing, determines which changes of unknown outcome took effect. It writes first as a
+/// barrier: the log is ordered, so after the write no earlier change is still in flight.
 pub async fn resolve(world: &mut World) {
     while let Some((seat, id)) = world.doubted.pop_first() {
         write(world).await;
@@ -139,8 +139,8 @@ pub async fn resolve(world: &mut World) {
     }
 }
 
-/// Writes through any member that accepts it. Learners and removed members don't, and nobody does
-/// while an alarm is on that a full disk has left.
+/// Writes through any member that accepts it. Learners and removed members don't, and no member
+/// does while a NOSPACE alarm is active.
 async fn write(world: &World) {
     eventually("a write through any member", || async {
         for member in world.members() {
@@ -168,8 +168,8 @@ async fn add_at(world: &mut World, random: &mut StdRng, seat: usize, is_learner:
     let asked = shuffled(world, random)[0];
     let request = MemberAddRequest { peer_ur_ls: vec![url], is_learner };
     let _ = in_time(LIMIT, world.client(asked, LIMIT).cluster.member_add(request)).await;
-    // Whatever the answer was, the member list tells whether the member was added, either now or
-    // in [`resolve`].
+    // Whatever the response, the member list shows whether the member was added, either now or in
+    // [`resolve`].
     world.late.insert(seat);
     let members = list(world).await?;
     record(world, &members, seat)?;
@@ -199,8 +199,8 @@ fn urls(members: &[Member]) -> BTreeSet<String> {
     members.iter().flat_map(|member| member.peer_ur_ls.clone()).collect()
 }
 
-/// Whether a member was refused because the cluster has changed since the member was given its list
-/// of members. etcd refuses it, too.
+/// Whether a member was rejected because the membership has changed since it got its initial member
+/// list. etcd rejects it, too.
 pub async fn outgrown(world: &World, seat: usize) -> bool {
     let turned_away = world.cluster.log(seat).contains("member count is unequal");
     let Some(given) = world.given.get(&seat).filter(|_| turned_away) else { return false };
@@ -223,8 +223,8 @@ async fn promote(world: &mut World, random: &mut StdRng) -> Option<&'static str>
     Some("learner promoted")
 }
 
-/// Waits until the removed members have ended by themselves, which they must do once a peer can
-/// tell them. Then their seats are free.
+/// Waits until the removed members have exited, which they must do once a peer can notify them.
+/// This frees their seats.
 pub async fn farewell(world: &mut World) -> Vec<String> {
     let mut violations = Vec::new();
     for seat in std::mem::take(&mut world.leaving) {
@@ -235,7 +235,7 @@ pub async fn farewell(world: &mut World) -> Vec<String> {
         }
         while world.cluster.members[seat].process().ended().is_none() {
             if Instant::now() > deadline {
-                violations.push(format!("member {seat} was removed and goes on"));
+                violations.push(format!("member {seat} was removed but is still running"));
                 break;
             }
             tokio::time::sleep(POLL).await;

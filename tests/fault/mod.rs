@@ -1,19 +1,19 @@
-//! Faults of real processes, networks, disks and clocks.
+//! Fault injection into real processes, networks, disks and clocks.
 //!
 //! ```text
-//! World      a cluster whose network, disks and clocks obey the test             (world)
-//!   Network  namespaces, and packets that pass through the test     (network, namespace)
-//!   Shim     a library below the server: sick disks, wrong clocks, sudden ends    (shim)
-//!   Disk     a loop device: power cuts, no space                                  (disk)
+//! World      a cluster whose network, disks and clocks the test controls         (world)
+//!   Network  namespaces, with packets relayed by the test           (network, namespace)
+//!   Shim     an LD_PRELOAD library: disk faults, clock skew, crashes              (shim)
+//!   Disk     a loop device: power loss, full disk                                 (disk)
 //! Nemesis    draws faults from a seed, heals them, measures recovery    (nemesis, kinds)
 //!   families kinds of faults: processes, partitions, disks, membership, restores
 //! ```
 //!
-//! The tests here make one fault each, on real clusters: the members must recover, and the judges
-//! of `tests/linearizability` must find nothing. `each_kind` makes every kind of fault once, alone;
-//! the other files tell one story per fault. Tests that take long are ignored by default, and run
-//! by `make fault-stories`.
-#![allow(dead_code)] // The clients and judges have more than these tests need.
+//! Each test here injects one fault into a real cluster: the members must recover, and the checkers
+//! in `tests/linearizability` must find no violation. `each_kind` injects every kind once, in
+//! isolation; the other files have one scenario per fault. Slow tests are ignored by default, and
+//! run by `make fault-stories`.
+#![allow(dead_code)] // The clients and checkers have more than these tests need.
 
 pub mod disk;
 pub mod disks;

@@ -1,5 +1,5 @@
-//! Network namespaces without names. Each is held open by a file descriptor of this process, so it
-//! vanishes with the process, however that ends.
+//! Anonymous network namespaces. Each is held open by a file descriptor of this process, so it
+//! disappears however the process exits.
 
 #![allow(unsafe_code)]
 

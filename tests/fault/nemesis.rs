@@ -1,5 +1,5 @@
-//! The nemesis draws faults from a seed, lets them overlap, heals them all, and measures how long
-//! the cluster takes to work again.
+//! The nemesis (fault injector, as in Jepsen): draws faults from a seed, overlaps them, heals them
+//! all, and measures recovery time.
 
 use crate::fault::kinds::{Fault, Kind};
 use crate::fault::membership;
@@ -13,20 +13,19 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// If a healed cluster acknowledges no write within this time, the cluster itself is at fault. The
-/// limit is generous, because the machine may be busy.
+/// A healed cluster must acknowledge a write within this time. It is generous, because the machine
+/// may be busy.
 const RECOVERY_MAX: Duration = Duration::from_secs(45);
 
-/// Counts what was done to a cluster, and how the cluster took it.
+/// Statistics on the injected faults and the cluster's recovery.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// How often each fault was made.
+    /// How often each fault was injected.
     pub faults: BTreeMap<&'static str, u32>,
     /// The longest recovery, and the faults before it. A recovery lasts from the end of the last
     /// fault until the first write that began after it is acknowledged.
     pub slowest_recovery: (Duration, String),
-    /// Everything that a cluster must not do under faults, except for wrong answers, which are
-    /// checked elsewhere.
+    /// Violations other than wrong responses, which are checked elsewhere.
     pub violations: Vec<String>,
 }
 
@@ -46,7 +45,7 @@ impl Tally {
     }
 }
 
-/// Makes faults until the run ends.
+/// Injects faults until the run ends.
 pub async fn run(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Tally {
     let mut random = StdRng::seed_from_u64(world.spec.seed ^ 0x0f);
     let mut tally = Tally::default();
@@ -67,8 +66,7 @@ pub async fn run(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Tal
     tally
 }
 
-/// Makes each kind of fault once, one after the other. Each lasts longer than the time after which
-/// a leader may be replaced.
+/// Injects each kind of fault once, in sequence. Each lasts long enough for a leader change.
 pub async fn each(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Tally {
     let mut random = StdRng::seed_from_u64(world.spec.seed);
     let mut tally = Tally::default();
@@ -85,7 +83,7 @@ pub async fn each(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Ta
     tally
 }
 
-/// Begins faults, lets each last for a while, ends them all, and waits until a write is
+/// Injects faults, lets each last for a while, heals them all, and waits until a write is
 /// acknowledged. Returns whether one was.
 async fn round(
     world: &mut World,
@@ -122,8 +120,8 @@ async fn pause(random: &mut StdRng, milliseconds: Range<u64>) {
     tokio::time::sleep(Duration::from_millis(random.random_range(milliseconds))).await;
 }
 
-/// Starts all members that are down, and waits until the removed ones have ended. A member that
-/// ended without a reason is a violation, but it is started again like the others.
+/// Starts all members that are down, and waits until the removed ones have exited. An unexplained
+/// exit is a violation, but that member is restarted like the others.
 async fn revive(world: &mut World, violations: &mut Vec<String>, names: &[&str]) {
     let (mut ended, mut outgrown) = (Vec::new(), Vec::new());
     for member in world.members() {
@@ -144,7 +142,7 @@ async fn revive(world: &mut World, violations: &mut Vec<String>, names: &[&str])
     }
     membership::resolve(world).await;
     for (member, status) in ended.into_iter().filter(|(member, _)| world.joined.contains(member)) {
-        violations.push(format!("member {member} ended by itself ({status}) during {names:?}"));
+        violations.push(format!("member {member} exited unexpectedly ({status}) during {names:?}"));
     }
     violations.extend(membership::farewell(world).await);
 }

@@ -1,10 +1,10 @@
-//! A network for the tests. Every member lives in a network namespace, and all packets between
-//! members pass through this process, which can lose, delay, duplicate and reorder them, for each
-//! pair of members and each direction.
+//! A simulated network. Every member runs in a network namespace, and this process relays all
+//! packets, so it can drop, delay, duplicate and reorder them per pair of members and per
+//! direction.
 //!
-//! This needs neither `tc netem` nor a packet filter, which not every kernel has. It leaves
-//! nothing behind, since devices and namespaces vanish with the process. It needs root,
-//! `/dev/net/tun` and `ip`.
+//! This needs neither `tc netem` nor a packet filter, which not every kernel has. It leaves nothing
+//! behind, since devices and namespaces disappear with the process. It needs root, `/dev/net/tun`
+//! and `ip`.
 
 use crate::fault::namespace::Namespace;
 use rand::rngs::StdRng;
@@ -34,7 +34,7 @@ pub struct Link {
     pub jitter: Duration,
 }
 
-/// The network. Members are numbered from 0, and all clients share one more place.
+/// The network. Members are numbered from 0, and all clients share one more namespace.
 pub struct Network {
     spaces: Vec<Namespace>,
     shared: Arc<Shared>,
@@ -119,8 +119,7 @@ fn last_byte(place: usize) -> u8 {
     u8::try_from(place + 1).expect("few members")
 }
 
-/// A packet that waits for its delivery: when it is due, its place in the order of sending, its
-/// destination, and its bytes.
+/// A delayed packet: its due time, sequence number, destination and bytes.
 type Late = Reverse<(Instant, u64, usize, Vec<u8>)>;
 
 struct Carrier {
@@ -199,7 +198,7 @@ impl Carrier {
     }
 }
 
-/// The place that an IPv4 packet is sent to.
+/// The index of the namespace that an IPv4 packet is addressed to.
 fn destination(packet: &[u8]) -> Option<usize> {
     let address = packet.get(16..20).filter(|_| packet[0] >> 4 == 4)?;
     (address[..3] == [10, 77, 0]).then(|| usize::from(address[3]).checked_sub(1))?

@@ -1,5 +1,5 @@
-//! Faults of the network: it is cut in one direction or both, or it loses, delays, duplicates and
-//! reorders packets.
+//! Network faults: symmetric and asymmetric partitions, and packet loss, delay, duplication and
+//! reordering.
 
 use crate::fault::kinds::{shuffled, victim};
 use crate::fault::network::{Link, Network};
@@ -8,8 +8,8 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// What happens to packets between members. Clients still reach every member, so a member that is
-/// cut off gets the chance to answer wrongly.
+/// What happens to packets between members. Clients still reach every member, so an isolated member
+/// has the chance to respond incorrectly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// One member is cut off.
@@ -63,7 +63,7 @@ pub struct Fault {
 /// A link on which nothing gets through.
 pub const CUT: Link = Link { cut: true, lost_permille: 0, doubled_permille: 0, delay: Duration::ZERO, jitter: Duration::ZERO };
 
-/// Begins a fault.
+/// Injects a fault.
 pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Fault> {
     let (one, leads) = victim(world, random).await;
     let network = world.network.as_ref()?;

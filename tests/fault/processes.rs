@@ -1,4 +1,4 @@
-//! Processes that are killed, stopped and started again.
+//! Process faults: kill, pause and restart.
 
 use crate::fault::kinds::{shuffled, victim};
 use crate::fault::world::{World, in_time};
@@ -21,12 +21,12 @@ pub enum Kind {
     Stop,
     /// SIGSTOP of all members at once, so that time passes without any of them.
     StopAll,
-    /// SIGSTOP of all members but the leader, several times for a moment. The leader loses its
-    /// quorum, and goes on leading in the same term.
+    /// Brief, repeated SIGSTOP of all followers. The leader loses its quorum, but stays leader in
+    /// the same term.
     Blink,
     /// SIGTERM.
     Terminate,
-    /// Another member is asked to lead.
+    /// Leader transfer to another member.
     MoveLeader,
 }
 
@@ -49,8 +49,8 @@ pub const KINDS: &[Kind] = &[
 ];
 
 const SHORT: Duration = Duration::from_secs(2);
-/// The election timeout is 500 ms. A leader trusts its quorum for three quarters of it, and nobody
-/// campaigns before it is over, so this lies in between.
+/// The election timeout is 500 ms. A leader trusts its quorum for three quarters of it, and no
+/// member campaigns before it expires, so this lies in between.
 const BLINK: Duration = Duration::from_millis(450);
 
 /// An active fault.
@@ -60,7 +60,7 @@ pub struct Fault {
     stopped: Vec<usize>,
 }
 
-/// Begins a fault.
+/// Injects a fault.
 pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Fault> {
     let (one, leads) = victim(world, random).await;
     let mut stopped = Vec::new();
@@ -103,11 +103,12 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
                 blink(world, leader, BLINK).await;
                 tokio::time::sleep(Duration::from_millis(random.random_range(0..700))).await;
             }
-            "followers blinking"
+            "followers paused briefly"
         }
         Kind::Terminate => {
             world.cluster.members[one].process.as_ref()?;
-            // Another fault may have stopped the process or its disk, and then it couldn't end.
+            // Another fault may have paused the process or stalled its disk, which would keep it
+            // from exiting.
             world.cluster.resume(one);
             if let Some(shim) = world.shims.get(one) {
                 shim.resume();
@@ -135,8 +136,8 @@ pub async fn blink(world: &mut World, leader: usize, time: Duration) {
     others.iter().for_each(|member| world.cluster.resume(*member));
 }
 
-/// Resumes the stopped members. Those that have ended are started by the caller, together with all
-/// others that are down.
+/// Resumes the paused members. The caller restarts the killed ones, together with all others that
+/// are down.
 pub fn end(fault: Fault, world: &mut World) {
     fault.stopped.iter().for_each(|member| world.cluster.resume(*member));
 }

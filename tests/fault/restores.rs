@@ -1,6 +1,6 @@
-//! Clusters whose members all begin again: from a backup, or from the data of the etcd that they
-//! have been for a moment. Clients wait meanwhile, so the backup has everything that was
-//! acknowledged, and the judges go on as if nothing had happened.
+//! Whole-cluster restore from a backup, directly or by way of an etcd whose data is taken over.
+//! Clients are blocked meanwhile, so the backup has every acknowledged write and the checkers need
+//! no special case.
 
 use crate::fault::kinds::shuffled;
 use crate::fault::world::{World, in_time};
@@ -14,20 +14,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// A way to begin again.
+/// A way to restore the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// All members are restored from a backup. Some may come back with their old data
-    /// first, and must stay apart.
+    /// All members are restored from a backup. Some may first restart with their old data, and must
+    /// be fenced.
     Restore,
     /// An etcd is restored from the backup, works for a moment, and is taken over.
     TakeOver,
 }
 
 const SHORT: Duration = Duration::from_secs(2);
-/// Why a member ends whose data the others have gone on without.
+/// Logged by a member that exits because its data is from another cluster incarnation.
 const OTHER_HISTORY: &str = "another history of this cluster";
-/// Why a member waits whose cluster has been restored under another id.
+/// Logged by a member that waits because its cluster was restored under another id.
 const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
 /// The kinds that are possible here. An etcd must be there to be taken over.
@@ -36,8 +36,8 @@ pub fn kinds() -> &'static [Kind] {
     if etcd { &[Kind::Restore, Kind::TakeOver] } else { &[Kind::Restore] }
 }
 
-/// Ends all members and lets them begin again; `None` if there is no leader that could be backed
-/// up. No other fault may be active.
+/// Kills and restores all members; `None` if there is no leader to back up. No other fault may be
+/// active.
 pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<&'static str> {
     let calls = world.calls.clone();
     let quiet = calls.write().await;
@@ -71,9 +71,9 @@ pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> 
     }
 }
 
-/// Waits until a member with old data has found out that it doesn't belong to the others. If the
-/// members have changed since the cluster was founded, the restored one has another id. Then it
-/// waits for its own cluster, as an etcd does. Otherwise it ends.
+/// Waits until a member with old data is fenced. If the membership has changed since bootstrap, the
+/// restored cluster has another id, and the member waits for its own cluster, as etcd does.
+/// Otherwise it exits.
 async fn kept_apart(world: &mut World, seat: usize) {
     let found = || std::future::ready([OTHER_HISTORY, OTHER_CLUSTER].into_iter().find(|words| world.cluster.log(seat).contains(words)));
     if eventually("a member that knows its data to be old", found).await == OTHER_HISTORY {
@@ -88,8 +88,8 @@ async fn back_up(world: &mut World, file: &Path) -> Option<()> {
     let leader = world.leader().await?;
     let client = world.client(leader, SHORT);
     in_time(SHORT, client.put("other/alive", "yes")).await?;
-    // Once the others are gone, nothing is committed any more. So the leader soon has all that
-    // anybody can ever have heard of.
+    // Once the others are down, nothing more commits. So the leader soon has everything that any
+    // client can have seen.
     for seat in world.members().into_iter().filter(|seat| *seat != leader) {
         world.cluster.kill(seat);
     }
@@ -129,8 +129,8 @@ fn restore(world: &World, seat: usize, program: PathBuf, backup: &Path) {
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
-/// Kills these members, starts them again as another program on the same data, and waits
-/// until all serve.
+/// Kills these members, restarts them with another binary on the same data, and waits until all
+/// serve.
 async fn become_program(world: &mut World, seats: &[usize], program: &Path) {
     seats.iter().for_each(|seat| world.cluster.kill(*seat));
     for seat in seats {

@@ -1,9 +1,9 @@
-//! Makes the disk of one member fail and its clock wrong. A small library between the server and
-//! libc (`shim.c`) does this. It is built with the C compiler that also links Rust programs, and
-//! loaded by `LD_PRELOAD`, so the server under test is the one that is released.
+//! Disk and clock fault injection through an `LD_PRELOAD` library (`shim.c`), so the server under
+//! test is the released binary. The library is built with the C compiler that Rust already needs
+//! for linking.
 //!
-//! Test and library share a mapped file. What is set here takes effect at the member's
-//! next system call.
+//! Test and library share a memory-mapped file. A setting takes effect at the member's next system
+//! call.
 
 #![allow(unsafe_code)]
 
@@ -31,7 +31,7 @@ enum Word {
     Calls,
 }
 
-/// A call at which the process can be made to end.
+/// A system call at which the process can be crashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DieAt {
     /// Before an fsync or fdatasync.
@@ -131,8 +131,8 @@ impl Shim {
         self.set(Word::ClockOffsetSecs, offset_secs);
     }
 
-    /// Makes the process end, as by `kill -9`, at a call of this kind, after `after`
-    /// others of that kind.
+    /// Crashes the process, as by `kill -9`, at a call of this kind, after `after` others of that
+    /// kind.
     pub fn die_at(&self, call: DieAt, after: i32) {
         self.set(Word::DieAfter, after);
         self.set(Word::DieAt, call as i32);

@@ -1,4 +1,4 @@
-//! Disks that fail, hang or fill up. A member that can't keep its promises leaves service, and no
+//! Disks that fail, stall or fill up. A member that can't make writes durable exits, and no
 //! acknowledged write is lost.
 
 use crate::fault::shim::Shim;
@@ -60,10 +60,10 @@ fn name(number: u64) -> String {
     format!("other/{number:08}")
 }
 
-/// Waits until a member has left service by itself, with an exit code that isn't success.
+/// Waits until a member has exited by itself with a nonzero exit code.
 async fn leaves(world: &mut World, member: usize) {
     let status = world.cluster.members[member].process().wait().await;
-    assert!(!status.success(), "a member whose disk fails says that it is well");
+    assert!(!status.success(), "a member whose disk fails exited with success");
     let log = world.cluster.log(member);
     assert!(log.contains("this member leaves service"), "{}", crate::harness::process::tail(&log));
 }
@@ -110,8 +110,8 @@ fn a_cluster_outlives_the_sick_disk_of_its_leader() {
     });
 }
 
-/// The leader's syncs succeed, but each takes longer than an election timeout. The leader delays
-/// everybody, until it hands over its leadership by itself.
+/// The leader's syncs succeed, but each takes longer than an election timeout. This delays all
+/// clients until the leader transfers leadership by itself.
 #[test]
 fn a_leader_on_a_slow_disk_hands_over() {
     with_world(Spec::new(3, 4).shim(), |mut world| async move {
@@ -121,9 +121,9 @@ fn a_leader_on_a_slow_disk_hands_over() {
         let trial = Trial::begin(&world, LOAD);
         let slow = Cell::new(world.wait_leader().await);
         let told = |member: &usize| world.cluster.log(*member).contains("this leader's disk is sick; transferring leadership");
-        let sick = eventually("a hand-over", || async {
-            // The leader notices the slow disk only after some syncs. If it loses an election
-            // before that, it never hands over, so the next leader gets the slow disk.
+        let sick = eventually("a leader transfer", || async {
+            // The leader detects the slow disk only after several syncs. If it loses an election
+            // first, it never transfers leadership, so the next leader gets the slow disk.
             if let Some(leader) = world.leader().await.filter(|leader| *leader != slow.get()) {
                 world.shims[slow.replace(leader)].heal();
             }
@@ -138,12 +138,12 @@ fn a_leader_on_a_slow_disk_hands_over() {
     });
 }
 
-/// The other members commit what the leader proposes, so it goes on applying until the limit of
-/// state that waits for its disk. Nothing that consensus needs may then wait for the disk, because
-/// a leader that can't send anything can't hand over.
+/// The other members commit the leader's proposals, so it keeps applying until it hits the limit on
+/// unsynced state. Nothing that consensus needs may then block on the disk, because a leader that
+/// can't send can't transfer leadership.
 #[test]
 fn a_leader_whose_disk_hangs_hands_over() {
-    // The longer election timeout leaves time for that many writes before the disk counts as sick.
+    // The longer election timeout leaves time for that many writes before the disk counts as slow.
     with_world(Spec::new(3, 6).shim().flags(&["--election-timeout=1500"]), |world| async move {
         if world.shims.is_empty() {
             return;
@@ -155,7 +155,7 @@ fn a_leader_whose_disk_hangs_hands_over() {
         let taken = futures::future::join_all(puts).await.iter().filter(|put| put.is_ok()).count();
         println!("{taken} of 30 puts of a mebibyte were taken by a leader whose disk hangs");
         let told = || world.cluster.log(leader).contains("this leader's disk is sick; transferring leadership");
-        eventually("a hand-over", || async { told().then_some(()) }).await;
+        eventually("a leader transfer", || async { told().then_some(()) }).await;
         let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != leader) }).await;
         world.wait_writes(next).await;
         world.shims[leader].heal();

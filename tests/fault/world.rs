@@ -1,4 +1,5 @@
-//! A cluster whose network, disks and clocks are controlled by the test.
+//! The fault-injection environment: a cluster whose network, disks and clocks the test controls. A
+//! seat is an index into the harness's member list; a new member may reuse it.
 
 use crate::fault::disk::Disk;
 use crate::fault::network::Network;
@@ -13,7 +14,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::RwLock;
 
-/// What a world consists of.
+/// The configuration of a [`World`].
 #[derive(Clone, Debug)]
 pub struct Spec {
     /// Number of members at the beginning.
@@ -53,7 +54,7 @@ impl Spec {
         Self { network: true, ..self }
     }
 
-    /// Adds room for this many members to join later.
+    /// Adds spare seats for this many members to join later.
     pub fn spare(self, spare: usize) -> Self {
         Self { spare, ..self }
     }
@@ -69,8 +70,8 @@ impl Spec {
     }
 }
 
-/// The cluster and what can be done to it. Whatever isn't possible on this machine is missing,
-/// and was reported.
+/// The cluster and its fault injectors. Injectors that this machine doesn't support are absent, and
+/// reported as skipped.
 pub struct World {
     /// The members.
     pub cluster: Cluster,
@@ -84,16 +85,15 @@ pub struct World {
     pub spec: Spec,
     /// The seats whose members belong to the cluster, as far as the test knows.
     pub joined: BTreeSet<usize>,
-    /// The seats whose members were removed and must end.
+    /// The seats whose members were removed and must exit.
     pub leaving: BTreeSet<usize>,
-    /// The seats whose removal was requested without an answer, with the ids of their members.
+    /// The seats whose removal has an unknown outcome, with the ids of their members.
     pub doubted: BTreeMap<usize, u64>,
     /// The seats whose members may have been added, but were not started yet.
     pub late: BTreeSet<usize>,
     /// The peer URLs of the cluster that each new member was started with.
     pub given: BTreeMap<usize, BTreeSet<String>>,
-    /// Each call of a client holds this for reading. Who holds it for writing has a cluster of
-    /// which nobody asks anything.
+    /// Each client request holds this for reading. Holding it for writing quiesces the cluster.
     pub calls: Arc<RwLock<()>>,
 }
 
@@ -101,7 +101,7 @@ pub struct World {
 /// they would measure the machine instead of the store.
 static ROOM: (Mutex<usize>, Condvar) = (Mutex::new(2), Condvar::new());
 
-/// The right to run a world, until it is dropped.
+/// A permit to run a world, released on drop.
 struct Room;
 
 impl Room {
@@ -151,8 +151,8 @@ pub fn with_world<F: Future<Output = ()>>(spec: Spec, story: impl FnOnce(World) 
     }
 }
 
-/// Limits the time of a whole call. The time limit of a channel only applies until the first byte
-/// of the answer, and a process may be stopped right after that.
+/// Applies a timeout to a whole RPC. A channel's timeout only covers the first byte of the
+/// response, and a process may be paused right after that.
 pub async fn in_time<T>(limit: Duration, call: impl Future<Output = Result<T, tonic::Status>>) -> Option<T> {
     tokio::time::timeout(limit, call).await.ok()?.ok()
 }
@@ -196,12 +196,12 @@ impl World {
         self.joined.iter().copied().collect()
     }
 
-    /// A client of one member, whose calls end after `limit`.
+    /// A client of one member, whose requests time out after `limit`.
     pub fn client(&self, member: usize, limit: Duration) -> Client {
         Client::over(channel(&self.cluster.members[member].client_url(), limit))
     }
 
-    /// The leader of the newest term, among the members that answer within a second.
+    /// The leader of the newest term, among the members that respond within a second.
     pub async fn leader(&self) -> Option<usize> {
         let asked = self.members().into_iter().map(|member| async move {
             let status = in_time(Duration::from_secs(1), self.client(member, Duration::from_secs(1)).status()).await?;
@@ -280,7 +280,7 @@ fn shims(cluster: &mut Cluster) -> Vec<Shim> {
                 shims.push(shim);
             }
             Err(error) => {
-                skipped("sick disks and wrong clocks", &format!("they need a C compiler: {error}"));
+                skipped("disk and clock faults", &format!("they need a C compiler: {error}"));
                 return Vec::new();
             }
         }

@@ -1,4 +1,4 @@
-//! Tests of the checkers: each kind of wrong answer must be found, and correct histories must pass.
+//! Tests of the checkers: each kind of anomaly must be detected, and correct histories must pass.
 
 use crate::linearizability::checker::check;
 use crate::linearizability::history::{Answer, Call, Change, Compare, Done, Log, Op, Operation, Version};
@@ -133,7 +133,7 @@ fn a_doubled_write_is_caught() {
     let twice = [put(0, 0, 10, "a", wrote(2, None)), put(1, 0, 10, "b", wrote(2, None))];
     caught(&twice, &log(&[set(a()), set(b())]), "acknowledged twice");
     let deletes = [put(0, 0, 5, "a", wrote(2, None)), delete(1, 6, u64::MAX, Answer::Unknown), put(0, 7, 9, "b", wrote(4, None))];
-    caught(&deletes, &log(&[set(a()), gone(), set(version("b", 4, 4, 1)), gone()]), "nobody deleted");
+    caught(&deletes, &log(&[set(a()), gone(), set(version("b", 4, 4, 1)), gone()]), "no operation deleted");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn unknown_deletions_are_told_apart() {
     later[3].start = 6;
     assert_eq!(check(&later, &log), []);
     later[3].start = 10;
-    assert!(!check(&later, &log).is_empty(), "nobody can have made the first");
+    assert!(!check(&later, &log).is_empty(), "no operation can have made the first");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn an_unknown_txn_that_put_did_not_also_delete() {
     };
     let operations = [operation(0, 0, u64::MAX, txn, Answer::Unknown), delete(1, 6, u64::MAX, Answer::Unknown)];
     assert_eq!(check(&operations, &log(&[set(a()), gone()])), []);
-    caught(&operations[..1], &log(&[set(a()), gone()]), "nobody deleted");
+    caught(&operations[..1], &log(&[set(a()), gone()]), "no operation deleted");
 }
 
 #[test]
@@ -200,8 +200,8 @@ fn a_refused_write_that_happened_is_caught() {
 #[test]
 fn a_phantom_write_is_caught() {
     let ghost = version("ghost", 2, 2, 1);
-    caught(&[], &log(&[set(ghost)]), "nobody wrote \"ghost\"");
-    caught(&[put(0, 0, 10, "a", wrote(2, None))], &log(&[set(a()), gone()]), "nobody deleted");
+    caught(&[], &log(&[set(ghost)]), "no operation wrote \"ghost\"");
+    caught(&[put(0, 0, 10, "a", wrote(2, None))], &log(&[set(a()), gone()]), "no operation deleted");
 }
 
 #[test]

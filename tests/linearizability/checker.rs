@@ -1,20 +1,20 @@
-//! Checks the history of the whole store by revisions. The headers of etcd's responses tell the
-//! place of each operation in the total order of writes, so linearizability can be decided without
-//! a search: the complete log must explain every answer, and no answer may contradict real time.
+//! Revision-based linearizability checker. Response headers give each operation's position in the
+//! total order of writes, so no search is needed: the complete log must explain every response, and
+//! no response may contradict real time.
 //!
 //! ```text
-//! owners     every change of the log was made by one operation, once, and completely
-//! answers    every answer agrees with the log at its revision
-//! order      an operation that began after another had ended comes after it; no answer knows
-//!            the future, no member goes back
-//! compaction only what was compacted is refused as compacted, and it stays compacted
+//! owners     every change in the log was made by one operation, once, and atomically
+//! responses  every response agrees with the log at its revision
+//! order      an operation that began after another had ended is ordered after it; no response
+//!            reflects a later request; no member's revision goes back
+//! compaction only compacted revisions are rejected as compacted, and they stay compacted
 //! ```
 
 use super::{order, owners};
 use crate::linearizability::history::{Answer, Call, Log, Operation};
 use crate::linearizability::model::{self, State};
 
-/// An answer or change that no linearizable store could have given.
+/// A response or change that no linearizable store could have produced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
 
@@ -61,7 +61,7 @@ fn check_log(log: &Log, violations: &mut Vec<Violation>) {
     }
 }
 
-/// The revision whose state explains an answer. For a change this is the revision before it.
+/// The revision whose state explains a response. For a change this is the preceding revision.
 fn judged_at(operation: &Operation) -> Option<i64> {
     match (&operation.answer, &operation.call) {
         (Answer::Wrote { revision, .. }, _) => Some(revision - i64::from(operation.answer.changed())),
@@ -71,7 +71,7 @@ fn judged_at(operation: &Operation) -> Option<i64> {
     }
 }
 
-/// Checks that each answer agrees with the log at its revision.
+/// Checks that each response agrees with the log at its revision.
 fn check_answers(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>) {
     let mut order: Vec<(i64, usize)> =
         operations.iter().enumerate().filter_map(|(at, operation)| judged_at(operation).map(|revision| (revision, at))).collect();
@@ -115,9 +115,8 @@ fn check_answer(operation: &Operation, state: &State, revision: i64, log: &Log, 
     }
 }
 
-/// Checks answers that say "compacted". Such an answer is only right for a revision that somebody
-/// has asked to compact. After the compaction was acknowledged, it is the only right answer to a
-/// linearizable read.
+/// Checks "compacted" errors. One is valid only if a compaction of that revision was requested.
+/// Once the compaction is acknowledged, it is the only valid response to a linearizable read.
 fn check_compactions(operations: &[Operation], violations: &mut Vec<Violation>) {
     let compactions = || {
         operations.iter().filter_map(|operation| match (&operation.call, &operation.answer) {

@@ -1,4 +1,5 @@
-//! The clients of a run. Each runs one operation at a time on any member, and records it.
+//! Workload clients. Each runs one operation at a time on a random member, and records it in the
+//! history.
 
 use crate::linearizability::history::{Answer, Call, Operation};
 use crate::linearizability::perform::perform;
@@ -56,13 +57,12 @@ impl Shared {
         self.history.lock().expect("no panic while held").clone()
     }
 
-    /// The right to ask something. Each call holds it, so that a fault can wait until
-    /// nobody asks anything.
+    /// A permit to send a request. Each request holds one, so that a fault can quiesce the cluster.
     pub async fn call(&self) -> OwnedRwLockReadGuard<()> {
         self.calls.clone().read_owned().await
     }
 
-    /// Sends an operation to a member, and records it with its answer.
+    /// Sends an operation to a member, and records it with its response.
     pub async fn ask(&self, client: usize, member: usize, kv: &mut KvClient<Channel>, call: Call) -> Answer {
         let _call = self.call().await;
         let start = self.now();
@@ -93,13 +93,13 @@ impl Shared {
     }
 }
 
-/// A channel that connects when it is first used, with a time limit for each call.
+/// A lazily connecting channel with a timeout for each request.
 pub fn channel(url: &str, limit: Duration) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
     endpoint.connect_timeout(Duration::from_millis(500)).timeout(limit).connect_lazy()
 }
 
-/// A KV client that accepts large answers.
+/// A KV client that accepts large responses.
 pub fn kv(url: &str, limit: Duration) -> KvClient<Channel> {
     KvClient::new(channel(url, limit)).max_decoding_message_size(usize::MAX)
 }
@@ -108,8 +108,8 @@ pub fn kv(url: &str, limit: Duration) -> KvClient<Channel> {
 pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_max: usize) {
     let random = StdRng::seed_from_u64(seed.wrapping_add(number as u64 * 7919));
     let mut chooser = Chooser::new(random, number, value_bytes_max);
-    // Impatient clients send many requests, and patient ones wait long enough for the
-    // server's own errors.
+    // Clients with a short timeout send many requests; those with a long one see the server's own
+    // errors.
     let limit = Duration::from_millis(if number.is_multiple_of(3) { 8000 } else { 1500 });
     let mut members: Vec<KvClient<Channel>> = shared.endpoints.iter().map(|url| kv(url, limit)).collect();
     while !shared.stopped() {

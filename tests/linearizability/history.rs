@@ -1,5 +1,5 @@
-//! The types of a history: a record for each operation, with the time interval in which it may have
-//! taken effect; and the log of all changes as the store reports them.
+//! History types: a record of each operation with the interval in which it may have taken effect,
+//! and the log of all changes as the store reports them.
 
 use std::fmt::Write as _;
 
@@ -42,7 +42,7 @@ pub enum Op {
     Get { key: String },
 }
 
-/// What a client has asked for.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
     /// A transaction. If `plain`, it is sent as a single put or delete instead.
@@ -66,7 +66,7 @@ pub enum Done {
     Got(Option<Version>),
 }
 
-/// What the server has answered.
+/// The server's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// A transaction or write was applied. `revision` is that of the header.
@@ -93,7 +93,7 @@ impl Answer {
         }
     }
 
-    /// Whether the answer says that something was changed.
+    /// Whether the response reports a change.
     pub fn changed(&self) -> bool {
         let changes = |done: &Done| match done {
             Done::Put(_) => true,
@@ -110,15 +110,15 @@ impl Answer {
 pub struct Operation {
     /// Number of the client. A client runs one operation at a time.
     pub client: usize,
-    /// The member that was asked.
+    /// The member that received the request.
     pub member: usize,
     /// When the request was sent.
     pub start: u64,
-    /// When the answer came; `u64::MAX` for `Unknown`.
+    /// When the response arrived; `u64::MAX` for `Unknown`.
     pub end: u64,
     /// The request.
     pub call: Call,
-    /// The answer.
+    /// The response.
     pub answer: Answer,
 }
 

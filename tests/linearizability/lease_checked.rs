@@ -7,7 +7,7 @@ use crate::linearizability::watchers::{Heard, Moment};
 
 const KEY: &str = "lease/0/0";
 
-/// A lease that is promised until 5 s, by the answer to a request that was sent at 3 s.
+/// A lease that is guaranteed until 5 s, by the response to a request sent at 3 s.
 fn tenancy() -> Tenancy {
     let promises = vec![(1_000_000, 3_000_000), (3_000_000, 5_000_000)];
     Tenancy { id: 1, key: KEY.into(), attached: Some(2), promises, ..Tenancy::default() }

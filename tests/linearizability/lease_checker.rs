@@ -1,13 +1,13 @@
-//! Checks that leases never end early, and don't live for ever.
+//! Lease checker: leases never expire early (safety), and do expire eventually (liveness).
 //!
 //! | rule | how a violation is seen |
 //! |---|---|
-//! | the key of a lease stays until the last promised time | its deletion comes too early |
-//! | no member says before that time that the lease is gone | a client is told so |
+//! | a lease's key stays until the last acknowledged TTL ends | its deletion comes too early |
+//! | no member reports the lease as gone before then | a client gets such a response |
 //! | when a lease is gone, its key is gone, too | a client reads the key |
-//! | a lease that nobody renews ends | leases are left after the run |
+//! | a lease that isn't renewed expires | leases are left after the run |
 //!
-//! Leases that are to be revoked may lose their keys at any time.
+//! Leases whose revocation was requested may lose their keys at any time.
 
 use crate::fault::world::World;
 use crate::harness::PATIENCE;
@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
 
-/// Compares what the clients were promised with the times at which watchers heard of deletions.
+/// Compares the acknowledged TTLs with the times at which watchers received deletions.
 pub fn check(tenancies: &[Tenancy], watchers: &[Vec<(u64, Moment)>]) -> Vec<Violation> {
     let deleted = deletions(watchers);
     let mut violations = Vec::new();
@@ -43,8 +43,8 @@ pub fn check(tenancies: &[Tenancy], watchers: &[Vec<(u64, Moment)>]) -> Vec<Viol
     violations
 }
 
-/// When the first watcher heard that the key of a lease was deleted. Each of these keys is
-/// created only once.
+/// When a watcher first received the deletion of each lease's key. Each of these keys is created
+/// only once.
 fn deletions(watchers: &[Vec<(u64, Moment)>]) -> HashMap<&str, u64> {
     let mut deleted: HashMap<&str, u64> = HashMap::new();
     for (time, moment) in watchers.iter().flatten() {
@@ -57,8 +57,8 @@ fn deletions(watchers: &[Vec<(u64, Moment)>]) -> HashMap<&str, u64> {
     deleted
 }
 
-/// Waits until no member has a lease or a key of one any more. The cluster must be healthy, and
-/// nobody may renew leases.
+/// Waits until no member has a lease or a leased key. The cluster must be healthy, and no client
+/// may renew leases.
 pub async fn ended(world: &World, violations: &mut Vec<String>) {
     let deadline = Instant::now() + PATIENCE;
     for member in world.members() {

@@ -1,4 +1,5 @@
-//! Random mixtures of all faults: short ones in every test run, and a long one (`make fault`).
+//! Randomized fault injection with all fault kinds: short runs in every test run, and a long one
+//! (`make fault`).
 
 use crate::fault::kinds::{Kind, possible};
 use crate::fault::world::{Spec, World, with_world};
@@ -9,11 +10,12 @@ use rand::{RngExt, SeedableRng};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// The log is kept so short that a member that was away for a second needs a snapshot.
+/// Keeps the log so short that a member that was down for a second needs a snapshot.
 const SNAPSHOTS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
 
-/// With its strict check, etcd only changes the membership when all members have been in touch for
-/// five seconds. Under these faults they never are, so every change would be refused.
+/// With the strict reconfiguration check, etcd changes the membership only when all members have
+/// been connected for five seconds. Under these faults they never are, so every change would be
+/// rejected.
 const UNCHECKED: [&str; 1] = ["--strict-reconfig-check=false"];
 
 fn number<T: std::str::FromStr>(name: &str) -> Option<T> {

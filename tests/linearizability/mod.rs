@@ -1,22 +1,21 @@
-//! Tests linearizability under faults. Concurrent clients and watchers use all members of real
-//! clusters while random faults happen. Their history is recorded and judged by checkers, which
-//! have tests themselves.
+//! Jepsen-style linearizability tests. Concurrent clients and watchers use all members of real
+//! clusters under random faults. Their history is recorded and verified by checkers, which have
+//! their own tests.
 //!
 //! ```text
-//! workload, clients, perform     what is asked of which member, over the wire
-//! stock                          tens of thousands of keys among the others
-//! watchers                       what watchers hear, which gives the log
-//! history, model                 what was seen, and what a correct store does
-//! checker, owners, order         judge by revisions: everything must be explained
-//! search                         judges by values alone, without trusting revisions
+//! workload, clients, perform     which requests go to which member, over the wire
+//! bulk                           an additional workload of tens of thousands of keys
+//! watchers                       recorded watch events, which give the log
+//! history, model                 what was observed, and what a correct store does
+//! checker, owners, order         check by revisions: everything must be explained
+//! search                         checks by values alone, without trusting revisions
 //! watch_checker                  etcd's watch guarantees
-//! tenants, lease_checker         leases neither end early nor live for ever
-//! settle, trial                  the end of a run, and a whole run
-//! fault/                         what can go wrong
+//! lease_clients, lease_checker   leases neither expire early nor live forever
+//! settle, trial                  convergence after a run, and a whole run
+//! fault/                         fault injection
 //! ```
 //!
-//! `FAULT_SEED` repeats the choices of a run, as far as real processes allow that
-//! (`make fault SEED=`).
+//! `FAULT_SEED` repeats the choices of a run, as far as real processes allow (`make fault SEED=`).
 
 mod checked;
 pub mod checker;

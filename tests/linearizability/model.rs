@@ -1,4 +1,5 @@
-//! What a correct store does. This is the whole specification that histories are judged by.
+//! The sequential model of a correct store: the whole specification that histories are checked
+//! against.
 
 use crate::linearizability::history::{Change, Compare, Done, Op, Version};
 use std::collections::BTreeMap;
@@ -97,8 +98,8 @@ fn put(before: Option<&Version>, value: &str, revision: i64) -> Version {
     }
 }
 
-/// The answer to a range: the keys up to the limit (0 = all), the number of all keys in the range,
-/// and whether any were left out.
+/// The result of a range: the keys up to the limit (0 = all), the number of keys in the range, and
+/// whether any were left out.
 pub fn range(state: &State, from: &str, to: &str, limit: i64) -> (Vec<(String, Version)>, i64, bool) {
     let count = within(state, from, Some(to)).count();
     let limit = if limit > 0 { usize::try_from(limit).unwrap_or(usize::MAX) } else { usize::MAX };

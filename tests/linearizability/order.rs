@@ -4,8 +4,8 @@ use crate::linearizability::checker::Violation;
 use crate::linearizability::history::{Answer, Call, Log, Operation};
 use std::collections::BTreeMap;
 
-/// Checks three rules: an operation that ended before another one began comes first; no answer
-/// includes a change that was asked for later; and no member goes back to an older revision.
+/// Checks three rules: an operation that ended before another began is ordered first; no response
+/// reflects a change that was requested later; and no member goes back to an older revision.
 pub fn check(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
     check_freshness(operations, log, owners, violations);
     check_no_future(operations, log, owners, violations);
@@ -39,8 +39,8 @@ fn check_freshness(operations: &[Operation], log: &Log, owners: &[Option<usize>]
     }
 }
 
-/// Finds the operations that began after somebody had already seen a revision above their limit.
-/// Returns each with that revision and the operation that had seen it.
+/// Finds the operations that began after a revision above their limit had been observed. Returns
+/// each with that revision and the operation that observed it.
 fn overtaken(mut ends: Moments, mut starts: Moments) -> Vec<(usize, i64, usize)> {
     ends.sort_unstable();
     starts.sort_unstable();
@@ -74,8 +74,8 @@ fn check_no_future(operations: &[Operation], log: &Log, owners: &[Option<usize>]
     }
 }
 
-/// A member never answers from an older revision than before, not even to serializable reads, and
-/// not even after a restart.
+/// A member never responds from an older revision than before, even to serializable reads or after
+/// a restart.
 fn check_members(operations: &[Operation], violations: &mut Vec<Violation>) {
     let mut moments: BTreeMap<usize, (Moments, Moments)> = BTreeMap::new();
     for (at, operation) in operations.iter().enumerate() {

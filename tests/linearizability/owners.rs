@@ -22,7 +22,7 @@ pub fn find(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>
         match owner_of(changes, revision, &writers, &acknowledged) {
             Owner::One(at) => owners[place] = Some(at),
             Owner::Deletion => orphans.push(place),
-            Owner::Nobody(what) => violations.push(Violation(format!("nobody wrote {what} at {revision}: {changes:?}"))),
+            Owner::Nobody(what) => violations.push(Violation(format!("no operation wrote {what} at {revision}: {changes:?}"))),
         }
     }
     match_deletions(operations, log, &orphans, &mut owners, violations);
@@ -76,12 +76,12 @@ fn owner_of(changes: &[Change], revision: i64, writers: &HashMap<&str, usize>, a
     }
 }
 
-/// Assigns each unacknowledged deletion in the log to a different operation of unknown outcome, by
-/// augmenting paths, since there are few of both. An operation that began after somebody had seen
-/// the revision can't have made it.
+/// Matches each unacknowledged deletion in the log to a distinct operation of unknown outcome, by
+/// augmenting paths, since there are few of both. An operation that began after the revision was
+/// observed can't have made it.
 fn match_deletions(operations: &[Operation], log: &Log, orphans: &[usize], owners: &mut [Option<usize>], violations: &mut Vec<Violation>) {
-    let told: HashSet<usize> = owners.iter().flatten().copied().collect();
-    let unknown = (0..operations.len()).filter(|at| operations[*at].answer == Answer::Unknown && !told.contains(at));
+    let matched: HashSet<usize> = owners.iter().flatten().copied().collect();
+    let unknown = (0..operations.len()).filter(|at| operations[*at].answer == Answer::Unknown && !matched.contains(at));
     let unknown: Vec<usize> = unknown.collect();
     let seen_before = seen_before(operations, &unknown);
     let candidates: Vec<Vec<usize>> = with_states(log, orphans, |place, revision, state| {
@@ -95,7 +95,7 @@ fn match_deletions(operations: &[Operation], log: &Log, orphans: &[usize], owner
     for (number, orphan) in orphans.iter().enumerate() {
         if !place(number, &candidates, &mut taken, &mut Vec::new()) {
             let revision = log.first + i64::try_from(*orphan).expect("a run is short");
-            violations.push(Violation(format!("nobody deleted {:?} at {revision}", log.revisions[*orphan])));
+            violations.push(Violation(format!("no operation deleted {:?} at {revision}", log.revisions[*orphan])));
         }
     }
     for (at, number) in taken {
@@ -103,7 +103,7 @@ fn match_deletions(operations: &[Operation], log: &Log, orphans: &[usize], owner
     }
 }
 
-/// For each of these operations, the newest revision that anybody had seen when it began.
+/// For each of these operations, the newest revision that any client had seen when it began.
 fn seen_before(operations: &[Operation], of: &[usize]) -> HashMap<usize, i64> {
     let mut ends: Vec<(u64, i64)> = operations.iter().filter_map(|operation| Some((operation.end, operation.answer.header()?))).collect();
     ends.sort_unstable();
@@ -134,8 +134,8 @@ fn place(number: usize, candidates: &[Vec<usize>], taken: &mut HashMap<usize, us
     false
 }
 
-/// Passes the revision at each of these places to `see`, with the state before it. The
-/// places must ascend.
+/// Passes the revision at each of these log indexes to `see`, with the state before it. The indexes
+/// must ascend.
 fn with_states<T>(log: &Log, places: &[usize], mut see: impl FnMut(usize, i64, &State) -> T) -> Vec<T> {
     let mut state = State::new();
     let mut applied = 0;
@@ -154,8 +154,8 @@ fn changes_of(operation: &Operation, state: &State, revision: i64) -> Option<Vec
     Some(model::run(state, revision, compares, success, failure).changes)
 }
 
-/// Checks that an operation has changed the store at most once, at the revision in its answer, and
-/// not at all if its answer says so.
+/// Checks that an operation changed the store at most once, at the revision in its response, and
+/// not at all if its response reports no change.
 fn check_once(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
     let mut seen: HashMap<usize, i64> = HashMap::new();
     for (revision, at) in (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at))) {
@@ -163,17 +163,17 @@ fn check_once(operations: &[Operation], log: &Log, owners: &[Option<usize>], vio
         if let Some(earlier) = seen.insert(at, revision) {
             violations.push(Violation(format!("took effect twice, at {earlier} and {revision}: {operation:?}")));
         }
-        let told = match &operation.answer {
+        let consistent = match &operation.answer {
             Answer::Unknown => true,
             answer => answer.changed() && answer.header() == Some(revision),
         };
-        if !told {
+        if !consistent {
             violations.push(Violation(format!("took effect at {revision}, but was answered otherwise: {operation:?}")));
         }
     }
 }
 
-/// Checks that every operation that took effect did so completely.
+/// Checks that every operation that took effect did so atomically.
 fn check_whole(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
     let places: Vec<usize> = (0..owners.len()).filter(|place| owners[*place].is_some()).collect();
     let bad = with_states(log, &places, |place, revision, state| {

@@ -1,4 +1,4 @@
-//! Sends an operation to a member, and turns the response into an answer.
+//! Sends an operation to a member, and converts the result for the history.
 
 use crate::linearizability::history::{Answer, Call, Compare, Done, Op, Version};
 use rusd::pb::etcdserverpb::kv_client::KvClient;
@@ -9,7 +9,8 @@ use rusd::pb::mvccpb::KeyValue;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Asks a member. An error becomes an answer, too. Panics on an answer that no etcd gives.
+/// Sends a request to a member. Errors are recorded as responses, too. Panics on a response that
+/// etcd would never give.
 pub async fn perform(member: &mut KvClient<Channel>, call: &Call) -> Answer {
     let result = match call {
         Call::Write { plain: true, success, .. } => plain(member, &success[0]).await,
@@ -32,8 +33,8 @@ fn failed(call: &Call, status: &Status) -> Answer {
 /// of a write open.
 fn never_tried(status: &Status) -> bool {
     let refused = [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition, Code::ResourceExhausted];
-    // The server answers with exactly this deadline message if it found no leader to take the
-    // request. Our own time limit has another message.
+    // The server returns exactly this deadline message if it found no leader to take the request.
+    // The client's own timeout has another message.
     let words = ["etcdserver: too many requests", "etcdserver: no leader", "context deadline exceeded"];
     refused.contains(&status.code()) || words.contains(&status.message())
 }

@@ -1,9 +1,9 @@
-//! A second opinion on the history: a Wing-Gong/Lowe search that uses values alone, and doesn't
+//! Wing-Gong/Lowe linearizability search: an independent check that uses values alone, and doesn't
 //! trust the revisions in headers.
 //!
-//! Keys come in groups, and no write spans two groups. So each group is an object of its own and
-//! can be judged alone, because linearizability is local (Herlihy and Wing). A range over several
-//! groups is treated as one read of each; whatever this misses, the check by revisions sees.
+//! Keys come in groups, and no write spans two groups. So each group is a separate object and can
+//! be checked alone, because linearizability is local (Herlihy and Wing). A range over several
+//! groups is treated as one read of each; the revision-based checker covers what this misses.
 
 use crate::linearizability::checker::PREFIX;
 use crate::linearizability::history::{Answer, Call, Compare, Done, Log, Op, Operation};
@@ -37,7 +37,7 @@ pub enum Act {
     Get(usize),
 }
 
-/// One operation on a group, with its time interval. Without an answer its outcome is unknown; if
+/// One operation on a group, with its time interval. Without a response its outcome is unknown; if
 /// `end` is `u64::MAX`, it may also never happen.
 #[derive(Clone, Debug)]
 pub struct Event {
@@ -147,9 +147,9 @@ pub struct Opinion {
     pub undecided: usize,
 }
 
-/// Judges each group of a history. From `owners`, the operations that made each revision, it only
-/// takes which writes of unknown outcome never happened, and until when the others must have
-/// happened. Without that there would be too many possibilities.
+/// Checks each group of a history. From `owners`, the operations that made each revision, it takes
+/// only which writes of unknown outcome never happened, and by when the others must have. Otherwise
+/// the search space would be too large.
 pub fn judge(operations: &[Operation], log: &Log, owners: &[Option<usize>], groups: usize) -> Opinion {
     let ends = ends(operations, log, owners);
     let mut opinion = Opinion::default();
@@ -169,8 +169,8 @@ pub fn judge(operations: &[Operation], log: &Log, owners: &[Option<usize>], grou
     opinion
 }
 
-/// When each operation ended. For an operation of unknown outcome this is when somebody first saw
-/// its revision, or `None` if it never happened.
+/// When each operation ended. For an unknown outcome this is when its revision was first observed,
+/// or `None` if it never happened.
 fn ends(operations: &[Operation], log: &Log, owners: &[Option<usize>]) -> Vec<Option<u64>> {
     let mut ends: Vec<Option<u64>> =
         operations.iter().map(|operation| (operation.answer != Answer::Unknown).then_some(operation.end)).collect();
@@ -200,7 +200,7 @@ impl Values {
     }
 }
 
-/// The place of a key in the group; `None` if it belongs to another group.
+/// The index of a key in the group; `None` if it belongs to another group.
 fn slot(key: &str, group: usize) -> Option<usize> {
     let (of, slot) = key.strip_prefix(PREFIX)?.split_once('/')?;
     (of.parse() == Ok(group)).then(|| slot.parse().ok())?
@@ -286,7 +286,7 @@ fn act(op: &Op, group: usize, values: &mut Values) -> Option<Act> {
             let (first, end) = slots(from, to.as_deref(), group);
             Act::Delete(first, end)
         }
-        // This is only used on the large number of keys that the search doesn't judge.
+        // Only the bulk workload uses this, and the search doesn't check it.
         Op::Clear { .. } => return None,
     })
 }

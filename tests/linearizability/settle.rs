@@ -1,5 +1,5 @@
-//! After the faults are healed, all members must reach the same state, and it must be the one that
-//! clients were told of.
+//! Convergence check: after healing, all members must reach the same state, and it must be the one
+//! that clients observed.
 
 use crate::fault::world::World;
 use crate::harness::PATIENCE;
@@ -45,14 +45,14 @@ pub async fn newest(world: &mut World, violations: &mut Vec<String>) -> i64 {
         }
         if Instant::now() > deadline {
             let states: Vec<String> = round.iter().map(|answer| format!("{answer:?}")).collect();
-            violations.push(format!("members don't come to the same end within {PATIENCE:?}: {states:?}"));
+            violations.push(format!("members don't converge within {PATIENCE:?}: {states:?}"));
             return round.into_iter().flatten().max().unwrap_or(1);
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// Waits until every watcher that ever got through has heard everything up to `newest`.
+/// Waits until every watcher that ever connected has received all events up to `newest`.
 pub async fn watched(watchers: &[Arc<Watcher>], newest: i64, violations: &mut Vec<String>) {
     let deadline = Instant::now() + PATIENCE;
     for (number, watcher) in watchers.iter().enumerate() {
@@ -89,7 +89,7 @@ pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut
         }
         match history(url, newest).await {
             Ok(told) => violations.extend(differences(member, &told, log)),
-            Err(error) => violations.push(format!("member {member} doesn't tell its history: {error}")),
+            Err(error) => violations.push(format!("member {member} doesn't return its history: {error}")),
         }
     }
     let deadline = Instant::now() + LIMIT;
@@ -153,7 +153,7 @@ fn differences(member: usize, told: &Log, log: &Log) -> Option<String> {
     let from = if told.first > log.first { told.first + 1 } else { log.first };
     let mut revisions = from..=log.last();
     let odd = revisions.find(|revision| told.at(*revision) != log.at(*revision))?;
-    Some(format!("member {member} tells {:?} of revision {odd}, the log {:?}", told.at(odd), log.at(odd)))
+    Some(format!("member {member} reports {:?} at revision {odd}, the log {:?}", told.at(odd), log.at(odd)))
 }
 
 /// The HashKV of each member, with the compact revision that it refers to.

@@ -1,7 +1,6 @@
-//! A large store as a part of the load: tens of thousands of keys that are written in random
-//! order, mostly deleted, created again where they are missing, counted and listed, while
-//! history is compacted often. The same checkers judge it: no key may be lost, and no deleted
-//! key may reappear.
+//! Bulk workload: tens of thousands of keys that are written in random order, mostly deleted,
+//! recreated, counted and listed, under frequent compaction. The same checkers verify it: no key
+//! may be lost, and no deleted key may reappear.
 
 use crate::linearizability::clients::{Shared, kv};
 use crate::linearizability::history::{Answer, Call, Compare, Op};
@@ -58,7 +57,7 @@ pub async fn open(shared: &Arc<Shared>, keys: usize, seed: u64) -> Vec<tokio::ta
     let filling: Vec<_> = filling.collect();
     let mut keeping = Vec::new();
     for filled in filling {
-        keeping.push(tokio::spawn(filled.await.expect("a keeper doesn't panic").keep()));
+        keeping.push(tokio::spawn(filled.await.expect("a bulk client doesn't panic").keep()));
     }
     keeping
 }

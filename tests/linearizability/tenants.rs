@@ -1,10 +1,10 @@
-//! Tenants are clients that use leases. Each takes a lease, attaches a key to it, keeps it
-//! alive for a while through any member, and then revokes or abandons it. It records every
-//! promise that it gets.
+//! Lease workload. Each client (tenant) is granted a lease, attaches a key, keeps it alive for a
+//! while through random members, and then revokes or abandons it. It records every acknowledged
+//! TTL.
 //!
-//! If a call that was *sent* at time t grants or renews a lease for T seconds, the lease is
-//! promised until t + T at least, since the server has decided later than t. All times are of one
-//! monotonic clock, that of the test.
+//! If a request *sent* at time t grants or renews a lease for T seconds, the lease is guaranteed
+//! until at least t + T, since the server decided after t. All times are from the test's monotonic
+//! clock.
 
 use crate::linearizability::clients::{Shared, channel, kv};
 use rand::rngs::StdRng;
@@ -21,7 +21,7 @@ pub const PREFIX: &str = "lease/";
 const LIMIT: Duration = Duration::from_millis(1500);
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
-/// What a tenant was told about one lease. Times are microseconds since the run began.
+/// What a client observed about one lease. Times are microseconds since the run began.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenancy {
     /// The lease's id.
@@ -30,11 +30,11 @@ pub struct Tenancy {
     pub key: String,
     /// The revision of the put that attached it, if that was acknowledged.
     pub attached: Option<i64>,
-    /// The promises: when each was asked for, and until when it holds.
+    /// The acknowledged grants and renewals: when each was requested, and until when it holds.
     pub promises: Vec<(u64, u64)>,
-    /// When the tenant has asked for the lease to be revoked.
+    /// When the client requested the revocation.
     pub revoked: Option<u64>,
-    /// When a member has said that there is no such lease.
+    /// When a member reported that the lease doesn't exist.
     pub gone: Option<u64>,
     /// When, after that, a linearizable read still found the key, and at which revision.
     pub undead: Option<(u64, i64)>,
@@ -55,9 +55,9 @@ impl Register {
     }
 }
 
-/// The result of a call about a lease.
+/// The result of a lease request.
 enum Told {
-    /// The lease is alive, with this promised TTL in seconds.
+    /// The lease is alive, with this acknowledged TTL in seconds.
     Alive(i64),
     Gone,
     Nothing,
@@ -109,8 +109,7 @@ impl Tenant {
         let asked = self.shared.now();
         let granted = granter.lease_grant(LeaseGrantRequest { ttl, id }).await;
         drop(call);
-        // Without an answer the lease may still exist. Nobody keeps it alive, so it
-        // must end by itself.
+        // Without a response the lease may still exist. It is never renewed, so it must expire.
         let Ok(granted) = granted else { return tenancy };
         self.note(&mut tenancy, asked, Told::Alive(granted.into_inner().ttl));
         self.attach(&mut tenancy).await;

@@ -1,5 +1,5 @@
-//! One run: clients and watchers use a cluster while faults happen, then the faults end, and
-//! everything that was seen is judged.
+//! One test run: clients and watchers use a cluster under faults, then the faults are healed and
+//! the history is checked.
 
 use super::{lease_checker, owners, settle, stock, workload};
 use crate::fault::nemesis::Tally;
@@ -37,13 +37,13 @@ pub struct Report {
     pub acknowledged: usize,
     /// Number of operations of unknown outcome.
     pub unknown: usize,
-    /// Number of events that watchers have heard.
+    /// Number of events that watchers received.
     pub events: usize,
-    /// Number of leases, and of promises to keep them.
+    /// Number of leases, and of acknowledged grants and renewals.
     pub leases: (usize, usize),
     /// Number of packets, between members and from clients, that were carried, and that were lost.
     pub packets: (u64, u64),
-    /// The faults that were made.
+    /// The injected faults.
     pub tally: Tally,
     /// All violations that were found.
     pub violations: Vec<String>,
@@ -147,8 +147,7 @@ impl Trial {
         });
     }
 
-    /// Ends clients and watchers, and judges what they have seen. The cluster must
-    /// be healthy again.
+    /// Stops clients and watchers, and checks their history. The cluster must be healthy again.
     pub async fn judge(self, world: &mut World, tally: Tally) -> Report {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients {

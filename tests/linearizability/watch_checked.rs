@@ -82,14 +82,14 @@ fn disorder_is_caught() {
 fn a_repeated_event_is_caught() {
     caught(&[asked(2), events(2, &[heard(2, 0)]), events(3, &[heard(2, 0)])], "was due");
     let all = [asked(4), events(4, &[heard(4, 0)]), asked(5), events(4, &[heard(4, 0)])];
-    caught(&all, "not to be told (again)");
+    caught(&all, "unexpected or a duplicate");
 }
 
 #[test]
 fn a_missing_event_is_caught() {
     caught(&[asked(2), events(2, &[heard(2, 0)]), events(4, &[heard(4, 0)])], "was due");
     caught(&[asked(2), events(2, &[heard(2, 0)]), events(3, &two())], "never heard of");
-    caught(&[asked(2), events(2, &[heard(2, 0)]), asked(4)], "was never told");
+    caught(&[asked(2), events(2, &[heard(2, 0)]), asked(4)], "was never delivered");
 }
 
 #[test]
@@ -130,8 +130,8 @@ fn watchers_that_contradict_each_other_are_caught() {
     assert_eq!(violations.len(), 1);
 }
 
-/// Revision 5 arrives after all members have settled at 4, and only one of two watchers still hears
-/// of it. That is no violation.
+/// Revision 5 arrives after all members have settled at 4, and only one of two watchers still
+/// receives it. That is no violation.
 #[test]
 fn what_lands_after_the_end_is_nobodys_fault() {
     let late = Heard { revision: 5, change: put("a", 5, 4), previous: None };

@@ -9,7 +9,7 @@
 //! | resumable | a watch that goes on after the last event, at another member, gives the next |
 //! | bookmarkable | after a progress notification at R, all events up to R have come |
 //!
-//! All of these follow from one rule: a watcher hears exactly the changes of the log in its range,
+//! All of these follow from one rule: a watcher receives exactly the changes of the log in its range,
 //! one after the other.
 
 use crate::linearizability::checker::Violation;
@@ -50,9 +50,9 @@ pub fn merge(watchers: &[Vec<(u64, Moment)>], violations: &mut Vec<Violation>) -
     Log { first, revisions }
 }
 
-/// Drops the events after the revision at which a run is judged. A write whose client has given up
-/// may still wait in a network buffer, where retries become ever rarer, and arrive after the
-/// members have settled.
+/// Drops the events after the revision at which a run is checked. A write whose client has given up
+/// may still sit in a network buffer, with ever rarer retransmissions, and arrive after the members
+/// have settled.
 pub fn until(newest: i64, mut moments: Vec<(u64, Moment)>) -> Vec<(u64, Moment)> {
     for (_, moment) in &mut moments {
         if let Moment::Events { events, .. } = moment {
@@ -62,14 +62,13 @@ pub fn until(newest: i64, mut moments: Vec<(u64, Moment)>) -> Vec<(u64, Moment)>
     moments
 }
 
-/// What is known about a run when its watchers are judged.
+/// What is known about a run when its watchers are checked.
 pub struct Facts<'a> {
     /// The log of all changes.
     pub log: &'a Log,
     /// For each revision, when the operation that made it began.
     pub starts: HashMap<i64, u64>,
-    /// The newest revision that anybody has asked to compact to. Previous values before it
-    /// may be missing.
+    /// The newest revision of any compaction request. Previous values before it may be missing.
     pub compacted: i64,
 }
 
@@ -84,7 +83,7 @@ impl<'a> Facts<'a> {
         Self { log, starts: starts.collect(), compacted: compacted.max().unwrap_or(0) }
     }
 
-    /// Everything that a watcher of a range must hear.
+    /// All events that a watcher of a range must receive.
     fn expected(&self, range: &Range) -> Vec<Heard> {
         let mut state = State::new();
         let mut expected = Vec::new();
@@ -97,7 +96,7 @@ impl<'a> Facts<'a> {
     }
 }
 
-/// Judges one watcher after the end of a run, when it must have heard everything.
+/// Checks one watcher after a run, when it must have received every event.
 pub fn check(who: usize, range: &Range, prev_kv: bool, moments: &[(u64, Moment)], facts: &Facts<'_>) -> Vec<Violation> {
     let expected = facts.expected(range);
     let mut cursor = Cursor { expected: &expected, next: 0, begun: false, prev_kv, compacted: facts.compacted };
@@ -115,7 +114,7 @@ pub fn check(who: usize, range: &Range, prev_kv: bool, moments: &[(u64, Moment)]
     missed.map(|missed| Violation(format!("watcher {who} of {range:?} never heard of {missed:?}"))).into_iter().collect()
 }
 
-/// The position of a watcher. It has heard everything before `next`.
+/// The position of a watcher. It has received everything before `next`.
 struct Cursor<'a> {
     expected: &'a [Heard],
     next: usize,
@@ -136,7 +135,7 @@ impl Cursor<'_> {
             Moment::Asked { start, .. } if *start > 0 => {
                 let resumed = self.first_from(*start);
                 if self.begun && resumed > self.next {
-                    return Err(format!("{:?} was never told", self.expected[self.next]));
+                    return Err(format!("{:?} was never delivered", self.expected[self.next]));
                 }
                 (self.next, self.begun) = (resumed, true);
             }
@@ -144,7 +143,7 @@ impl Cursor<'_> {
             Moment::Events { header, events, fragment } => self.events(*header, events, *fragment)?,
             Moment::Progress { header } => {
                 if let Some(missed) = self.expected.get(self.next).filter(|event| event.revision <= *header) {
-                    return Err(format!("progress, but {missed:?} was not told"));
+                    return Err(format!("progress, but {missed:?} was not delivered"));
                 }
             }
             Moment::Compacted { revision } => self.next = self.next.max(self.first_from(*revision)),
@@ -155,7 +154,7 @@ impl Cursor<'_> {
 
     fn events(&mut self, header: i64, events: &[Heard], fragment: bool) -> Result<(), String> {
         for event in events {
-            let Some(expected) = self.expected.get(self.next) else { return Err(format!("{event:?} is not to be told (again)")) };
+            let Some(expected) = self.expected.get(self.next) else { return Err(format!("{event:?} is unexpected or a duplicate")) };
             let gone = event.previous.is_none() && event.revision - 1 < self.compacted;
             let previous = if self.prev_kv { gone || event.previous == expected.previous } else { event.previous.is_none() };
             if (event.revision, &event.change) != (expected.revision, &expected.change) || !previous {

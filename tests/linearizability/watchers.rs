@@ -1,6 +1,6 @@
-//! The watchers of a run. Each follows a range of keys through crashes and partitions, from
-//! one member to the next, and records what it hears. Some follow everything, and together
-//! they give the log.
+//! Watch workload. Each watcher follows a key range through crashes and partitions, fails over
+//! between members, and records what it receives. Some watch all keys, and together they give the
+//! log.
 
 use crate::linearizability::clients::{Shared, channel};
 use crate::linearizability::history::{Change, Version};
@@ -32,7 +32,7 @@ pub struct Heard {
     pub previous: Option<Version>,
 }
 
-/// One step in the life of a watcher.
+/// One entry in a watcher's recorded history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Moment {
     /// It asked a member for all events from this revision on; 0 = from now on.
@@ -41,19 +41,19 @@ pub enum Moment {
     Created { header: i64 },
     /// Events of one response. If it is a fragment, more of the same response follows.
     Events { header: i64, events: Vec<Heard>, fragment: bool },
-    /// The member says that there were no other events up to here.
+    /// A progress notification: there were no other events up to here.
     Progress { header: i64 },
     /// The member has cancelled the watch, because history before this revision is compacted.
     Compacted { revision: i64 },
 }
 
-/// A watcher, and what it has heard.
+/// A watcher and its recorded history.
 pub struct Watcher {
     /// The keys that it follows.
     pub range: Range,
     /// Whether it asks for previous values.
     pub prev_kv: bool,
-    /// It has heard all events below this revision.
+    /// It has received all events below this revision.
     pub next: AtomicI64,
     moments: Mutex<Vec<(u64, Moment)>>,
 }
@@ -92,11 +92,11 @@ impl Watcher {
         }
     }
 
-    /// Follows one member as long as that answers.
+    /// Follows one member as long as it responds.
     async fn follow(&self, shared: &Shared, member: usize, lazy: bool) -> Option<()> {
         let start = self.next.load(Ordering::Relaxed);
         self.note(shared, Moment::Asked { member, start });
-        // The stream has no time limit. Only its silence is limited.
+        // The stream has no deadline, only an idle timeout.
         let channel = channel(&shared.endpoints[member], Duration::from_secs(3600));
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, incoming) = WatchRequests::new(&self.range, start, self.prev_kv);

@@ -1,4 +1,4 @@
-//! Chooses the operations of the clients. All choices of a client follow from its seed.
+//! Workload generator for the KV clients. A client's seed determines all its choices.
 
 use crate::linearizability::checker::PREFIX;
 use crate::linearizability::history::{Answer, Call, Compare, Done, Op, Version};
@@ -48,7 +48,7 @@ impl Chooser {
         Op::Put { key, value }
     }
 
-    /// Chooses the next operation. `newest` is the newest revision that anybody has seen, and
+    /// Chooses the next operation. `newest` is the newest revision that any client has seen, and
     /// `compactable` the newest that may be compacted.
     pub fn choose(&mut self, newest: i64, compactable: i64) -> Call {
         let group = self.below(GROUPS);
@@ -126,7 +126,7 @@ impl Chooser {
         Call::Range { from: PREFIX.into(), to: after_prefix(), revision, serializable, limit: 0 }
     }
 
-    /// Remembers what an answer says about the current values.
+    /// Remembers the current values that a response reveals.
     pub fn learn(&mut self, call: &Call, answer: &Answer) {
         match (call, answer) {
             (Call::Range { from, to, revision: 0, .. }, Answer::Read { kvs, more: false, .. }) => {
