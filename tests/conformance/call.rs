@@ -1,4 +1,4 @@
-//! A request of any kind, and its outcome without the parts that naturally differ between servers.
+//! A request of any kind, and its outcome normalized for comparison between servers.
 
 use crate::harness::client::Client;
 use rusd::pb::etcdserverpb::*;
@@ -60,7 +60,7 @@ impl Outcome {
     }
 }
 
-/// Removes from an answer what naturally differs between servers.
+/// Normalizes a response: removes what legitimately differs between servers.
 pub trait Normal: std::fmt::Debug + Sized {
     fn normal(&mut self);
 

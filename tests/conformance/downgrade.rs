@@ -1,4 +1,4 @@
-//! A downgrade to the version before, as far as it goes while the members stay what they are.
+//! Downgrade to the previous version, as far as it goes without replacing the binaries.
 
 use crate::conformance::call::{Call, Outcome};
 use crate::conformance::http::ask;
@@ -16,7 +16,7 @@ fn downgrade(action: DowngradeAction, version: &str) -> DowngradeRequest {
     DowngradeRequest { action: action as i32, version: version.into() }
 }
 
-/// Waits until both have this version: the leader looks every four seconds.
+/// Waits until both have this version: the leader checks every four seconds.
 async fn become_of(pair: &Pair, version: &str) {
     let expected = format!(r#""etcdcluster":"{version}","storage":"{version}""#);
     for cluster in [&pair.etcd, &pair.rusd] {
@@ -25,7 +25,7 @@ async fn become_of(pair: &Pair, version: &str) {
     }
 }
 
-/// What a snapshot file says of versions.
+/// The versions recorded in a snapshot file.
 fn in_a_snapshot(cluster: &Cluster) -> Vec<(String, String)> {
     let path = cluster.root().join("snapshot.db");
     let saved = cluster.etcdctl(&["snapshot", "save", &path.display().to_string()]);
@@ -39,7 +39,7 @@ fn in_a_snapshot(cluster: &Cluster) -> Vec<(String, String)> {
     [("storage".to_owned(), text(&storage))].into_iter().chain(told).collect()
 }
 
-/// All that an operator sees of versions.
+/// Compares all version information that an operator can see.
 async fn look_the_same(pair: &Pair) {
     pair.accepted(Call::Status).await;
     let (etcd, rusd) = (&pair.etcd.members[0], &pair.rusd.members[0]);
@@ -62,7 +62,7 @@ async fn there_and_back() {
     pair.refused(downgrade(Enable, "3.5"), "etcdserver: invalid downgrade target version").await;
     pair.refused(downgrade(Enable, "3"), "etcdserver: wrong downgrade target version format").await;
 
-    // The version in the answer is the old one, unless the leader looks at this very moment.
+    // The response has the old version, unless the leader checks at this very moment.
     let begun = pair.send(&downgrade(Enable, "3.6.4").into()).await;
     assert!(begun.iter().all(|outcome| matches!(outcome, Outcome::Answer(_))), "{begun:?}");
     become_of(&pair, "3.6.0").await;

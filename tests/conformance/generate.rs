@@ -24,7 +24,7 @@ pub struct Generator {
     keys: Vec<Bytes>,
     /// Most ranges end at most this many keys after their first one; 0 = anywhere.
     reach: usize,
-    /// The newest revision seen in an answer.
+    /// The newest revision seen in a response.
     pub revision: i64,
     /// The oldest revision that is usually asked for, when there are many keys. With a few keys it
     /// is one of the last twenty.
@@ -180,10 +180,9 @@ impl Generator {
         }
     }
 
-    /// A revision near the current one, but never 0. etcd accepts 0 for the first compaction
-    /// and then remembers a hash "of revision 0". From then on it returns this hash to
-    /// everybody who asks for the hash of the current revision, which is 0 in the request,
-    /// whatever is written later.
+    /// A revision near the current one, but never 0. etcd accepts 0 for the first compaction and
+    /// then caches a hash "of revision 0". From then on it returns this hash for every request for
+    /// the current revision, which is 0 in the request, whatever is written later.
     fn compacted_revision(&mut self) -> i64 {
         match self.revision - self.rng.random_range(-1..12) {
             0 => 1,

@@ -1,4 +1,4 @@
-//! The pages on the client port that aren't gRPC.
+//! The plain HTTP endpoints on the client port.
 
 use crate::conformance::build::put;
 use crate::conformance::pair::Pair;
@@ -22,7 +22,7 @@ pub async fn ask(port: u16, method: &str, path: &str) -> Page {
         let request = format!("{method} {path} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
         stream.write_all(request.as_bytes()).await.expect("it reads");
         let mut bytes = Vec::new();
-        // On its peer port etcd closes the connection seconds after the answer.
+        // On its peer port etcd closes the connection seconds after the response.
         while !is_whole(&bytes, method) && stream.read_buf(&mut bytes).await.expect("it answers") > 0 {}
         String::from_utf8(bytes).expect("text")
     };
@@ -37,7 +37,7 @@ pub async fn ask(port: u16, method: &str, path: &str) -> Page {
     }
 }
 
-/// Whether nothing more belongs to an answer; unknown without a length.
+/// Whether a response is complete; unknown without a length.
 fn is_whole(answer: &[u8], method: &str) -> bool {
     let text = String::from_utf8_lossy(answer).to_ascii_lowercase();
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };

@@ -1,4 +1,4 @@
-//! Ranges so large that they are sent while they are still being read.
+//! Large ranges, which are sent while they are still being read.
 
 use crate::conformance::build::{Op, compact, compare, delete, get, put, range, then, txn};
 use crate::conformance::pair::Pair;

@@ -28,7 +28,7 @@ async fn what_is_granted() {
         pair.same(ask(id)).await;
         pair.same(Call::KeepAlive(id)).await;
     }
-    // These leases end soon, so only the answer to the grant is certain.
+    // These leases expire soon, so only the response to the grant is deterministic.
     for (id, ttl) in [(11, 0), (12, -5), (13, i64::MIN), (14, 1), (15, 2)] {
         pair.same(grant(id, ttl)).await;
     }
@@ -77,7 +77,7 @@ async fn keys_of_leases() {
     pair.same(Call::Leases).await;
 }
 
-/// Leases are listed in the order in which they end.
+/// Leases are listed in order of expiry.
 #[tokio::test]
 async fn the_list_of_leases() {
     let pair = Pair::start(&[]).await;

@@ -1,4 +1,4 @@
-//! The sizes at which requests become too large.
+//! Request size limits.
 
 use crate::conformance::build::{Op, get, put, range, then};
 use crate::conformance::pair::Pair;

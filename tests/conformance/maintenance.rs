@@ -1,4 +1,4 @@
-//! The Maintenance and Cluster services, and the answers of Auth while authentication is off.
+//! The Maintenance and Cluster services, and the Auth service with authentication disabled.
 
 use crate::conformance::build::{put, range};
 use crate::conformance::call::Call;
@@ -25,7 +25,8 @@ async fn what_a_member_says_of_itself() {
     pair.same(range("\0", "\0")).await;
 }
 
-/// etcd tells it from 3.8 on. Those before have tests that compare headers byte by byte.
+/// etcd reports the leader id from 3.8 on. Earlier versions have tests that compare headers byte by
+/// byte.
 #[tokio::test]
 async fn clients_of_later_etcds_hear_who_leads() {
     fn from<T>(version: &str, message: T) -> tonic::Request<T> {
@@ -59,7 +60,7 @@ async fn wait_for_version(pair: &Pair) {
 #[tokio::test]
 async fn alarms() {
     let pair = Pair::start(&[]).await;
-    // There is no unknown action here, because the real etcd would end itself.
+    // No unknown action here, because it would crash etcd.
     for action in 0..=2 {
         for alarm in 0..=2 {
             for member_id in [0, 7, u64::MAX] {

@@ -1,4 +1,4 @@
-//! The metrics page: which families it has, and their values after the same work.
+//! The `/metrics` endpoint: its metric families, and their values after the same workload.
 
 use crate::conformance::build::{Op, compact, compare, delete, get, grant, put, range, then, txn};
 use crate::conformance::call::Call;
@@ -22,7 +22,7 @@ async fn page(cluster: &Cluster) -> String {
     let series = |line: &str| line.rsplit_once(' ').map(|(series, _)| series.to_owned());
     let mut all: Vec<String> = page.body.lines().filter(|line| !line.starts_with('#')).filter_map(series).collect();
     all.sort_unstable();
-    assert!(all.is_sorted_by(|a, b| a < b), "a series is told twice:\n{}", page.body);
+    assert!(all.is_sorted_by(|a, b| a < b), "duplicate series:\n{}", page.body);
     page.body
 }
 
@@ -78,7 +78,7 @@ async fn families_of_metrics() {
     // if the client had left.
     let failures = "etcd_network_server_stream_failures_total";
     assert_eq!(rusd[failures].labels, BTreeSet::from(["API", "Type"].map(String::from)));
-    // That of 3.8.
+    // Added in etcd 3.8.
     let later = "etcd_disk_backend_defrag_blocking_duration_seconds";
     let known = [failures, later];
     let ours = |name: &&String| name.starts_with("rusd_") || name.starts_with("etcd_debugging_store_") || known.contains(&name.as_str());
@@ -356,7 +356,7 @@ async fn versions_of_clients() {
     let (etcd, rusd) = (of_etcdctl(page(&pair.etcd).await), of_etcdctl(page(&pair.rusd).await));
     assert_eq!((etcd.len(), &etcd), (2, &rusd));
     for cluster in [&pair.etcd, &pair.rusd] {
-        assert!(!page(cluster).await.contains("grpc_server_handling_seconds"), "nobody asked for it");
+        assert!(!page(cluster).await.contains("grpc_server_handling_seconds"), "it was not enabled");
     }
 }
 
@@ -400,7 +400,7 @@ async fn families_of_peers() {
         "etcd_network_snapshot_send_success",
     ];
     for cluster in [&pair.etcd, &pair.rusd] {
-        eventually("all is told of peers", || async {
+        eventually("all peer metrics", || async {
             let told = told_by_all(cluster).await;
             wanted.iter().all(|name| told.contains_key(*name)).then_some(())
         })

@@ -1,16 +1,16 @@
-//! Sends the same requests to the real etcd and to rusd. The answers must be the same in every
-//! detail: codes, texts, headers, order, and empty fields.
+//! Differential tests: the same requests go to the real etcd and to rusd. The responses must match
+//! in every detail: codes, messages, headers, order and empty fields.
 //!
 //! ```text
-//! pair      both servers, with comparable answers: only ids and terms may differ
+//! pair      both servers, with comparable responses: only ids and terms may differ
 //! call      one request of any kind, sent to both
 //! build     short functions that build requests
 //! random    from a seed; CONFORM_SEED and CONFORM_STEPS change it
 //! range, write, txn, ...    written by hand
 //! ```
 //!
-//! If an answer differs, the test panics with the call, both answers and, in a random run, the seed
-//! and the previous calls.
+//! On a mismatch the test panics with the request, both responses and, in a random run, the seed
+//! and the previous requests.
 
 mod at_size;
 mod build;

@@ -1,5 +1,5 @@
-//! One of two members is gone. The other one must answer and refuse the same requests as etcd, with
-//! the same texts.
+//! Quorum loss: one of two members is down. The other must serve and reject the same requests as
+//! etcd, with the same messages.
 
 use crate::conformance::build::{Op, get, grant, put, range, then};
 use crate::conformance::call::{Call, Outcome, outcome};
@@ -43,8 +43,8 @@ async fn what_is_answered_without_a_leader() {
         Call::MemberList(MemberListRequest { linearizable: true }),
         Call::Status,
     ];
-    // All calls are sent at once, because each takes the request timeout of 7 s. A read that waits
-    // behind a failing round takes twice that.
+    // All requests are sent at once, because each takes the request timeout of 7 s. A read queued
+    // behind a failing ReadIndex batch takes twice that.
     let all = futures::future::join_all(calls.iter().map(|call| pair.send(call))).await;
     let differ = |(_, [etcd, rusd]): &(&Call, [Outcome; 2])| etcd != rusd && !unknown_fate(etcd, rusd);
     let wrong: Vec<String> = calls.iter().zip(all).filter(differ).map(|pair| format!("{pair:#?}")).collect();
@@ -57,7 +57,7 @@ async fn what_is_answered_without_a_leader() {
     }
 }
 
-/// How a stream of keep-alives ends that requires a leader and on which nothing is sent.
+/// The error that closes an idle keep-alive stream that requires a leader.
 async fn keep_alive_nothing(client: Client) -> Option<(Code, String)> {
     let mut request = Request::new(tokio_stream::pending::<LeaseKeepAliveRequest>());
     request.metadata_mut().insert("hasleader", "true".parse().expect("ASCII"));
@@ -68,8 +68,8 @@ async fn keep_alive_nothing(client: Client) -> Option<(Code, String)> {
     ended.map(|status| (status.code(), status.message().to_owned()))
 }
 
-/// If the survivor was the leader, it has appended the write to its log, and the write may still be
-/// committed. rusd says so. etcd's leader has stepped down before it accepted the write.
+/// If the survivor was the leader, it has appended the write to its log, and the write may still
+/// commit. rusd reports that. etcd's leader steps down before it accepts the write.
 fn unknown_fate(etcd: &Outcome, rusd: &Outcome) -> bool {
     let refused = |outcome: &Outcome, code, text: &str| *outcome == Outcome::Refusal(code, text.to_string());
     refused(etcd, Code::DeadlineExceeded, "context deadline exceeded") && refused(rusd, Code::Unavailable, "etcdserver: request timed out")

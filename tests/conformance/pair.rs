@@ -69,12 +69,12 @@ impl Pair {
         rusd
     }
 
-    /// Whether etcd has ended itself because of this transaction. Some nested transactions that
-    /// rusd refuses make etcd panic when it applies them.
+    /// Whether this transaction crashed etcd. Some nested transactions that rusd rejects make etcd
+    /// panic when it applies them.
     pub async fn died_of(&self, call: &Call, answer: &Outcome) -> bool {
         let broken = matches!(answer, Outcome::Refusal(Code::Unknown | Code::Unavailable, text) if text.contains("transport error"));
         let deadline = Instant::now() + PATIENCE;
-        // The connections of a process end a little before its last log lines are written.
+        // A process's connections close shortly before its last log lines are written.
         while broken && matches!(call, Call::Txn(_)) && Instant::now() < deadline {
             if self.etcd.log(0).contains("\"job\":\"server_applyAll\",\"panic\"") {
                 return true;

@@ -1,4 +1,5 @@
-//! Sends random requests one after the other, and compares what watchers see of them.
+//! Randomized differential tests: sends random requests in sequence, and compares responses and
+//! watch events.
 
 use crate::conformance::build::range;
 use crate::conformance::call::Call;
@@ -19,16 +20,16 @@ fn seed() -> u64 {
     seed
 }
 
-/// What both servers were asked so far.
+/// The requests sent to both servers so far.
 #[derive(Default)]
 struct Told {
     calls: Vec<Call>,
     recreated: Recreated,
 }
 
-/// Sends one random call to both servers, and panics with the previous calls if the answers differ.
-/// Returns false if the call has ended etcd: some nested transactions that rusd refuses make etcd
-/// panic when it applies them. A call that etcd is known to get wrong is left out.
+/// Sends one random request to both servers, and panics with the previous requests if the responses
+/// differ. Returns false if the request crashed etcd: some nested transactions that rusd rejects
+/// make etcd panic when it applies them. Requests that etcd is known to get wrong are skipped.
 async fn step(pair: &Pair, generator: &mut Generator, told: &mut Told, call: Call) -> bool {
     if told.recreated.misleads(pair, &call, generator.revision).await {
         return true;

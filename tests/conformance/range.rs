@@ -1,4 +1,4 @@
-//! The Range call with all its options, alone and combined.
+//! The Range RPC with all its options, alone and combined.
 
 use crate::conformance::build::{compact, delete, get, put, range};
 use crate::conformance::call::Call;

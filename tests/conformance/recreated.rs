@@ -1,8 +1,8 @@
 //! Keys that one transaction deletes and puts again.
 //!
-//! Such a transaction should be refused, but etcd's check misses deletes without an end and some
-//! nested transactions, and rusd accepts what etcd accepts. At that revision etcd then takes the
-//! key for deleted. A compaction at it erases the value, and the next read ends etcd. If no other
+//! Such a transaction should be rejected, but etcd's check misses open-ended deletes and some
+//! nested transactions, and rusd accepts what etcd accepts. etcd then treats the key as deleted at
+//! that revision. A compaction at it erases the value, and the next read crashes etcd. If no other
 //! key exists, its hash of that revision counts records that it usually hides. rusd does neither.
 
 use crate::conformance::build::{Op, compact, delete, get, put, range, then};

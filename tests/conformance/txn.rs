@@ -1,5 +1,4 @@
-//! The Txn call: compares, operations that must not be combined, nesting, and the order in which
-//! mistakes are refused.
+//! The Txn RPC: compares, conflicting operations, nesting, and the order of validation errors.
 
 use crate::conformance::build::{Op, compare, delete, get, grant, put, range, then, txn};
 use crate::conformance::pair::Pair;
@@ -72,7 +71,7 @@ async fn what_may_be_written_together() {
     }
 }
 
-/// If a request has several mistakes, both servers must name the same one.
+/// If a request has several errors, both servers must report the same one.
 #[tokio::test]
 async fn the_order_of_refusals() {
     let pair = Pair::start(&["--max-txn-ops=3"]).await;
@@ -178,8 +177,8 @@ async fn txns_inside_of_txns() {
     // Some decoders give up at about a hundred nested messages, and may begin to count at different
     // places. These depths lie around that limit.
     for levels in [1, 46, 47, 48, 49, 50, 51, 95, 99, 100, 101, 120, 127, 128, 129, 200, 220, 300, 600] {
-        // An answer is as deep as the executed operations, and this test couldn't decode it either.
-        // So the deep branch isn't executed.
+        // A response is as deep as the executed operations, and this test couldn't decode it
+        // either. So the deep branch isn't executed.
         let name = format!("{levels}");
         let skipped = txn(vec![], vec![put("done", &name).op()], vec![deep(levels - 1, then(vec![])).op()]);
         pair.same(skipped).await;

@@ -1,4 +1,4 @@
-//! Calls of services and methods that don't exist.
+//! RPCs to unknown services and methods.
 
 use crate::conformance::pair::Pair;
 use crate::harness::client::channel;
@@ -24,7 +24,7 @@ async fn unknown_services_and_methods() {
             grpc.ready().await.expect("it serves");
             let codec = tonic_prost::ProstCodec::<RangeRequest, RangeResponse>::default();
             let answer = grpc.unary(Request::new(RangeRequest::default()), PathAndQuery::from_static(path), codec).await;
-            let status = answer.expect_err("nobody serves it");
+            let status = answer.expect_err("it is not implemented");
             refusals.push((status.code(), status.message().to_string()));
         }
         assert_eq!(refusals[0].0, Code::Unimplemented, "{path}");

@@ -1,4 +1,4 @@
-//! The Watch service, step by step: each answer is awaited before the next request.
+//! The Watch service in lockstep: each response is awaited before the next request.
 
 use crate::conformance::build::{Op, compact, delete, grant, put, then};
 use crate::conformance::pair::Pair;
@@ -14,8 +14,8 @@ async fn creating_and_cancelling() {
     let pair = Pair::start(&[]).await;
     pair.accepted(put("k", "v")).await;
     let mut streams = Streams::open(&pair);
-    // Without watches there are no progress notifications, and cancelling an unknown
-    // id has no answer.
+    // Without watches there are no progress notifications, and cancelling an unknown id gets no
+    // response.
     streams.progress().await;
     streams.cancel(0).await;
     streams.cancel(-1).await;
@@ -119,18 +119,18 @@ async fn the_past_is_told_first() {
         pair.accepted(then(vec![put("b", &value.to_string()).op(), delete("c", "").op()])).await;
         pair.accepted(put("c", "")).await;
     }
-    // A put is answered before watchers get its event. After a progress notification they
-    // have all events.
+    // A put is acknowledged before watchers get its event. After a progress notification they have
+    // all events.
     let mut told = Streams::open(&pair);
     told.create(key("z")).await;
     told.progress().await;
-    told.same("all is told").await;
+    told.same("all events are delivered").await;
     for start_revision in [1, 2, 3, 9, 16] {
         for (prev_kv, filters) in [(false, vec![]), (true, vec![0]), (true, vec![1]), (false, vec![0, 1])] {
             let mut streams = Streams::open(&pair);
             let nothing = filters.len() == 2;
             streams.create(WatchCreateRequest { start_revision, prev_kv, filters: filters.clone(), ..span("a", "d") }).await;
-            // All earlier events come in a single answer.
+            // All earlier events come in a single response.
             let no_put_at_the_end = start_revision == 16 && filters == [0];
             if !nothing && !no_put_at_the_end {
                 streams.same(&format!("from {start_revision} without {filters:?}")).await;
@@ -213,7 +213,7 @@ async fn no_compaction_overtakes_a_watcher() {
     }
     assert!(compactions > 0);
     for watching in watching {
-        watching.await.expect("it was told everything");
+        watching.await.expect("it received every event");
     }
 }
 
@@ -231,8 +231,8 @@ async fn all_revisions(mut stream: Stream, last: i64) {
     }
 }
 
-/// An answer is split before the event with which it would reach the limit, previous
-/// values included.
+/// A response is split before the event with which it would reach the limit, previous values
+/// included.
 #[tokio::test]
 async fn fragments() {
     let pair = Pair::start(&["--max-request-bytes=200000"]).await;
@@ -240,8 +240,8 @@ async fn fragments() {
     for (fragment, prev_kv) in [(true, true), (true, false), (false, true)] {
         streams.create(WatchCreateRequest { fragment, prev_kv, ..span("a", "b") }).await;
     }
-    // The limits are 200,000 bytes for a request and 724,288 for an answer, so an answer only gets
-    // too large by its previous values.
+    // The limits are 200,000 bytes for a request and 724,288 for a response, so only previous
+    // values can make a response too large.
     for (key, size) in (0..12).map(|key| (format!("a{key:02}"), 150_000 - 7_000 * key)) {
         pair.accepted(put(&key, &"v".repeat(size))).await;
         streams.same_in_any_order(3, "a put").await;
@@ -269,7 +269,7 @@ async fn progress_is_told_from_time_to_time() {
     pair.accepted(put("a", "1")).await;
     let mut streams = Streams::open(&pair);
     streams.create(key("a")).await;
-    // This is the last create, so all further answers are progress notifications.
+    // This is the last create, so all further responses are progress notifications.
     streams.create(WatchCreateRequest { progress_notify: true, ..key("a") }).await;
     for _ in 0..3 {
         let answer = streams.same("progress").await;

@@ -56,12 +56,12 @@ impl Stream {
         self.requests = None;
     }
 
-    /// The next answer; `None` if the stream has ended without an error.
+    /// The next response; `None` if the stream has ended without an error.
     pub async fn next(&mut self) -> Option<Result<WatchResponse, Status>> {
         tokio::time::timeout(PATIENCE, self.answers.recv()).await.expect("the stream is silent")
     }
 
-    /// The next answer of a stream that must not end.
+    /// The next response of a stream that must not end.
     pub async fn answer(&mut self) -> WatchResponse {
         self.next().await.expect("the stream has ended").expect("the stream has failed")
     }
@@ -88,7 +88,7 @@ impl Streams {
         }
     }
 
-    /// Creates a watch, and compares the answers.
+    /// Creates a watch, and compares the responses.
     pub async fn create(&mut self, create: WatchCreateRequest) -> WatchResponse {
         self.ask(RequestUnion::CreateRequest(create.clone())).await;
         self.same(&format!("{create:?}")).await
@@ -102,12 +102,12 @@ impl Streams {
         self.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
     }
 
-    /// Compares the next answer of both servers, and returns it.
+    /// Compares the next response of both servers, and returns it.
     pub async fn same(&mut self, what: &str) -> WatchResponse {
         self.same_in_any_order(1, what).await.remove(0)
     }
 
-    /// Compares the next `count` answers of both servers, in any order of the watches.
+    /// Compares the next `count` responses of both servers, in any order of the watches.
     pub async fn same_in_any_order(&mut self, count: usize, what: &str) -> Vec<WatchResponse> {
         let mut all: Vec<Vec<WatchResponse>> = Vec::new();
         for stream in &mut self.0 {
@@ -124,7 +124,7 @@ impl Streams {
         all.remove(1)
     }
 
-    /// Checks that no answer is pending: the answer to the next request must come first.
+    /// Checks that no response is pending: the response to the next request must come first.
     pub async fn silent(&mut self, what: &str) {
         let refused = WatchCreateRequest { key: "b".into(), range_end: "a".into(), ..Default::default() };
         let answer = self.create(refused).await;
@@ -153,7 +153,7 @@ pub struct Seen {
     events: BTreeMap<i64, Vec<Event>>,
     /// For each watch, the revision up to which it has reported everything.
     complete: BTreeMap<i64, i64>,
-    /// The watch whose last answer was a fragment, so that more of it must follow.
+    /// The watch whose last response was a fragment, so that more must follow.
     unfinished: Option<i64>,
 }
 
@@ -163,8 +163,8 @@ impl Seen {
         ["etcd", "rusd"].map(|of| Self { of, ..Self::default() })
     }
 
-    /// Takes one answer, and checks everything that can be checked on it alone. Returns
-    /// whether it had events.
+    /// Takes one response, and checks what can be checked on it alone. Returns whether it had
+    /// events.
     pub async fn take(&mut self, stream: &mut Stream) -> bool {
         let (of, answer) = (self.of, stream.answer().await);
         let (id, header) = (answer.watch_id, answer.header.expect("always there").revision);
@@ -185,12 +185,12 @@ impl Seen {
         if let (Some(before), Some(first)) = (events.last(), answer.events.first()) {
             let (before, first) = (revision_of(before), revision_of(first));
             let goes_on = self.unfinished == Some(id) && before == first;
-            assert!(before < first || goes_on, "{of}: a revision is never split, and never told twice: watch {id}, {first} after {before}");
+            assert!(before < first || goes_on, "{of}: a revision is never split, and never sent twice: watch {id}, {first} after {before}");
         }
         if let (Some(first), Some(last)) = (answer.events.first(), answer.events.last()) {
             assert!(header >= revision_of(last), "{of}: the header is not older than the events");
             let complete = self.complete[&id];
-            assert!(revision_of(first) > complete, "{of}: watch {id} was told to be complete up to {complete} before {first:?}");
+            assert!(revision_of(first) > complete, "{of}: watch {id} was reported complete up to {complete} before {first:?}");
             self.unfinished = answer.fragment.then_some(id);
         } else if id == -1 {
             self.complete.values_mut().for_each(|complete| *complete = header);
@@ -200,7 +200,7 @@ impl Seen {
         events.len() > before
     }
 
-    /// Waits until all events up to `revision` have come. A server that is behind doesn't answer a
+    /// Waits until all events up to `revision` have arrived. A server that is behind ignores a
     /// progress request, so it is repeated.
     pub async fn catch_up(&mut self, stream: &mut Stream, revision: i64) {
         if let Err(late) = self.try_to_catch_up(stream, revision).await {
@@ -208,7 +208,7 @@ impl Seen {
         }
     }
 
-    /// As [`Self::catch_up`]; the error says which watch hasn't been told anything for a long time.
+    /// Like [`Self::catch_up`]; the error names the watch that has stalled.
     pub async fn try_to_catch_up(&mut self, stream: &mut Stream, revision: i64) -> Result<(), String> {
         let mut deadline = Instant::now() + PATIENCE;
         while let Some((id, complete)) = self.complete.iter().find(|(_, complete)| **complete < revision) {

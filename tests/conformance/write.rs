@@ -1,4 +1,4 @@
-//! The Put and DeleteRange calls with all their flags.
+//! The Put and DeleteRange RPCs with all their flags.
 
 use crate::conformance::build::{delete, get, grant, put, range};
 use crate::conformance::pair::Pair;

@@ -81,7 +81,7 @@ impl Disk {
 
     /// Mounts the disk again after a cut.
     pub fn repower(&mut self) {
-        self.unmount().expect("nobody uses it");
+        self.unmount().expect("it is not in use");
         self.mount().expect("it was mounted before");
     }
 

@@ -1,5 +1,5 @@
-//! Sends any bytes to every decoder. Each must return a message or an error, in bounded memory, and
-//! every decoded message must survive being encoded again.
+//! Fuzzes every decoder with arbitrary bytes. Each must return a message or an error in bounded
+//! memory, and every decoded message must round-trip.
 
 use crate::fuzz::line::Line;
 use crate::fuzz::requests;

@@ -53,7 +53,7 @@ fn fails(play: fn(&[Line]), name: &str, lines: &[Line]) -> Option<String> {
         Err(panic) => panic,
     };
     let said = panic.downcast_ref::<String>().cloned().or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-    Some(said.unwrap_or_else(|| "a panic without words".into()))
+    Some(said.unwrap_or_else(|| "a panic without a message".into()))
 }
 
 /// Fuzzes a target. `play` panics if an input shows a fault.
@@ -100,7 +100,7 @@ fn try_one(target: &str, seed: u64, inputs: &BoxedStrategy<Vec<Line>>, play: fn(
     }
 }
 
-/// Ends the process if an input hangs.
+/// A watchdog that aborts the process if an input hangs.
 fn watched(target: &'static str) -> Arc<AtomicU64> {
     let now = Arc::new(AtomicU64::new(u64::MAX));
     let watching = Arc::clone(&now);

@@ -1,5 +1,5 @@
-//! The format of inputs: lines that consist of a word and bytes. The corpus is stored in this
-//! format, so it stays valid when the generators change.
+//! The corpus format: each line is an operation name (`word`) and bytes. It stays valid when the
+//! generators change.
 
 use std::fmt;
 

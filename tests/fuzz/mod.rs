@@ -1,14 +1,14 @@
-//! Structured fuzzing in this process. Whatever a client or a peer sends must be answered or
-//! refused, and must never end a member.
+//! In-process structured fuzzing. Whatever a client or a peer sends must be served or rejected, and
+//! must never crash a member.
 //!
 //! ```text
 //! drive      runs the corpus first, then new inputs until the time is up; keeps those that fail
-//! requests   generates requests of clients, also at the limits and beyond
+//! requests   generates client requests, also at and beyond the limits
 //! store      sends requests through the log of two members, and compares with `model`
 //! watches    watches keys while they change, and compares with `model`
-//! peers      sends messages of peers to a member whose consensus runs
-//! snapshots  alters the chunks of a snapshot
-//! decoders   sends any bytes to every decoder: of clients, peers, log and snapshots
+//! peers      sends peer messages to a member that runs consensus
+//! snapshots  corrupts the chunks of a snapshot
+//! decoders   sends arbitrary bytes to every decoder: client, peer, log and snapshot
 //! ```
 //!
 //! `make fuzz MINUTES=60` runs all targets for that long, and `make test` for a few seconds.

@@ -1,10 +1,10 @@
-//! Sends messages of peers to a member whose consensus runs. The member must answer or refuse them,
-//! go on, and be able to start again.
+//! Fuzzes the peer protocol of a member that runs consensus. The member must handle or reject each
+//! message, keep running, and be able to restart.
 //!
-//! If an input begins with `leads`, the member leads a cluster with one learner, and all calls are
-//! made in the learner's name. At the end the member must accept a write. Otherwise the member
-//! waits for its first leader. The generated leaders keep Raft's rules in that each has the log of
-//! the previous one, and the commands in their entries are valid. Proposals may be anything.
+//! If an input begins with `leads`, the member is the leader of a cluster with one learner, and all
+//! RPCs come from the learner. At the end the member must accept a write. Otherwise the member
+//! waits for its first leader. The generated leaders obey Raft in that each has the log of the
+//! previous one, and the commands in their entries are valid. Proposals are arbitrary.
 
 use crate::fuzz::line::Line;
 use crate::fuzz::requests;
@@ -36,7 +36,7 @@ const ME: u64 = 1;
 /// The id of the calling peer.
 const PEER: u64 = 2;
 const CLUSTER: u64 = 9;
-/// How long one message is waited for. Some of them wait for a leader.
+/// Timeout for one message. Some of them wait for a leader.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// How long the last write may take. It includes an election, if the messages have cost the member
 /// its leadership.
@@ -65,7 +65,7 @@ fn membership() -> BoxedStrategy<Membership> {
         .boxed()
 }
 
-/// A URL at which nobody listens.
+/// A URL with no listener.
 fn url(id: u64) -> String {
     format!("http://127.0.0.1:{}", id + 1)
 }
@@ -155,7 +155,7 @@ pub fn inputs() -> BoxedStrategy<Vec<Line>> {
     (any::<bool>(), vec(message(), 1..30))
         .prop_map(|(leads, mut lines)| {
             if leads {
-                // A member that leads has a log of its own, so append requests carry only a vote.
+                // A leader has its own log, so append requests carry only a vote.
                 for line in lines.iter_mut().filter(|line| line.word == "append") {
                     let vote = pb::AppendRequest::decode(&line.bytes[..]).expect("encoded above").vote;
                     line.bytes = pb::AppendRequest { vote, ..Default::default() }.encode_to_vec();
@@ -223,7 +223,7 @@ async fn start(path: &std::path::Path) -> Started {
     Started { server: api.server, service }
 }
 
-/// Sends a message as a peer's call. Changes of the membership are sent as a client's call.
+/// Sends a message as a peer RPC. Membership changes are sent as client requests.
 async fn tell(started: &Started, line: &Line) {
     fn call<T: Message + Default>(line: &Line) -> Option<Request<T>> {
         let mut request = Request::new(T::decode(&line.bytes[..]).ok()?);

@@ -1,5 +1,5 @@
-//! Generates requests of clients. Most are sensible, some are at the limits and beyond, and some
-//! have changed bytes.
+//! Generates client requests. Most are valid, some are at or beyond the limits, and some have
+//! corrupted bytes.
 //!
 //! Each strategy is boxed, because a tree of all strategies would be larger than a thread's stack.
 

@@ -1,5 +1,5 @@
-//! Alters the chunks of a snapshot, and gives them matching checksums. The receiver must refuse
-//! them, or accept them and go on.
+//! Fuzzes snapshot transfer: corrupts chunks and fixes up their checksums. The receiver must reject
+//! them, or accept them and keep running.
 
 use crate::fuzz::line::Line;
 use crate::fuzz::storage::{Member, moving, put};

@@ -1,12 +1,12 @@
-//! Tests the store. Requests pass through everything that a member does with them except consensus,
-//! on two members, and the answers must be those of the model.
+//! Model-based fuzzing of the store. Requests take the whole path through a member except
+//! consensus, on two members, and the responses must match the model.
 //!
 //! ```text
-//! bytes -> etcd's message -> refused? -> command -> encoded for the log -> applied by both
-//!   -> etcd's answer = the model's
+//! bytes -> etcd's message -> rejected? -> command -> encoded for the log -> applied by both
+//!   -> etcd's response = the model's
 //! ```
-//! Meanwhile the members restart, compact, and purge their log. One of them is sometimes away, and
-//! comes back by the log or by a snapshot.
+//! Meanwhile the members restart, compact, and purge their log. One of them is sometimes down, and
+//! catches up from the log or a snapshot.
 
 use crate::fuzz::line::Line;
 use crate::fuzz::model::{Answer, Model};
@@ -67,8 +67,8 @@ struct World {
     members: [Option<Member>; 2],
     directories: [TempDir; 2],
     model: Model,
-    /// The commands that the second member has missed, with the answers of the first; `None` while
-    /// both are there.
+    /// The commands that the second member has missed, with the results of the first; `None` while
+    /// both are up.
     missed: Option<Vec<(Command, ApplyResult)>>,
 }
 
@@ -77,14 +77,14 @@ pub fn directory() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a temporary directory")
 }
 
-/// Keeps unread answers, because previous values may be read long after a write, whatever
-/// has changed since.
+/// Keeps unread results, because previous values may be read long after a write, whatever has
+/// changed since.
 fn remembering(member: Member) -> Member {
     *member.answers.unread.lock() = Some(Vec::new());
     member
 }
 
-/// Reads the kept answers, which must be the same as when they were read at once.
+/// Reads the kept results, which must be the same as when they were read at once.
 fn read_again(member: &Member) {
     let unread = member.answers.unread.lock().replace(Vec::new());
     for (unread, read) in unread.into_iter().flatten() {
@@ -92,7 +92,8 @@ fn read_again(member: &Member) {
     }
 }
 
-/// Compares what etcd's client sees: an error text, or an answer whose header only has a revision.
+/// Compares what etcd's client sees: an error message, or a response whose header has only a
+/// revision.
 fn same<T: PartialEq + std::fmt::Debug>(what: &dyn std::fmt::Debug, got: Result<T, Status>, expected: Answer<T>) {
     let got = got.map_err(|status| status.message().to_string());
     let same = match (&got, &expected) {
@@ -149,7 +150,7 @@ impl World {
         }
     }
 
-    /// Limits how many bytes keys may hold that begin with a prefix, or no longer.
+    /// Sets or removes the size limit of a prefix.
     async fn limit(&mut self, most: u64, prefix: Bytes) {
         let limit = command::Limit { kind: command::limit::Kind::Size as i32, name: prefix.clone(), most: most * 4 };
         let (command, expected) = match most {
@@ -199,7 +200,7 @@ impl World {
         }
     }
 
-    /// Applies a command on both members, and compares their answers.
+    /// Applies a command on both members, and compares their results.
     async fn apply(&mut self, command: Command) -> Result<Response, Status> {
         let answered = self.member(0).apply(command.clone()).await;
         if let Some(missed) = &mut self.missed {
@@ -260,8 +261,8 @@ impl World {
             }
             "grant" => {
                 let Ok(request) = pb::LeaseGrantRequest::decode(bytes) else { return };
-                // The server replaces lease id 0 by one of its choice, so the answer
-                // can't be compared.
+                // The server replaces lease id 0 by one of its choice, so the response can't be
+                // compared.
                 if request.id == 0 {
                     return;
                 }
@@ -329,7 +330,7 @@ impl World {
         Ok(pb::RangeResponse { header: header(result.revision), ..result.into() })
     }
 
-    /// Compares everything that can be asked, on all members that are there.
+    /// Compares all readable state with the model, on all members that are up.
     fn check(&self) {
         let hash = self.model.hash();
         let all: Vec<_> = self.model.all().into_iter().collect();

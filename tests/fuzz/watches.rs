@@ -1,5 +1,5 @@
-//! Creates watches of all kinds while keys change. Each must get every event that the model has for
-//! it, once and in order, or be told that the missing ones are compacted.
+//! Model-based fuzzing of watches while keys change. Each watch must get every event that the model
+//! has for it, once and in order, or be cancelled as compacted.
 
 use crate::fuzz::line::Line;
 use crate::fuzz::model::Model;
@@ -176,7 +176,7 @@ impl World {
                 for watched in self.watches.values() {
                     let told = watched.events.iter().filter(|event| event.2 <= response.revision).count();
                     let expected = self.expected(watched).iter().filter(|event| event.2 <= response.revision).count();
-                    assert_eq!(told, expected, "progress {} is said too early to {:?}", response.revision, watched.create);
+                    assert_eq!(told, expected, "progress {} was sent too early to {:?}", response.revision, watched.create);
                 }
                 continue;
             }
@@ -214,7 +214,7 @@ impl World {
             // cancelled if a revision that it still needs is compacted.
             Some(compacted) => {
                 let next = got.last().map_or(watched.start, |event| event.2 + 1);
-                assert!(next < compacted, "{:?} lacks nothing below {compacted}, and was told so", watched.create);
+                assert!(next < compacted, "{:?} lacks nothing below {compacted}, but was cancelled", watched.create);
             }
             None if whole => assert_eq!(got.len(), expected.len(), "{:?} lacks the end of {expected:?}", watched.create),
             None => {}

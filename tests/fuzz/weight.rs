@@ -1,4 +1,4 @@
-//! Measures the peak memory of a piece of work. The allocator counts for each thread.
+//! A counting allocator that measures the peak memory of a closure, per thread.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};

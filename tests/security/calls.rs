@@ -1,4 +1,4 @@
-//! A table of all calls. A method without a row fails the test, so that none is added
+//! Authorization matrix of all RPCs. A method without a row fails the test, so that none is added
 //! without a rule.
 
 use crate::harness::client::channel;
@@ -16,25 +16,25 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// Who may make a call.
+/// Who may call an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
-    /// Everybody, whatever token comes along.
+    /// Any client, whatever its token.
     Open,
-    /// Everybody; but a bad token is refused.
+    /// Any client, but an invalid token is rejected.
     Anybody,
-    /// Every user.
+    /// Any authenticated user.
     Users,
-    /// Whoever may read the key.
+    /// Users with read permission on the key.
     Readers,
-    /// Whoever may write the key.
+    /// Users with write permission on the key.
     Writers,
     /// The role `root`.
     Root,
 }
 
-/// Who asks. `plain` has no role, `reader` may read all keys, `writer` may also write them.
-const CALLERS: [&str; 6] = ["nobody", "bad token", "plain", "reader", "writer", "root"];
+/// The callers. `plain` has no role, `reader` may read all keys, `writer` may also write them.
+const CALLERS: [&str; 6] = ["anonymous", "bad token", "plain", "reader", "writer", "root"];
 
 const EMPTY: &str = "etcdserver: user name is empty";
 const INVALID: &str = "etcdserver: invalid auth token";
@@ -42,13 +42,13 @@ const DENIED: &str = "etcdserver: permission denied";
 const OLD: &str = "etcdserver: revision of auth store is old";
 
 impl Rule {
-    /// What a caller is told; `None` if the call is let in.
+    /// The error that a caller gets; `None` if the request is authorized.
     fn refusal(self, caller: &str) -> Option<&'static str> {
         match (self, caller) {
             (Self::Open, _) | (Self::Anybody | Self::Users, "plain" | "reader" | "writer") | (_, "root") => None,
             (_, "bad token") => Some(INVALID),
             (Self::Anybody, _) => None,
-            (_, "nobody") => Some(EMPTY),
+            (_, "anonymous") => Some(EMPTY),
             (Self::Readers, "reader" | "writer") | (Self::Writers, "writer") => None,
             _ => Some(DENIED),
         }
@@ -57,15 +57,15 @@ impl Rule {
 
 type Row = (&'static str, Rule, Vec<u8>);
 
-/// A method, who may call it, and a message that would do no harm if they may. `taken` is the peer
-/// URL of a member: with another one `root` would add a member that never comes.
+/// Each method, who may call it, and a request that is harmless if authorized. `taken` is a
+/// member's peer URL: with another one `root` would add a member that never joins.
 fn rows(caller: usize, taken: &str) -> Vec<Row> {
-    // As root it ends the test.
+    // Last, because as root it disables authentication.
     let last = ("etcdserverpb.Auth/AuthDisable", Rule::Root, Vec::new());
     etcds(caller, taken).into_iter().chain(only_ours()).chain([last]).collect()
 }
 
-/// The calls that only rusd has.
+/// The RPCs that only rusd has.
 fn only_ours() -> Vec<Row> {
     use Rule::{Readers, Root, Users};
     let search = inspect::SearchRequest { prefix: "k".into(), ..Default::default() };
@@ -211,7 +211,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Why a call was refused for who made it; `None` if it was let in, whatever came of it then.
+/// The auth error of a request; `None` if it was authorized, whatever its result.
 async fn refusal(channel: &Channel, method: &str, message: Vec<u8>, token: Option<&str>) -> Option<String> {
     let mut request = Request::new(tokio_stream::once(message));
     if let Some(token) = token {
@@ -225,7 +225,7 @@ async fn refusal(channel: &Channel, method: &str, message: Vec<u8>, token: Optio
     };
     let outcome = tokio::time::timeout(PATIENCE, call).await.unwrap_or_else(|_| panic!("{method}: no answer"));
     match outcome {
-        // A watch is refused in words of its own.
+        // A watch reports its rejection in the cancel reason.
         Ok(Some(answer)) if method.ends_with("Watch/Watch") => {
             let reason = pb::WatchResponse::decode(answer).expect("a response").cancel_reason;
             Some(reason.split_once(" desc = ")?.1.to_owned())
@@ -235,7 +235,7 @@ async fn refusal(channel: &Channel, method: &str, message: Vec<u8>, token: Optio
     }
 }
 
-/// Users, roles and a few keys; then auth is on.
+/// Creates users, roles and a few keys, and enables authentication.
 fn prepare(cluster: &Cluster) {
     let run = |arguments: &str| {
         let arguments: Vec<&str> = arguments.split(' ').collect();
@@ -261,7 +261,7 @@ async fn token(channel: &Channel, user: &str) -> String {
     auth.authenticate(request).await.unwrap_or_else(|status| panic!("{user}: {status}")).into_inner().token
 }
 
-/// Makes leases with a key each, for whoever may end them.
+/// Grants leases with one key each, for authorized callers to revoke.
 async fn lease_keys(channel: &Channel, root: &str) {
     for id in [7, 8] {
         let grant = pb::LeaseGrantRequest { id, ttl: 1000 };
@@ -271,7 +271,7 @@ async fn lease_keys(channel: &Channel, root: &str) {
     }
 }
 
-/// Each call by each caller, and what they were told.
+/// The auth error, if any, of each RPC for each caller.
 async fn outcomes(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<String>)> {
     prepare(cluster);
     let channel = channel(&cluster.members[0].client_url(), PATIENCE);
@@ -279,7 +279,7 @@ async fn outcomes(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<
     let mut outcomes = Vec::new();
     for (number, caller) in CALLERS.into_iter().enumerate() {
         let token = match caller {
-            "nobody" => None,
+            "anonymous" => None,
             "bad token" => Some("aaaaaaaaaaaaaaaa.1".to_owned()),
             user => Some(token(&channel, user).await),
         };
@@ -318,7 +318,7 @@ async fn nobody_slips_in() {
     etcd.start_all();
     etcd.wait_all().await;
     let theirs = outcomes(&etcd).await;
-    // etcd ends an observer's stream without a word, and doesn't know our own calls.
+    // etcd closes an observer's stream without an error, and lacks rusd's own RPCs.
     for (ours, theirs) in ours.iter().zip(&theirs).filter(|((method, ..), _)| !method.ends_with("/Observe") && !method.starts_with("rusd."))
     {
         assert_eq!(ours, theirs, "etcd says otherwise");
@@ -338,8 +338,7 @@ async fn signing(program: Option<std::path::PathBuf>) -> Cluster {
     cluster
 }
 
-/// Each call by users whose tokens are older than the last change of a role, and what
-/// they were told.
+/// The auth error, if any, of each RPC for users whose tokens predate the last role change.
 async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<String>)> {
     prepare(cluster);
     let channel = channel(&cluster.members[0].client_url(), PATIENCE);
@@ -359,8 +358,8 @@ async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'stati
     outcomes
 }
 
-/// A change of any user or role makes all signed tokens old. They are still good for whatever
-/// doesn't depend on keys, and `root` may go on renewing leases.
+/// A change to any user or role makes all signed tokens stale. They stay valid for requests that
+/// don't depend on keys, and `root` may keep renewing leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_token_is_good_for_what_etcd_takes_it() {
     let ours = outcomes_of_old_tokens(&signing(None).await).await;
@@ -374,7 +373,7 @@ async fn an_old_token_is_good_for_what_etcd_takes_it() {
     }
     let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
     let theirs = outcomes_of_old_tokens(&signing(Some(binary)).await).await;
-    // etcd ends an observer's stream without a word, and doesn't know our own calls.
+    // etcd closes an observer's stream without an error, and lacks rusd's own RPCs.
     for (ours, theirs) in ours.iter().zip(&theirs).filter(|((method, ..), _)| !method.ends_with("/Observe") && !method.starts_with("rusd."))
     {
         assert_eq!(ours, theirs, "etcd says otherwise");

@@ -1,4 +1,4 @@
-//! Certificates for a test, in a directory of its own.
+//! A test CA that issues certificates into a directory.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -6,7 +6,7 @@ use rcgen::{
 };
 use std::path::{Path, PathBuf};
 
-/// A CA, and where it keeps what it signs.
+/// A CA and the directory for its certificates.
 pub struct Authority {
     directory: PathBuf,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -44,7 +44,7 @@ impl Authority {
         self.sign_as(name, common_name, hosts, |_| ());
     }
 
-    /// As [`Self::sign_for`], with whatever `change` makes of the certificate.
+    /// Like [`Self::sign_for`], with the certificate's parameters modified by `change`.
     pub fn sign_as(&self, name: &str, common_name: &str, hosts: &[&str], change: impl FnOnce(&mut CertificateParams)) {
         let mut params = CertificateParams::new(hosts.iter().map(ToString::to_string).collect::<Vec<_>>()).expect("names");
         params.distinguished_name = DistinguishedName::new();

@@ -1,4 +1,4 @@
-//! What `rusd certs` makes is taken by rusd, and by Go: the real etcd and etcdctl.
+//! Certificates issued by `rusd certs` are accepted by rusd and by Go (the real etcd and etcdctl).
 
 use crate::harness::client::etcdctl;
 use crate::harness::cluster::Cluster;
@@ -24,7 +24,7 @@ fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
     entries.map(|entry| (entry.file_name().into_string().expect("text"), fs::read(entry.path()).expect("it reads"))).collect()
 }
 
-/// Makes members of a cluster speak TLS only, and ask for certificates on both ports.
+/// Configures mTLS on both ports of all members, without plaintext.
 fn secure(cluster: &mut Cluster, pki: &Path) {
     let file = |name: String| pki.join(name).display().to_string();
     for (place, member) in cluster.members.iter_mut().enumerate() {
@@ -58,7 +58,7 @@ async fn members_and_clients_meet_with_what_is_made() {
         let files = [flag("cacert", "ca.crt"), flag("cert", "root.crt"), flag("key", "root.key")];
         let ask = |words: &[&str]| etcdctl(&endpoints, &[&files.each_ref().map(String::as_str)[..], words].concat());
         eventually("a put", || async { (ask(&["put", "a", "1"]).code == Some(0)).then_some(()) }).await;
-        // The files are renewed under running members, and count from the next connection on.
+        // The files are renewed while members run, and take effect on the next connection.
         let renewed = certs(&pki, &["--renew"]);
         assert!(renewed.code == Some(0) && renewed.stdout.lines().count() == 3, "{renewed:?}");
         let health = ask(&["endpoint", "health"]);
@@ -77,20 +77,20 @@ fn no_key_is_ever_written_over() {
         let mode = fs::metadata(pki.join(name)).expect("it is there").permissions().mode() & 0o777;
         assert_eq!(mode, 0o600, "{name}");
     }
-    // Called again it changes nothing, and with other hosts it says so.
+    // A second run changes nothing, and reports an error if the hosts differ.
     let again = certs(&pki, &OWNERS);
     assert!(again.code == Some(0) && again.stdout.matches("kept, valid until").count() == 3, "{again:?}");
     let other = certs(&pki, &["--member=0=10.0.0.1"]);
     assert!(other.code == Some(1) && other.stderr.contains("--renew reissues it"), "{other:?}");
     assert_eq!(files(&pki), before);
-    // Renewed, only certificates change, and not that of the CA.
+    // Renewal changes only certificates, and not the CA's.
     assert_eq!(certs(&pki, &["--renew", "--days=7"]).code, Some(0));
     let renewed = files(&pki);
     for (name, content) in &before {
         let is_renewed = name.ends_with(".crt") && name != "ca.crt";
         assert_eq!(renewed[name] != *content, is_renewed, "{name}");
     }
-    // A key that is elsewhere, or lost, isn't made anew.
+    // A moved or lost key isn't regenerated.
     fs::rename(pki.join("ca.key"), directory.path().join("safe")).expect("it is there");
     let lacking = certs(&pki, &["--client=new"]);
     assert!(lacking.code == Some(1) && lacking.stderr.contains("--ca-key"), "{lacking:?}");
@@ -101,7 +101,7 @@ fn no_key_is_ever_written_over() {
     assert!(!pki.join("new.key").exists());
 }
 
-/// A new CA has another name, so members would refuse what it signs.
+/// A new CA has another name, so members would reject what it signs.
 #[test]
 fn a_ca_whose_certificate_is_elsewhere_is_not_made_anew() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -117,14 +117,14 @@ fn a_ca_whose_certificate_is_elsewhere_is_not_made_anew() {
     assert!(files(&other).is_empty());
     fs::copy(directory.path().join("ca.crt"), other.join("ca.crt")).expect("it copies");
     assert_eq!(certs(&other, &["--client=new", &named]).code, Some(0));
-    // Whoever was interrupted after the first key goes on.
+    // A run that was interrupted after the first key can be resumed.
     let begun = directory.path().join("begun");
     fs::create_dir(&begun).expect("it makes");
     fs::copy(pki.join("ca.key"), begun.join("ca.key")).expect("it copies");
     assert_eq!(certs(&begun, &["--client=new"]).code, Some(0));
 }
 
-/// Whoever has made a CA with openssl goes on with it.
+/// An existing CA made with openssl can be used.
 #[test]
 fn a_ca_of_openssls_signs_too() {
     let directory = tempfile::tempdir().expect("a directory");

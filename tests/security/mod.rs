@@ -1,12 +1,12 @@
-//! Who gets in, and what they may do, asked of real processes. Wherever etcd can answer, it is
-//! asked the same.
+//! Authentication, authorization and TLS, tested on real processes and compared with etcd where
+//! possible.
 //!
 //! | file | what |
 //! |---|---|
-//! | `calls` | every call of the client port, by everybody, from nobody to `root` |
-//! | `issued` | what `rusd certs` makes, with rusd, etcd and etcdctl |
+//! | `calls` | every RPC of the client port, for each caller from anonymous to `root` |
+//! | `issued` | certificates from `rusd certs`, with rusd, etcd and etcdctl |
 //! | `tls` | certificates on both ports, while a cluster moves to TLS and changes |
-//! | `story` | users, roles and tokens as an operator manages them with `etcdctl` |
+//! | `auth_commands` | users, roles and tokens as an operator manages them with `etcdctl` |
 
 mod calls;
 pub mod certificates;

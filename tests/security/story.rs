@@ -1,10 +1,9 @@
-//! One session at the command line, told by rusd and by etcd: they must say the
-//! same, word for word.
+//! Runs a sequence of `etcdctl` auth commands against rusd and etcd: the output must be identical.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::{find_tool, skipped};
 
-/// What is typed after `etcdctl`. `@alice:pw` stands for `--user alice:pw`.
+/// The arguments of `etcdctl`. `@alice:pw` stands for `--user alice:pw`.
 const TYPED: &[&str] = &[
     "auth status",
     "auth enable",
@@ -80,7 +79,7 @@ fn told(cluster: &Cluster) -> Vec<String> {
             None => vec![word],
         });
         let ended = cluster.etcdctl(&words.collect::<Vec<_>>());
-        // The client's own log lines tell addresses and times.
+        // The client's own log lines contain addresses and times.
         let errors: Vec<&str> = ended.stderr.lines().filter(|line| !line.starts_with('{')).collect();
         format!("{line}\n{}{}", ended.stdout, errors.join("\n"))
     };

@@ -1,12 +1,11 @@
-//! TLS between members, and to clients, with the flags that etcd's operators know.
+//! Peer and client TLS, configured with etcd's flags.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use crate::harness::process::Ended;
 use crate::security::certificates::Authority;
 
-/// Flags of a member whose ports ask for certificates. Clients may come without TLS, too, on the
-/// same port: so the harness does.
+/// Adds mTLS flags for both ports. The client port also accepts plaintext, which the harness uses.
 fn secure(cluster: &mut Cluster, member: usize, authority: &Authority, name: &str) {
     let it = &mut cluster.members[member];
     let (client, peer) = (format!("127.0.0.1:{}", it.client_port), format!("127.0.0.1:{}", it.peer_port));
@@ -52,7 +51,7 @@ async fn members_and_clients_meet_over_tls() {
     assert_eq!(run(&cluster, &["put", "a", "1"]), (true, "OK\n".into()));
 
     let leader = cluster.wait_leader().await;
-    // The common name is a user's, once there are users.
+    // With authentication enabled, the common name is the user name.
     for arguments in [&["user", "add", "root:pw"][..], &["user", "add", "alice", "--no-password"], &["role", "add", "r"]] {
         assert!(run(&cluster, arguments).0, "{arguments:?}");
     }
@@ -62,10 +61,9 @@ async fn members_and_clients_meet_over_tls() {
     }
     assert_eq!(run(&cluster, &["get", "a"]), (true, "a\n1\n".into()));
     assert_eq!(run(&cluster, &["get", "b"]), (false, "Error: etcdserver: permission denied".into()));
-    assert_eq!(cluster.etcdctl(&["get", "a"]).code, Some(1), "without TLS nobody has a name");
+    assert_eq!(cluster.etcdctl(&["get", "a"]).code, Some(1), "without TLS a client has no user name");
 
-    // A leader dies, and comes back to a log that has gone on; its certificate was
-    // renewed meanwhile.
+    // The leader is killed, and restarts with a renewed certificate after the log has advanced.
     cluster.kill(leader);
     eventually("another leader", || async { run(&cluster, &["put", "a", "2"]).0.then_some(()) }).await;
     authority.sign("member");
@@ -75,8 +73,8 @@ async fn members_and_clients_meet_over_tls() {
     eventually("its log", || async { run(&cluster, local).1.starts_with('2').then_some(()) }).await;
 }
 
-/// Writes `NAME.crt` and `NAME.key` with a key of this kind, as `tests/rules` has them. Such a
-/// certificate vouches for itself, so `ca.crt` gets it, too.
+/// Writes `NAME.crt` and `NAME.key` with a key of this kind from `tests/rules`. The certificate is
+/// self-signed, so it is appended to `ca.crt`, too.
 fn take(authority: &Authority, name: &str, kind: &str) {
     let known: Vec<serde_json::Value> = serde_json::from_str(include_str!("../rules/certificates-handshakes.json")).expect("it is JSON");
     let pair = &known.iter().find(|known| known["sample"] == kind).expect("there is such a kind")["value"];
@@ -87,7 +85,7 @@ fn take(authority: &Authority, name: &str, kind: &str) {
     }
 }
 
-/// Short recipes and old company CAs make such ones, and etcd takes them all.
+/// Quick-start guides and old corporate CAs produce such keys, and etcd accepts them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_and_clients_meet_whatever_keys_they_have() {
     let mut cluster = Cluster::prepare(3, &[]);
@@ -105,8 +103,8 @@ async fn members_and_clients_meet_whatever_keys_they_have() {
     }
 }
 
-/// As etcd's operators do it: each member gets its certificate and an `https` URL, one after the
-/// other, and the cluster serves all the time.
+/// Rolling migration, as with etcd: each member in turn gets its certificate and an `https` URL,
+/// while the cluster stays available.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_cluster_moves_to_tls_member_by_member() {
     let mut cluster = Cluster::running(3, &[]).await;

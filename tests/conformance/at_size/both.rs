@@ -1,5 +1,5 @@
-//! Sends long sequences of requests to both servers. Each server gets them one after the other at
-//! its own pace, so both reach the same revisions.
+//! Differential driver for long request sequences. Each server gets them in order at its own pace,
+//! so both reach the same revisions.
 
 use super::reply::Reply;
 use crate::conformance::call::{Call, Outcome};
@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// How many answers one server may be ahead of the other.
+/// How many responses one server may be ahead of the other.
 const AHEAD_MAX: usize = 8;
 /// How many of the last requests are printed when something differs.
 const TOLD_MAX: usize = 6;
-/// How many characters of a request or answer are printed.
+/// How many characters of a request or response are printed.
 const SHOWN_MAX: usize = 600;
 
 /// A list of 300,000 keys takes long with a debug build on a busy machine. Each step prints how
@@ -30,8 +30,7 @@ pub struct Both {
     pub revision: i64,
     /// Number of requests so far.
     pub count: usize,
-    /// Whether there is nothing left to compare with, because etcd has ended itself or
-    /// given up a write.
+    /// Whether the comparison is over, because etcd has crashed or timed out a write.
     pub over: bool,
     last: VecDeque<Call>,
     /// What was done, one line for each step.
@@ -45,8 +44,8 @@ impl Both {
         Self { pair, clients, revision: 1, count: 0, over: false, last: VecDeque::new(), steps: Vec::new(), begun: Instant::now() }
     }
 
-    /// Sends all these requests, and panics at the first answer that differs. `what`
-    /// names the step.
+    /// Sends all these requests, and panics at the first response that differs. `what` names the
+    /// step.
     pub async fn all(&mut self, what: &str, calls: Vec<Call>) {
         self.steps.push(format!("{what} ({} requests from revision {})", calls.len(), self.revision));
         let calls: Arc<[Call]> = calls.into();
@@ -63,7 +62,7 @@ impl Both {
         self.tell(times.0.unwrap_or_default(), times.1.unwrap_or_default());
     }
 
-    /// Sends one request whose answer the next requests depend on.
+    /// Sends one request whose response the next requests depend on.
     pub async fn one(&mut self, call: Call) -> Option<Reply> {
         let [etcd, rusd] = &self.clients;
         let (etcd, rusd) = tokio::join!(Reply::to(&call, etcd), Reply::to(&call, rusd));
@@ -88,7 +87,7 @@ impl Both {
                 return;
             }
             if matches!(&etcd, Reply::Other(Outcome::Refusal(_, text)) if text == "etcdserver: request timed out") {
-                println!("  etcd has given up a write after {} requests: nobody knows whether it will be done", self.count);
+                println!("  etcd timed out a write after {} requests: its outcome is unknown", self.count);
                 self.over = true;
                 return;
             }
@@ -133,7 +132,7 @@ impl Both {
     }
 }
 
-/// The answers arrive in the order of the calls. The task returns how long they took.
+/// Responses arrive in request order. The task returns how long they took.
 fn ask_all(client: Client, calls: Arc<[Call]>) -> (mpsc::Receiver<Reply>, tokio::task::JoinHandle<Duration>) {
     let (sender, receiver) = mpsc::channel(AHEAD_MAX);
     let asking = tokio::spawn(async move {

@@ -1,16 +1,16 @@
-//! Both servers with thousands of keys. Many are written, most are deleted, compacted, and created
-//! again; they are listed and watched, and the servers are killed. All answers must be the same.
+//! Differential tests with thousands of keys. Keys are written, mostly deleted, compacted and
+//! recreated; they are listed and watched, and the servers are killed. All responses must match.
 //!
 //! ```text
-//! story     what happens, drawn from a seed
+//! scenario  a random sequence of steps, drawn from a seed
 //! steps     the steps as requests
 //! keys      keys of all shapes
-//! both      long sequences of requests to both
-//! reply     their answers, kept as messages
+//! both      sends long request sequences to both servers
+//! reply     their responses, kept as messages
 //! ```
 //!
-//! `make compare SEED= SECONDS= KEYS=` runs one story after the other. Each has a seed that
-//! repeats it alone.
+//! `make compare SEED= SECONDS= KEYS=` runs one scenario after another. Each has a seed that
+//! reproduces it.
 
 mod both;
 mod keys;
@@ -33,7 +33,7 @@ fn seed() -> u64 {
     number("COMPARE_SEED").unwrap_or_else(|| rand::random::<u32>().into())
 }
 
-/// The story that belongs to a seed. Most are small, so that many can run.
+/// The scenario for a seed. Most are small, so that many can run.
 fn plan(seed: u64, until: Instant) -> Plan {
     let mut random = StdRng::seed_from_u64(!seed);
     let keys = random.random_range(KEYS.start().ln()..=KEYS.end().ln()).exp() as usize;

@@ -1,4 +1,4 @@
-//! Answers that are compared as messages. Turning large ones into text would take too long.
+//! Responses that are compared as messages, because formatting large ones would take too long.
 
 use crate::conformance::call::{Call, Normal, Outcome, range_stream};
 use crate::harness::client::Client;
@@ -7,13 +7,13 @@ use rusd::pb::etcdserverpb::{DeleteRangeResponse, RangeRequest, RangeResponse, T
 use rusd::pb::mvccpb::KeyValue;
 use tonic::{Response, Status};
 
-/// The answer to a call.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     Range(RangeResponse),
     Delete(DeleteRangeResponse),
     Txn(TxnResponse),
-    /// Any other answer, and every refusal.
+    /// Any other response, and every error.
     Other(Outcome),
 }
 
@@ -76,8 +76,8 @@ fn sorted_by(target: SortTarget, kv: &KeyValue) -> KeyValue {
     only
 }
 
-/// etcd returns keys with equal sort values in a random order, so it is also random which of them a
-/// limit cuts off. This makes such answers comparable.
+/// etcd returns keys with equal sort values in random order, so it is also random which of them a
+/// limit cuts off. This makes such responses comparable.
 fn untie(request: &RangeRequest, answer: &mut RangeResponse) {
     let Ok(target) = SortTarget::try_from(request.sort_target) else { return };
     if target == SortTarget::Key {

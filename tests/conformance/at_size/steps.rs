@@ -1,4 +1,4 @@
-//! The steps of a story as requests, each with many keys.
+//! Builds the requests for the steps of a scenario, each with many keys.
 
 use super::keys::value;
 use crate::conformance::build::{Op, then, txn};

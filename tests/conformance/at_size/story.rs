@@ -1,4 +1,4 @@
-//! A story with many keys, drawn from a seed. Most keys are deleted and created again, while
+//! A random scenario with many keys, drawn from a seed. Most keys are deleted and recreated, while
 //! history is compacted and servers are killed.
 
 use super::both::Both;
@@ -20,8 +20,8 @@ use rusd::pb::etcdserverpb::*;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// The servers give up a write after five seconds plus two election timeouts. On a busy machine
-/// etcd needs longer than by default to delete everything.
+/// A write times out after 5 s plus two election timeouts. On a busy machine etcd needs longer than
+/// the default to delete everything.
 const PATIENT: &str = "--election-timeout=3000";
 
 /// How many keys are created again or attached to a lease in one step.
@@ -29,7 +29,7 @@ const AGAIN_MAX: usize = 40_000;
 /// How many hashes of compactions are compared. Both servers remember the last ten.
 const HASHES: usize = 3;
 
-/// What follows from the seed of a story.
+/// The parameters that follow from a scenario's seed.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
@@ -70,7 +70,7 @@ impl Story {
         Self { both, random, plan, keys, generator, compacted: 0, sweeping: false, hashed, lease: 1000 }
     }
 
-    /// Runs the story. Returns whether etcd has taken part to the end.
+    /// Runs the scenario. Returns whether etcd took part to the end.
     pub async fn tell(mut self) -> bool {
         let ops = puts(&mut self.random, &self.keys, 0, self.plan.bytes_max);
         self.txns("load all", ops).await;
@@ -270,7 +270,7 @@ impl Story {
         let rusd = timed(rusd_seen.catch_up(rusd, revision));
         let (etcd, rusd) = tokio::join!(etcd, rusd);
         if let Err(late) = late {
-            println!("  etcd doesn't tell its watches any more: {late}");
+            println!("  etcd has stopped notifying its watchers: {late}");
             self.both.over = true;
             return;
         }

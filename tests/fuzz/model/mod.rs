@@ -1,5 +1,5 @@
-//! What a store must answer by etcd's rules, implemented as simply as possible: it keeps all
-//! versions of all keys, and has no index.
+//! Reference model of etcd's store, as simple as possible: it keeps all versions of all keys, and
+//! has no index.
 //!
 //! It only knows etcd's messages, and nothing of the commands in rusd's log.
 
@@ -22,7 +22,7 @@ const TTL_TOO_LARGE: &str = "etcdserver: too large lease TTL";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const CORRUPT: &str = "etcdserver: corrupt cluster";
 
-/// An answer, or the text of the error.
+/// A response, or the error message.
 pub type Answer<T> = Result<T, &'static str>;
 
 /// One change of one key.
@@ -34,7 +34,7 @@ struct Version {
     put: Option<KeyValue>,
 }
 
-/// The model. It is described at the top of this file.
+/// The reference model.
 #[derive(Clone, Debug)]
 pub struct Model {
     versions: BTreeMap<Bytes, Vec<Version>>,
@@ -101,8 +101,7 @@ impl Model {
         }
     }
 
-    /// Refuses a change that makes keys larger which then exceed their limit. `change` is tried on
-    /// a copy.
+    /// Rejects a change that grows a prefix beyond its size limit. `change` is tried on a copy.
     fn fits(&self, change: impl FnOnce(&mut Self)) -> Answer<()> {
         if self.limits.is_empty() {
             return Ok(());
@@ -128,7 +127,7 @@ impl Model {
         self.revision
     }
 
-    /// Answers a range. `current` is the revision that a request without one reads at.
+    /// Serves a range. `current` is the revision that a request without one reads at.
     fn range_at(&self, request: &pb::RangeRequest, current: i64) -> Answer<pb::RangeResponse> {
         let at = if request.revision <= 0 { current } else { request.revision };
         if at > current {

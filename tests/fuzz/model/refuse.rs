@@ -1,5 +1,5 @@
-//! The checks that etcd makes on a request alone, in etcd's order. Keys that are written twice are
-//! found by comparing all pairs, without any optimization.
+//! etcd's stateless request validation, in etcd's order. Duplicate keys are found by comparing all
+//! pairs, without any optimization.
 
 use super::{Answer, KEY_NOT_FOUND, within};
 use bytes::Bytes;

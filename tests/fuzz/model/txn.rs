@@ -1,5 +1,5 @@
-//! Transactions. The path is chosen on the state before the transaction, and everything that may be
-//! refused on that path is found before anything is written.
+//! Transactions in the model. The path is chosen on the state before the transaction, and validated
+//! before anything is written.
 
 use super::{Answer, COMPACTED, Changes, FUTURE, KEY_NOT_FOUND, Model, header, refuse, within};
 use bytes::Bytes;
@@ -55,7 +55,7 @@ impl Model {
     }
 
     /// A put can't keep the value or lease of a key that an earlier operation has deleted. etcd
-    /// ends itself in this case.
+    /// crashes in this case.
     fn may_run(&self, path: &Path<'_>, deleted: &mut Vec<(Bytes, Bytes)>) -> Answer<()> {
         let mut inner = path.inner.iter();
         for operation in path.operations {
@@ -89,7 +89,7 @@ impl Model {
                 Some(Request::RequestPut(put)) => Response::ResponsePut(self.put_in(put, changes)),
                 Some(Request::RequestDeleteRange(delete)) => Response::ResponseDeleteRange(self.delete_in(delete, changes)),
                 Some(Request::RequestTxn(_)) => Response::ResponseTxn(self.run(inner.next().expect("a path for each"), changes)),
-                None => unreachable!("refused by its looks"),
+                None => unreachable!("rejected by validation"),
             };
             responses.push(pb::ResponseOp { response: Some(response) });
         }
