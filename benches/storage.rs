@@ -35,8 +35,7 @@ impl ResultSink for Nobody {
     fn advanced(&self, _: LogPosition) {}
 }
 
-/// A store without consensus: entries are logged and applied in the same way as
-/// openraft would do it.
+/// A store without consensus: entries are logged and applied as openraft would.
 struct Member {
     opened: Opened,
     next: u64,
@@ -52,8 +51,8 @@ impl Member {
         let opened = open(directory.path(), options, Arc::new(Nobody)).expect("the store opens");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let mut member = Self { opened, next: 0, runtime, _directory: directory };
-        // A log begins with two entries that change no key: the founding membership and the first
-        // entry of a leader.
+        // A log starts with two entries that change no key: the bootstrap membership and the
+        // leader's blank entry.
         let blank = (0..2).map(|index| Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()));
         member.append(&blank.collect::<Vec<_>>());
         member.next = 2;
@@ -155,8 +154,7 @@ fn apply(c: &mut Criterion) {
     group.finish();
 }
 
-/// The writer thread sleeps while it waits for more entries, so only the CPU time says what
-/// an entry costs.
+/// The writer thread sleeps during group commit, so only CPU time measures the cost of an entry.
 fn log_and_apply_cpu(c: &mut Criterion) {
     let mut group = c.benchmark_group("log_and_apply_cpu");
     let mut member = Member::filled();

@@ -1,33 +1,31 @@
-//! Names the commit that a program is built from, so that whoever runs it can find out
-//! which one it is.
+//! Build info: embeds the git commit that the binary is built from.
 //!
-//! This is a macro, because only the file that calls it is compiled again after a commit. A
-//! build script would make cargo compile the whole crate again, and so would another crate that
-//! knows the commit.
+//! This is a proc macro so that only the calling file is recompiled after a commit. A build script,
+//! or a dependency that holds the commit, would make cargo recompile the whole crate.
 //!
-//! | source of the commit | who has it |
+//! | source of the commit | available in |
 //! |---|---|
-//! | the variable `RUSD_GIT_SHA` | whoever packages rusd and knows it |
-//! | `build-info/commit.txt` | an archive that `git archive`, or a forge, has made |
-//! | `.cargo_vcs_info.json` | a package that cargo has made |
-//! | git, or the log that it keeps of each commit | a clone |
+//! | the variable `RUSD_GIT_SHA` | a packager's build that sets it |
+//! | `build-info/commit.txt` | an archive made by `git archive` or a forge |
+//! | `.cargo_vcs_info.json` | a package made by cargo |
+//! | git, or its reflog | a clone |
 //!
-//! Where none of them tells a date, that of `SOURCE_DATE_EPOCH` counts.
+//! If the source has no date, `SOURCE_DATE_EPOCH` is used.
 
 use proc_macro::TokenStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Returns the commit's whole hash, its date, and whether files differ from it:
-/// `(&str, &str, bool)`. Texts are empty if nobody knows them.
+/// Expands to the full commit hash, its date, and whether the working tree is dirty: `(&str, &str,
+/// bool)`. Unknown values are empty strings.
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
     let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     let Commit { sha, secs, is_changed, log } = find(&root);
     let secs = secs.or_else(|| variable("SOURCE_DATE_EPOCH")?.parse().ok());
     let date = secs.map(date).unwrap_or_default();
-    // The compiler notes what is named here, so cargo calls it again when that changes. Nothing of
-    // it gets into the program.
+    // The compiler tracks these as dependencies, so cargo rebuilds when they change. They add
+    // nothing to the binary.
     let log = log.filter(|log| log.exists()).map(|log| format!("const _: &[u8] = include_bytes!({:?});", log.display().to_string()));
     let noted = r#"const _: [Option<&str>; 2] = [option_env!("RUSD_GIT_SHA"), option_env!("SOURCE_DATE_EPOCH")];"#;
     format!("{{ {noted} {} ({sha:?}, {date:?}, {is_changed}) }}", log.unwrap_or_default()).parse().expect("it is an expression")
@@ -36,10 +34,10 @@ pub fn commit(_: TokenStream) -> TokenStream {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Commit {
     sha: String,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     secs: Option<u64>,
     is_changed: bool,
-    /// A file that changes with each commit.
+    /// The reflog, which changes with each commit.
     log: Option<PathBuf>,
 }
 
@@ -52,13 +50,12 @@ fn find(root: &Path) -> Commit {
         return Commit { sha, ..Commit::default() };
     }
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap_or_default();
-    let told = of_archive(&read("build-info/commit.txt")).or_else(|| of_package(&read(".cargo_vcs_info.json")));
-    // Somebody may keep an unpacked archive in a repository of his own, whose commits say
-    // nothing of ours.
-    told.or_else(|| root.join(".git").exists().then(|| of_clone(root))).unwrap_or_default()
+    let recorded = of_archive(&read("build-info/commit.txt")).or_else(|| of_package(&read(".cargo_vcs_info.json")));
+    // An unpacked archive may be checked into an unrelated repository, so git comes last.
+    recorded.or_else(|| root.join(".git").exists().then(|| of_clone(root))).unwrap_or_default()
 }
 
-/// Reads `HASH SECONDS`. In a clone the file still says what is to be written there.
+/// Parses `HASH SECONDS`. In a clone the file still holds the unexpanded placeholder.
 fn of_archive(text: &str) -> Option<Commit> {
     let (sha, secs) = text.trim().split_once(' ').filter(|(sha, _)| is_hash(sha))?;
     Some(Commit { sha: sha.into(), secs: secs.parse().ok(), ..Commit::default() })
@@ -75,7 +72,7 @@ fn is_hash(text: &str) -> bool {
 
 fn of_clone(root: &Path) -> Commit {
     let git = |arguments: &[&str]| {
-        // A hook that builds has variables that are meant for other calls.
+        // When a git hook runs the build, it sets variables that must not apply here.
         let mut command = Command::new("git");
         command.current_dir(root).args(arguments).env("GIT_OPTIONAL_LOCKS", "0").env_remove("GIT_DIR").env_remove("GIT_INDEX_FILE");
         let output = command.output().ok().filter(|output| output.status.success())?;
@@ -88,16 +85,16 @@ fn of_clone(root: &Path) -> Commit {
     Commit { is_changed, log: Some(log), ..found }
 }
 
-/// Reads the last line of git's log of a clone, where git itself is missing:
-/// `OLD NEW NAME <MAIL> SECONDS ZONE`, a tab, and what was done.
+/// Parses the last reflog line, for clones without a git binary: `OLD NEW NAME <MAIL> SECONDS
+/// ZONE`, a tab, and the message.
 fn of_log(text: &str) -> Option<Commit> {
     let entry = text.lines().last()?.split('\t').next()?;
     let sha = entry.split(' ').nth(1).filter(|sha| is_hash(sha))?;
     Some(Commit { sha: sha.into(), secs: entry.rsplit(' ').nth(1).and_then(|secs| secs.parse().ok()), ..Commit::default() })
 }
 
-/// Writes a time in UTC: `2026-12-23T01:07:00Z`. Years are counted from March on, so that leap
-/// days come last.
+/// Formats a time in UTC: `2026-12-23T01:07:00Z`. Years start in March, so that leap days come
+/// last.
 fn date(secs: u64) -> String {
     let (days, second) = (secs / 86_400 + 719_468, secs % 86_400);
     let (era, day) = (days / 146_097, days % 146_097);

@@ -1,9 +1,9 @@
-//! What no check of a database finds: pages that bbolt accepts, and stumbles over days later when a
-//! compaction makes them smaller.
+//! Latent page corruption: pages that pass `bbolt check`, but break bbolt later when a compaction
+//! shrinks them.
 //!
-//! A real etcd is started on databases of ours. Keys are deleted and compacted in many rounds until
-//! almost nothing is left, so every page is rewritten, merged and freed. It must live through it,
-//! and its database must be whole.
+//! A real etcd runs on databases written by this crate. Keys are deleted and compacted in many
+//! rounds until almost nothing is left, so every page is rewritten, merged and freed. etcd must
+//! survive, and its database must stay consistent.
 
 mod common;
 
@@ -14,12 +14,12 @@ use std::process::{Child, Command, Stdio};
 
 use common::{database, etcd, run, save, tool};
 
-/// A real etcd that ends with the test.
+/// A real etcd process, killed on drop.
 struct Etcd(Child);
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -39,7 +39,7 @@ impl Etcd {
             line.clear();
             assert_ne!(log.read_line(&mut line).expect("text"), 0, "etcd ended before it served");
         }
-        // A process stops when nobody reads its output and the pipe is full.
+        // Drain the pipe, or the process blocks once it is full.
         std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
         started
     }
@@ -50,7 +50,7 @@ fn free_url() -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// Keys `0000000` on, with values so long that four of them fill a leaf.
+/// Keys from `0000000` up, with values sized so that four fill a leaf.
 fn leaves(count: usize) -> common::Elements {
     let record = |index: usize| {
         let main = index as i64 + 2;
@@ -79,7 +79,8 @@ fn live_through(count: usize, tools: [&Path; 4]) {
     let ctl = |arguments: &[&str]| run(etcdctl, &[&["--endpoints", &client, "--command-timeout", "60s"], arguments].concat());
     let keys = 4 * count;
     assert!(ctl(&["get", "", "--prefix", "--count-only", "--write-out=fields"]).contains(&format!("\"Count\" : {keys}\n")));
-    // Each round takes a fifth of what is left, by turns from the front, the middle and the end.
+    // Each round deletes a fifth of the remaining keys, from the front, the middle and the end in
+    // turn.
     let (mut left, mut round) = ((0..keys).collect::<Vec<_>>(), 0);
     while left.len() > 1 {
         let many = left.len().div_ceil(5);

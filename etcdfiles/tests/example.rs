@@ -1,4 +1,4 @@
-//! A database with two records, byte by byte, and what the real etcdutl says of it.
+//! Golden test: the exact bytes of a two-record database, and what the real etcdutl reports for it.
 
 mod common;
 

@@ -1,8 +1,8 @@
-//! Files that nobody has written: whatever is in them, the readers end with an error or with what
-//! they could read, without a panic, a hang or much memory.
+//! Fuzz tests for the bbolt and WAL readers: on any input they return an error or the readable
+//! data, without a panic, a hang or a large allocation.
 //!
-//! Half of the changes are made so that checksums fit, for damage behind a wrong checksum isn't
-//! looked at. `FUZZ_SECONDS` makes it longer.
+//! Half of the mutations keep the checksums valid, because data behind a bad checksum is never
+//! parsed. `FUZZ_SECONDS` extends the run.
 
 mod common;
 
@@ -14,13 +14,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_etcdfiles::wal::Log;
 
-/// How long one test goes on.
+/// Duration of one test.
 fn long() -> Duration {
     let seconds = std::env::var("FUZZ_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     seconds.map_or(Duration::from_secs(2), Duration::from_secs)
 }
 
-/// Changes some bytes: a bit, a number that is likely to matter, or a piece of the same file.
+/// Mutates some bytes: flips a bit, writes a boundary value, or copies a piece of the same file.
 fn spoil(bytes: &mut [u8], rng: &mut StdRng) {
     for _ in 0..rng.random_range(1..4) {
         let at = rng.random_range(0..bytes.len());
@@ -50,13 +50,14 @@ fn no_database_harms_its_reader() {
     let (until, mut whole) = (Instant::now() + long(), 0);
     while Instant::now() < until {
         let mut bad = good.clone();
-        // The meta pages have checksums, so damage in them would hide all other.
+        // Skip the meta pages: a checksum failure there would mask all other corruption.
         spoil(&mut bad[8192..], &mut rng);
         if rng.random_range(0..8) == 0 {
             bad.truncate(rng.random_range(0..good.len()));
         }
         if let Ok(opened) = common::open(&bad) {
-            // Loops would make it endless, and a wrong length larger than the file.
+            // A page cycle would never finish, and a bad length would yield more bytes than the
+            // file has.
             if let Ok(buckets) = common::read(&opened) {
                 let bytes: usize = buckets.iter().flat_map(|(_, elements)| elements).map(|(key, value)| key.len() + value.len()).sum();
                 assert!(bytes <= good.len(), "seed {seed}: {bytes} bytes of a file with {}", good.len());
@@ -67,7 +68,7 @@ fn no_database_harms_its_reader() {
     println!("{whole} could be read all the same");
 }
 
-/// Writes records as etcd does, each with the sum so far.
+/// Encodes WAL records as etcd does, each with the rolling CRC.
 fn log(records: &[(u8, Vec<u8>)]) -> Vec<u8> {
     let (mut file, mut sum) = (Vec::new(), 0);
     for (kind, data) in records {
@@ -97,7 +98,7 @@ fn put_number(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-/// A log of one member with so many entries, of which all but the last are committed.
+/// A single member's WAL with `entries` entries, all but the last committed.
 fn records(entries: u8) -> Vec<(u8, Vec<u8>)> {
     let mut records = vec![(4, vec![]), (1, vec![0x08, 5, 0x10, 6]), (5, vec![0x08, 0, 0x10, 0])];
     for index in 1..=entries {
@@ -111,8 +112,7 @@ fn read(folder: &Path, file: &[u8]) -> Option<usize> {
     std::fs::write(folder.join("0000000000000000-0000000000000000.wal"), file).expect("it writes");
     let log = Log::open(folder).ok()?;
     let indexes = log.indexes();
-    // These are all numbers that a caller may choose: the first index, one in the middle, and one
-    // behind the end.
+    // A caller may pass any of these: the first index, one in the middle, and one past the end.
     log.entries(0).chain(log.entries(indexes.end / 2)).chain(log.entries(u64::MAX)).filter_map(Result::ok).count().into()
 }
 
@@ -126,7 +126,7 @@ fn no_log_harms_its_reader() {
     while Instant::now() < until {
         let mut bad = good.clone();
         let mut file = if rng.random() {
-            // The content is spoiled, and the checksums fit.
+            // Corrupt content with valid checksums.
             let at = rng.random_range(1..bad.len());
             if rng.random_range(0..4) == 0 {
                 bad[at].0 = rng.random_range(0..8)

@@ -1,4 +1,5 @@
-//! What is written is what is read again, by our reader and by etcd's own tools.
+//! Round-trip tests: written databases read back unchanged, with this crate's reader and with
+//! etcd's tools.
 
 mod common;
 
@@ -31,7 +32,7 @@ fn records(sizes: impl Iterator<Item = usize>) -> Elements {
     (2..).zip(sizes).map(|(main, size)| put(&format!("key/{main}"), main, size)).collect()
 }
 
-/// Lets bbolt and etcdutl check a database, if they are there.
+/// Checks a database with bbolt and etcdutl, if they are built.
 fn let_etcd_check(written: &[u8], keys: usize) {
     let (Some(bbolt), Some(etcdutl)) = (tool("bbolt"), tool("etcdutl")) else { return };
     let folder = tempfile::tempdir().expect("a folder");
@@ -115,11 +116,11 @@ fn a_database_in_use_says_by_whom() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("db");
     std::fs::write(&path, database(&example())).expect("written");
-    let reader = Database::open(&path, Lock::Shared).expect("nobody is there");
+    let reader = Database::open(&path, Lock::Shared).expect("not locked");
     assert!(Database::open(&path, Lock::Shared).is_ok());
     assert!(matches!(Database::open(&path, Lock::Exclusive), Err(ReadError::IsRead)));
     drop(reader);
-    let _etcd = Database::open(&path, Lock::Exclusive).expect("nobody is there");
+    let _etcd = Database::open(&path, Lock::Exclusive).expect("not locked");
     for lock in [Lock::Shared, Lock::Exclusive] {
         assert!(matches!(Database::open(&path, lock), Err(ReadError::EtcdRuns)));
     }

@@ -1,5 +1,5 @@
-//! Tests the engine on damaged files, on a full disk, and with readers that race the writer. It
-//! must return what was stored, or an error.
+//! Tests the engine with corrupt files, a full disk, and readers that race the writer. It must
+//! return what was stored, or an error.
 
 #[path = "../../tests/harness/skipped.rs"]
 mod skipped;
@@ -166,7 +166,7 @@ fn on_a_full_disk_the_writer_waits_for_room_and_loses_nothing() {
             }
         }
     });
-    // Who waits for room looks for it all the time, so this ends as soon as the disk is full.
+    // The writer keeps polling for disk space, so this loop exits as soon as the disk is full.
     let mut before = u64::MAX;
     while std::mem::replace(&mut before, acknowledged.load(Ordering::Acquire)) != before || !engine.is_low() {
         std::thread::sleep(std::time::Duration::from_millis(500));

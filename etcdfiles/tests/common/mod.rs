@@ -1,4 +1,4 @@
-//! What the tests share: small databases as lists, and etcd's own tools.
+//! Shared test helpers: small databases as lists, and etcd's own tools.
 #![allow(dead_code, reason = "each test uses a part")]
 
 use std::io::{BufWriter, Write};
@@ -38,7 +38,7 @@ pub fn save(path: &Path, database: &[u8]) {
     file.seal().expect("sealed");
 }
 
-/// Opens a database that is nowhere but in memory.
+/// Opens a database from its bytes, through a temporary file.
 pub fn open(database: &[u8]) -> Result<Database, ReadError> {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(database).expect("written");
@@ -50,7 +50,7 @@ pub fn read(database: &Database) -> Result<Buckets, ReadError> {
     let mut buckets = Vec::new();
     for name in database.buckets() {
         let name = name?;
-        // In a damaged database the way to one may be another than through the list.
+        // In a corrupt database, a lookup may miss a bucket that the listing returned.
         let Some(bucket) = database.bucket(&name)? else { continue };
         let elements: Result<Elements, ReadError> =
             bucket.records().map(|record| record.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect();
@@ -59,7 +59,7 @@ pub fn read(database: &Database) -> Result<Buckets, ReadError> {
     Ok(buckets)
 }
 
-/// `RUSD_SEED`, or another number each time. It is printed, so a failure can be repeated.
+/// `RUSD_SEED`, or the process id. It is printed, so a failure can be reproduced.
 pub fn seed() -> u64 {
     let seed = std::env::var("RUSD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
@@ -94,8 +94,8 @@ pub fn example() -> Buckets {
     ])
 }
 
-/// Returns a real tool that `tools/build.sh` has built. If it is missing, that is printed, because
-/// not every machine has Go.
+/// Returns a tool built by `tools/build.sh`. A missing tool is only reported, because not every
+/// machine has Go.
 pub fn tool(name: &str) -> Option<PathBuf> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/bin").join(name);
     if !path.exists() {
@@ -105,7 +105,7 @@ pub fn tool(name: &str) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Runs a tool to its end and returns what it printed; it must succeed.
+/// Runs a tool, asserts that it succeeds, and returns its stdout.
 pub fn run(tool: &Path, arguments: &[&str]) -> String {
     let output = Command::new(tool).args(arguments).output().expect("it runs");
     let error = String::from_utf8_lossy(&output.stderr);

@@ -1,4 +1,4 @@
-//! Copies of a store's files, taken at its syncs.
+//! Crash images: copies of a store's files, taken just before each sync.
 
 use rusd_storage::engine::Faults;
 use std::path::{Path, PathBuf};
@@ -31,8 +31,8 @@ impl Faults for Copies {
     }
 }
 
-/// Copies a directory into a temporary one. No process does it: it would hold the locks of other
-/// tests' stores for a moment.
+/// Copies a directory into a temporary one. It doesn't spawn `cp`: a forked child would briefly
+/// hold the locks of other tests' stores.
 pub fn copy(from: &Path) -> std::io::Result<TempDir> {
     let copy = tempfile::tempdir()?;
     copy_into(from, copy.path())?;

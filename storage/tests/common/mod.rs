@@ -1,4 +1,4 @@
-//! A store without consensus: entries are applied in the same way as openraft would apply them.
+//! Test fixture: a store without consensus, which applies entries as openraft would.
 #![allow(dead_code, missing_docs)]
 
 pub mod copies;
@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How many journals this process has made.
+/// Number of journals that this process has created.
 static JOURNALS: AtomicU64 = AtomicU64::new(0);
 
 /// Collects the results of applied entries.
@@ -29,18 +29,18 @@ static JOURNALS: AtomicU64 = AtomicU64::new(0);
 pub struct Answers {
     pub results: Mutex<Vec<(u64, ApplyResult)>>,
     pub advanced: Mutex<Vec<LogPosition>>,
-    /// Each with the index of its entry: `alice=TOKEN`, `alice=` when hers are void,
-    /// `=` when all are.
+    /// Token changes by entry index: `alice=TOKEN`, `alice=` when her tokens are revoked, `=` when
+    /// all are.
     pub tokens: Mutex<Vec<(u64, String)>>,
-    /// If this is set, it collects answers that were not read yet, each with its content as read at
-    /// once. They pin the history that they need.
+    /// If set, collects deferred responses, each paired with its content as read immediately. They
+    /// pin the history that they need.
     pub unread: Mutex<Option<Vec<(Response, Response)>>>,
 }
 
 impl ResultSink for Answers {
     fn applied(&self, _: u64, sequence: u64, _: LogPosition, result: ApplyResult) {
-        // The answer is read here as for a client: previous values may still have to be
-        // read from disk.
+        // Resolve the response as for a client: previous values may still have to be read from
+        // disk.
         let result = result.map(|response| {
             let unread = (!response.is_read()).then(|| response.clone());
             let read = response.read().expect("readable");
@@ -70,8 +70,8 @@ pub struct Member {
     pub next: u64,
 }
 
-/// For whom something is proposed: a user, and the auth revision that its token or
-/// certificate is good for.
+/// The identity behind a proposal: a user, and the auth revision that its token or certificate is
+/// valid for.
 pub type Asker<'a> = (&'a str, u64);
 
 /// An encoded proposal, whose sequence number is its log index.
@@ -85,8 +85,8 @@ fn proposal_as((user, auth_revision): Asker<'_>, sequence: u64, command: Kind) -
 }
 
 impl Member {
-    /// Opens a member. The first two entries of a new log change no key: one is the founding
-    /// membership, and one is the first entry of a leader.
+    /// Opens a member. The first two entries of a new log change no key: the bootstrap membership
+    /// and the leader's blank entry.
     pub fn open(directory: &Path) -> Self {
         Self::open_with(directory, 1 << 20)
     }
@@ -100,13 +100,13 @@ impl Member {
         let answers = Arc::new(Answers::default());
         let options = Options { memory_bytes, ..Options::default() };
         let opened = open(directory, options, answers.clone()).map_err(|error| format!("it does not open: {error}"))?;
-        // As members do. No two journals of a store have the same id.
+        // As in production, each journal of a store gets a unique id.
         let id = u64::from(std::process::id()) << 32 | JOURNALS.fetch_add(1, Ordering::Relaxed);
         opened.engine.keep_journal(directory, id).map_err(|error| format!("it has no journal: {error}"))?;
         if opened.engine.log_bounds().0.is_none() && opened.state.applied().is_none() {
-            opened.engine.save_vote(encode_vote(&Vote::new(1, 1)), Box::new(|result| result.expect("the disk is well")));
+            opened.engine.save_vote(encode_vote(&Vote::new(1, 1)), Box::new(|result| result.expect("no disk error")));
             let blank = |index| encode(&Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()));
-            opened.engine.append(vec![blank(0), blank(1)], Box::new(|result| result.expect("the disk is well")));
+            opened.engine.append(vec![blank(0), blank(1)], Box::new(|result| result.expect("no disk error")));
         }
         let next = opened.state.applied().map_or(2, |applied| applied.index + 1);
         Ok(Self { opened, answers, next })
@@ -122,7 +122,7 @@ impl Member {
         self.next += 1;
         let entry = Entry::new(log_id(at), payload);
         let done = move |result: Result<(), StorageError>| {
-            result.expect("the disk is well");
+            result.expect("no disk error");
             durable();
         };
         self.opened.engine.append(vec![encode(&entry)], Box::new(done));
@@ -138,16 +138,16 @@ impl Member {
     /// Applies one command. `durable` runs when its entry is on disk.
     pub async fn apply_then(&mut self, command: Kind, durable: impl FnOnce() + Send + 'static) -> ApplyResult {
         let command = proposal(self.next, command);
-        self.append_and_apply(Payload { command: Some(command), membership: None }, durable).await.expect("the node is well");
+        self.append_and_apply(Payload { command: Some(command), membership: None }, durable).await.expect("no apply error");
         self.answers.results.lock().last().expect("an answer").1.clone()
     }
 
-    /// Applies one command on behalf of a user; its answer.
+    /// Applies one command on behalf of a user and returns its result.
     pub async fn apply_as(&mut self, asker: Asker<'_>, command: Kind) -> ApplyResult {
         self.apply_all(vec![(asker, command)]).await.remove(0)
     }
 
-    /// Applies commands as one batch, as openraft does when it has many; their answers.
+    /// Applies commands as one batch, as openraft does under load, and returns their results.
     pub async fn apply_all(&mut self, commands: Vec<(Asker<'_>, Kind)>) -> Vec<ApplyResult> {
         let count = commands.len();
         let entry = |(index, (asker, command)): (u64, (Asker<'_>, Kind))| {
@@ -156,9 +156,9 @@ impl Member {
         };
         let entries: Vec<Entry> = (self.next..).zip(commands).map(entry).collect();
         self.next += count as u64;
-        self.opened.engine.append(entries.iter().map(encode).collect(), Box::new(|result| result.expect("the disk is well")));
+        self.opened.engine.append(entries.iter().map(encode).collect(), Box::new(|result| result.expect("no disk error")));
         let entries = futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
-        self.opened.state_machine.apply(entries).await.expect("the node is well");
+        self.opened.state_machine.apply(entries).await.expect("no apply error");
         let results = self.answers.results.lock();
         results[results.len() - count..].iter().map(|(_, result)| result.clone()).collect()
     }
@@ -166,7 +166,7 @@ impl Member {
     /// Applies a command and a membership that share one entry.
     pub async fn apply_with(&mut self, command: Kind, membership: Membership) -> ApplyResult {
         let command = proposal(self.next, command);
-        self.apply_payload(Payload { command: Some(command), membership: Some(membership) }).await.expect("the node is well");
+        self.apply_payload(Payload { command: Some(command), membership: Some(membership) }).await.expect("no apply error");
         self.answers.results.lock().last().expect("an answer").1.clone()
     }
 
@@ -183,13 +183,13 @@ impl Member {
         self.apply(Kind::Compact(Compact { revision })).await.expect("compacts");
     }
 
-    /// Does the physical work of compactions.
+    /// Garbage-collects compacted revisions.
     pub fn sweep(&self) {
         let store = self.opened.state.store();
         while store.compact_step().expect("a step") {}
     }
 
-    /// Lets the store check itself completely, and returns the error that it finds.
+    /// Runs the store's full self-check.
     pub fn self_check(&self) -> Result<(), StorageError> {
         let (store, mut check) = (self.opened.state.store(), Check::default());
         while !store.check_step(&mut check)? {}

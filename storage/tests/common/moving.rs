@@ -1,4 +1,4 @@
-//! Moves snapshots from one store to another.
+//! Helpers for snapshot transfer between two stores.
 
 use super::Member;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use rusd_storage::raft::types::{SnapshotMeta, TypeConfig};
 use rusd_storage::transfer::{Outgoing, Receiver, Transferred};
 use rusd_storage::{LogPosition, Record};
 
-/// The largest allowed chunk. It fits into the largest message that members exchange.
+/// Maximum chunk size. It fits into the largest peer message.
 const CHUNK_BYTES_MAX: usize = 600 << 10;
 
 pub async fn outgoing(member: &mut Member) -> (SnapshotMeta, Outgoing) {
@@ -41,8 +41,8 @@ pub async fn switch(member: &mut Member, meta: &SnapshotMeta, receiver: Receiver
     member.next = member.opened.state.applied().expect("applied").index + 1;
 }
 
-/// Everything that readers can distinguish: keys, history, leases with their keys, the number of
-/// alarms, the hash that members compare, and the applied position.
+/// All observable state: keys, history, leases with their keys, the number of alarms, the KV hash,
+/// and the applied position.
 pub type Visible = (Vec<rusd_storage::KeyValue>, Vec<Record>, Vec<(i64, Vec<Bytes>)>, usize, (u32, i64, i64), Option<LogPosition>);
 
 pub fn visible(member: &Member) -> Visible {

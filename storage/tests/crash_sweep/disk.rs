@@ -1,9 +1,9 @@
-//! A simulated disk that loses unsynced data. It replays recorded operations, and makes images of
-//! what may be left after a power cut.
+//! Simulated disk that loses unsynced data. It replays recorded operations and produces the crash
+//! images that a power cut may leave.
 //!
 //! Data isn't durable until its file is synced, and names aren't until their directory is synced.
-//! Before that they are pending: they may survive or not, in part and in any order, because a disk
-//! guarantees nothing but whole sectors.
+//! Until then they are pending: they may survive or not, in part and in any order, because a disk
+//! only guarantees atomic sector writes.
 
 use crate::record::Op;
 use crate::rng::Rng;
@@ -252,8 +252,8 @@ fn make(name: &Name, names: &mut Names) {
 }
 
 impl Change {
-    /// Applies the sectors of this change that `keep` accepts. `keep` is told how many sectors
-    /// follow each one.
+    /// Applies the sectors of this change that `keep` accepts. `keep` receives the number of
+    /// sectors that follow.
     fn make(&self, content: &mut Vec<u8>, mut keep: impl FnMut(u64) -> bool) {
         match self {
             Self::SetLen(len) => {

@@ -1,4 +1,4 @@
-//! Opens an image, and decides whether it holds what it must.
+//! Crash-consistency checker for the engine: opens a crash image and compares it with the model.
 
 use crate::engine_model::{Log, States, Step, entry, frame, states_after, states_on_the_way};
 use crate::engine_trace::{ACKNOWLEDGED, Trace, options};
@@ -8,7 +8,7 @@ use rusd_storage::engine::{Completion, Engine, Shown, StateFrame};
 use std::path::Path;
 use std::sync::mpsc::channel;
 
-/// How far the trace had come when the power went.
+/// Progress of the trace at the power cut.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
     /// Number of steps that were begun.
@@ -35,7 +35,7 @@ impl Progress {
     }
 }
 
-/// What was found in an image.
+/// The contents recovered from an image.
 struct Found {
     log: Log,
     states: States,
@@ -76,8 +76,7 @@ fn open(directory: &Path) -> Result<(Engine, Found), String> {
     Ok((engine, Found { log, states, committed: recovered.committed }))
 }
 
-/// Judges an image. If `deep`, it also writes an entry to the store, opens it again, and
-/// judges the result.
+/// Checks an image. If `deep`, also appends an entry, reopens the store, and checks again.
 pub fn judge(directory: &Path, trace: &Trace, progress: &Progress, deep: bool) -> Result<(), String> {
     let (engine, found) = open(directory)?;
     check(&found, trace, progress)?;
@@ -104,10 +103,10 @@ fn check(found: &Found, trace: &Trace, progress: &Progress) -> Result<(), String
         .filter(|(_, states, next)| *states == found.states || next.is_some_and(|next| states_on_the_way(states, next, &found.states)));
     let (logs, states): (Vec<usize>, Vec<usize>) = (logs.map(|found| found.0).collect(), states.map(|found| found.0).collect());
     if logs.is_empty() {
-        return Err(format!("its log is none of what was told: floor {:?}, last {last:?}, vote {}", found.log.floor, found.log.vote));
+        return Err(format!("its log matches no prefix of the steps: floor {:?}, last {last:?}, vote {}", found.log.floor, found.log.vote));
     }
     if states.is_empty() {
-        return Err(format!("its state is none of what was told: {:?}", found.states));
+        return Err(format!("its state matches no prefix of the steps: {:?}", found.states));
     }
     if !logs.iter().any(|log| states.contains(log)) {
         return Err(format!("its log is of {logs:?} snapshots, its state of {states:?}"));
@@ -139,8 +138,7 @@ fn explained<'t, T: Clone + Default + 't>(
     })
 }
 
-/// Checks that the store still works: it takes another entry, and holds all of it when it
-/// is opened again.
+/// Checks that the store still works: it accepts another entry, and has everything after reopening.
 fn go_on(engine: Engine, directory: &Path, found: &Found) -> Result<(), String> {
     let index = found.log.last().map_or(0, |last| last.index + 1);
     let position = LogPosition { term: 1 << 20, index };

@@ -1,9 +1,8 @@
-//! A model of what the engine was told to do, and of what it may hold after a power cut: the
-//! result of a prefix of these steps, one for the log and one for the state, that includes
-//! everything acknowledged.
+//! Reference model of the engine. After a power cut, the log and the state must each equal the
+//! result of a prefix of the steps that includes everything acknowledged.
 //!
-//! Bodies are computed from the position of an entry or the span of a state frame, so contents can
-//! be judged without being stored.
+//! Bodies are derived from the position of an entry or the span of a state frame, so contents can
+//! be checked without being stored.
 
 use crate::rng::Rng;
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use rusd_storage::LogPosition;
 use rusd_storage::engine::{LogEntry, Span, StateFrame};
 use std::collections::BTreeMap;
 
-/// One step that the engine was told to do.
+/// One operation submitted to the engine.
 #[derive(Clone, Debug)]
 pub enum Step {
     Append(Vec<LogPosition>),

@@ -11,12 +11,12 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// The mark `2 * n` says that step `n` was begun, and `2 * n + 1` that it was acknowledged.
+/// Mark `2 * n` means that step `n` began, and `2 * n + 1` that it was acknowledged.
 pub const ACKNOWLEDGED: u64 = 1;
-/// Where the journal is in the directory of the store.
+/// Path of the journal, relative to the store's directory.
 const JOURNAL: &str = "journal";
 
-/// The steps that the engine was told to do, and the file operations that it made.
+/// The steps submitted to the engine, and the resulting file operations.
 pub struct Trace {
     pub steps: Vec<Step>,
     pub ops: Vec<Op>,
@@ -30,7 +30,7 @@ pub struct Shape {
     pub installs: bool,
     /// Whether much is written and purged again.
     pub bulk: bool,
-    /// Whether a journal promises what is written.
+    /// Whether writes are made durable through the journal.
     pub journal: bool,
 }
 
@@ -79,8 +79,7 @@ pub fn trace(directory: &Path, seed: u64, shape: Shape) -> Trace {
     };
     while tracer.steps.len() < steps {
         tracer.step();
-        // Sometimes the trace waits for everything. Otherwise several operations share a drain of
-        // the writer's queue.
+        // Sometimes wait for all pending steps. Otherwise several operations share a group commit.
         if tracer.rng.below(3) == 0 {
             tracer.wait();
         }
@@ -114,8 +113,8 @@ impl Tracer {
         }
     }
 
-    /// The store moves into a smaller file, which changes nothing else. A snapshot that is
-    /// installed meanwhile would call that off.
+    /// Relocates the store into a smaller file, which changes no content. A concurrent snapshot
+    /// install would cancel it.
     fn relocate(&mut self) {
         self.wait();
         self.engine().relocate(&|_| ()).expect("a healthy disk");

@@ -1,5 +1,5 @@
-//! Damages a small store. Whatever bit is flipped, and whatever sector is lost or holds something
-//! else, the store must either refuse to open, or hold everything that it held before.
+//! Corruption injection on a small store. After any bit flip, or any zeroed, random or misdirected
+//! sector, the store must either refuse to open or return all of its data unchanged.
 
 use crate::rng::Rng;
 use bytes::Bytes;
@@ -107,7 +107,7 @@ pub fn files(directory: &Path) -> Vec<File> {
     files
 }
 
-/// A single damage to a file.
+/// A single corruption of a file.
 #[derive(Clone, Copy, Debug)]
 pub enum Damage {
     Bit(usize),
@@ -142,7 +142,7 @@ impl Damage {
     }
 }
 
-/// Every possible damage of a file: of each bit, or of each sector.
+/// Every possible corruption of a file: per bit, or per sector.
 pub fn damages(file: &File, bits: bool) -> Vec<Damage> {
     let len = file.content.len();
     if bits {
@@ -151,14 +151,14 @@ pub fn damages(file: &File, bits: bool) -> Vec<Damage> {
     (0..len.div_ceil(SECTOR)).flat_map(|at| [Damage::Lost(at), Damage::Noise(at), Damage::Misplaced(at)]).collect()
 }
 
-/// How many damages were refused, and how many were harmless.
+/// How many corruptions were detected, and how many were harmless.
 #[derive(Debug, Default)]
 pub struct Count {
     pub refused: usize,
     pub harmless: usize,
 }
 
-/// Damages one file of the store, opens the store, and counts the outcome.
+/// Corrupts one file of the store, opens the store, and counts the outcome.
 pub fn damage(directory: &Path, files: &[File], at: usize, damage: Damage, expected: &Held, count: &mut Count) {
     put_back(directory, files, at, damage);
     let case = || format!("{} with {damage:?}", files[at].path.strip_prefix(directory).expect("inside").display());

@@ -1,10 +1,10 @@
-//! Tests every crash point. It records what a trace of operations asks of the disk, and then opens
-//! the store as it may be found after a power cut at each single write, sync and rename, with any
-//! part of the unsynced data lost.
+//! Exhaustive crash-consistency tests. They record the file operations of a workload, then open the
+//! store as a power cut at each write, sync and rename may leave it, with any part of the unsynced
+//! data lost.
 //!
-//! `make crash-sweep` sweeps every point (`RUSD_SWEEP=full`); the tests take some of them.
-//! `RUSD_SWEEP=2000` takes about that many, and `RUSD_PART=3/20` takes a part of a full sweep.
-//! `RUSD_SEED=7` repeats a trace as far as the timing of threads allows, and `RUSD_POINT=812` takes
+//! `make crash-sweep` tests every crash point (`RUSD_SWEEP=full`); by default the tests take a
+//! sample. `RUSD_SWEEP=2000` sets the sample size, and `RUSD_PART=3/20` runs one shard of a full
+//! sweep. `RUSD_SEED=7` repeats a trace as far as thread timing allows, and `RUSD_POINT=812` tests
 //! only one of its points.
 
 #[path = "../common/mod.rs"]
@@ -37,17 +37,17 @@ fn full() -> bool {
     std::env::var("RUSD_SWEEP").is_ok_and(|sweep| sweep == "full")
 }
 
-/// Which part of a full sweep is to be done, out of how many: `RUSD_PART=3/20`.
+/// The shard of a full sweep to run, and the number of shards: `RUSD_PART=3/20`.
 fn part() -> (u64, u64) {
     let part = std::env::var("RUSD_PART").unwrap_or_default();
     part.split_once('/').and_then(|(part, of)| Some((part.parse().ok()?, of.parse().ok()?))).unwrap_or(WHOLE)
 }
 
-/// The only part of a sweep that isn't divided.
+/// The only shard of an unsharded sweep.
 const WHOLE: (u64, u64) = (0, 1);
 
-/// Keeps all items for a full sweep, or those of its part; otherwise exactly `some` of them,
-/// whatever the seed, so that a test may rely on the number.
+/// In a full sweep, keeps the items of this shard; otherwise exactly `some` items, whatever the
+/// seed, so that a test may rely on the number.
 fn choose<T>(all: &mut Vec<T>, some: u64, (part, of): (u64, u64), rng: &mut Rng) {
     let (mut left, mut wanted) = (all.len() as u64, number("RUSD_SWEEP").unwrap_or(some));
     let mut at = 0;
@@ -65,7 +65,7 @@ fn seed() -> u64 {
     seed
 }
 
-/// A point at which the power goes: after how many operations, and what is lost then.
+/// A crash point: the number of operations before the power cut, and what is lost.
 struct Point {
     at: usize,
     loss: Loss,
@@ -78,7 +78,7 @@ fn points(disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point> {
     points_of(part(), disk, ops, seed, some)
 }
 
-/// The same for a given part of a full sweep.
+/// Like `points`, for a given shard.
 fn points_of(part: (u64, u64), mut disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point> {
     let mut all = Vec::new();
     for at in 0..=ops.len() {
@@ -95,8 +95,8 @@ fn points_of(part: (u64, u64), mut disk: Disk, ops: &[record::Op], seed: u64, so
     all
 }
 
-/// Replays the operations up to each point, makes its image, and lets `judge` decide. Returns the
-/// number of points.
+/// Replays the operations up to each point, builds its image, and checks it with `judge`. Returns
+/// the number of points.
 fn sweep<J>(mut disk: Disk, ops: &[record::Op], points: &[Point], mut judge: J) -> usize
 where
     J: FnMut(&Path, &Point, &[record::Op]) -> Result<(), String>,
@@ -194,7 +194,7 @@ fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
     assert!(judged > 40, "only {judged} images were judged");
 }
 
-/// Answers wait for the journal, and the Db may lack what they promised.
+/// Writes are acknowledged once the journal is synced, so the Db may lack them.
 #[test]
 fn the_journal_keeps_what_it_promised_at_every_cut() {
     let _alone = ALONE.lock();
@@ -219,7 +219,7 @@ fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
     assert!(judged > 2, "only {judged} images were judged");
 }
 
-/// The power goes a second time, while the store is being opened and repaired.
+/// A second power cut hits during recovery.
 #[test]
 fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
     let _alone = ALONE.lock();
@@ -236,7 +236,8 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
         let result = engine_judge::judge(image, &trace, &progress, false);
         let ops = record::stop();
         result?;
-        // The first cuts are divided already. If these were, too, most would be in no part at all.
+        // The first cuts are already sharded. Sharding these too would leave most of them in no
+        // shard.
         let mut second = points_of(WHOLE, before.clone(), &ops, point.seed, 5);
         second.retain(|point| !full() || Rng::new(point.seed).below(2) == 0);
         record::skip_syncs(true);
@@ -279,7 +280,7 @@ fn a_member_keeps_what_it_acknowledged_at_every_cut() {
     assert!(judged > 20, "only {judged} images were judged");
 }
 
-/// Flips bits or damages sectors in every file of a store: `some` of them, or all in a full sweep.
+/// Flips bits or corrupts sectors in every file of a store: `some` of them, or all in a full sweep.
 fn spoil(bits: bool, some: u64) {
     let _alone = ALONE.lock();
     let place = tempfile::tempdir().expect("a directory");

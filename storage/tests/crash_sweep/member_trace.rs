@@ -1,8 +1,8 @@
-//! Records a member at work: puts, deletes, leases, compactions down to their frames, purges, and
+//! Records a member's workload: puts, deletes, leases, compactions with their GC, purges, and
 //! snapshots from another member.
 //!
-//! The expected state after each entry is noted while the entry is applied. So an image can be
-//! judged by the last entry that it has.
+//! The expected state is saved as each entry is applied, so a crash image can be checked against
+//! its last entry.
 
 use crate::common::moving::{chunks, feed, install, outgoing, switch};
 use crate::common::{Member, put};
@@ -26,11 +26,11 @@ pub struct Trace {
     pub told: BTreeMap<u64, Told>,
     pub compactions: u64,
     pub installs: u64,
-    /// How many of the installs continued a broken transfer.
+    /// Number of installs that resumed an interrupted transfer.
     pub resumed: u64,
 }
 
-/// Everything that readers can distinguish.
+/// All state that readers can observe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
     revision: i64,
@@ -65,7 +65,7 @@ impl Told {
         })
     }
 
-    /// A short text that shows where the two differ.
+    /// A short summary that shows where the two differ.
     pub fn difference(&self, other: &Self) -> String {
         let short = |told: &Self| {
             let keys: Vec<String> = told.keys[0].iter().map(|kv| format!("{:?}@{}", kv.key, kv.mod_revision)).collect();
@@ -181,8 +181,7 @@ impl Tracer {
         let id = 1 + self.rng.below(3) as i64;
         match self.rng.below(4) {
             0 => self.apply(Kind::LeaseRevoke(LeaseRevoke { id })).await,
-            // This makes so many changes that an image follows, which makes all deltas
-            // before it void.
+            // Enough changes to trigger a new image, which supersedes all earlier deltas.
             1 => {
                 let item = |n: i64| lease_checkpoint::Item { id: 1 + n % 3, remaining_ttl_secs: 1 + n % 59, granted: 0 };
                 self.apply(Kind::LeaseCheckpoint(LeaseCheckpoint { items: (0..30_100).map(item).collect() })).await;
@@ -212,9 +211,9 @@ impl Tracer {
         }
     }
 
-    /// Moves the state to another member, which applies some more entries, and takes it back
-    /// as a snapshot. The transfer breaks somewhere, and a newer snapshot continues it if
-    /// that is allowed.
+    /// Transfers the state to another member, which applies more entries, and installs the result
+    /// as a snapshot. The transfer is interrupted at a random point, and a newer snapshot resumes
+    /// it if possible.
     async fn install(&mut self, place: &Path) {
         let directory = place.join(self.installs.to_string());
         let mut other = Member::open_with(&directory, 20_000);

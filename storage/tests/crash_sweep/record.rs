@@ -1,9 +1,8 @@
-//! Records every file operation below one directory. This test binary defines the functions
-//! of the C library itself, so the standard library and sled call these functions, which
-//! forward to the kernel.
+//! Records every file operation below one directory by interposing on libc. This test binary
+//! defines the C functions itself, so the standard library and sled call them, and they forward to
+//! the kernel.
 //!
-//! While recording, operations are made one at a time. So the recorded order is the order in
-//! which they happened.
+//! While recording, operations are serialized, so the recorded order is the real one.
 #![allow(unsafe_code)]
 
 use libc::{c_char, c_int, c_uint, c_void, mode_t, off64_t, size_t, ssize_t};
@@ -74,7 +73,7 @@ pub fn mark(number: u64) {
     }
 }
 
-/// Chooses whether syncs do nothing, which spares the real disk while images are judged.
+/// Turns syncs into no-ops, which spares the real disk while images are checked.
 pub fn skip_syncs(skip: bool) {
     UNSYNCED.store(skip, Ordering::SeqCst);
 }

@@ -1,8 +1,8 @@
-//! Tests the engine under SIGKILL and power cuts. A child process works and reports what was
-//! acknowledged; the test ends it at a random moment, opens the store, and compares.
+//! Crash tests for the engine: SIGKILL and power cuts. A child process writes and reports what was
+//! acknowledged; the test kills it at a random time, opens the store, and compares.
 //!
-//! The child is this same binary, which runs the ignored test `child`. `RUSD_ROUNDS=200` runs more
-//! rounds, and `RUSD_SEED=7` makes another run.
+//! The child is this same binary running the ignored test `child`. `RUSD_ROUNDS=200` runs more
+//! rounds, and `RUSD_SEED=7` sets the seed.
 
 mod power;
 #[path = "../crash_sweep/rng.rs"]
@@ -26,13 +26,13 @@ pub struct Said {
     /// The term of each acknowledged entry, by its index.
     acked: BTreeMap<u64, u64>,
     vote: u64,
-    /// The last floor that was asked for.
+    /// The last requested purge floor.
     floor: u64,
     acks: u64,
 }
 
 impl Said {
-    fn hear(&mut self, line: &str) {
+    fn record(&mut self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
         match (words[0], words.len()) {
@@ -84,13 +84,13 @@ impl Work {
         work
     }
 
-    /// Reads up to this many lines, until the time is over or the child has ended.
+    /// Reads up to `lines` lines, until the timeout expires or the child exits.
     #[allow(clippy::disallowed_methods)] // The clock only chooses when to kill.
     fn hear(&self, said: &mut Said, lines: u64, time: Duration) {
         let end = Instant::now() + time;
         for _ in 0..lines {
             match self.lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
-                Ok(line) => said.hear(&line),
+                Ok(line) => said.record(&line),
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return,
             }
         }
@@ -101,7 +101,7 @@ impl Work {
     fn kill(mut self, said: &mut Said, quiet: bool) {
         let _ = self.child.kill();
         let output = self.child.wait_with_output().expect("the child's end");
-        self.lines.iter().for_each(|line| said.hear(&line));
+        self.lines.iter().for_each(|line| said.record(&line));
         let words = String::from_utf8_lossy(&output.stderr);
         assert!(quiet || !words.contains("panicked"), "the child failed:\n{words}");
     }
@@ -179,7 +179,7 @@ fn a_kill_at_any_step_of_a_move_leaves_the_same_store() {
     }
 }
 
-/// This is no test: it is what the child processes run.
+/// Not a test: the entry point of the child processes.
 #[test]
 #[ignore = "run by the other tests"]
 fn child() {

@@ -1,7 +1,8 @@
-//! The endless work of the child process, and the checks of the store that it leaves behind.
+//! The child process's endless workload, and the consistency checks of the store that it leaves
+//! behind.
 //!
-//! Bodies are computed from the position of an entry or the span of a state frame, so a store can
-//! be judged without a model.
+//! Bodies are derived from the position of an entry or the span of a state frame, so a store can be
+//! checked without a model.
 
 use crate::rng::Rng;
 use bytes::Bytes;
@@ -118,10 +119,10 @@ pub fn work(directory: &Path, seed: u64, die_at: &str) {
     }
 }
 
-/// Moves the store into a new file again and again, while the worker writes.
+/// Repeatedly relocates the store into a new file while the worker writes.
 fn move_always(engine: &Engine) {
     loop {
-        // An installed snapshot may have been quicker.
+        // A snapshot install may cancel the relocation.
         if engine.relocate(&|_| ()).is_ok() {
             say("M");
         }
@@ -236,7 +237,7 @@ impl Worker {
     }
 }
 
-/// What was found in a store.
+/// The contents recovered from a store.
 pub struct Survivors {
     pub terms: BTreeMap<u64, u64>,
     pub first: u64,
