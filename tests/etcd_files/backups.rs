@@ -1,4 +1,4 @@
-//! `--rusd-backup-dir`.
+//! Periodic backups (`--rusd-backup-dir`).
 
 use crate::etcd_files::round::{Kind, restored};
 use crate::etcd_files::shop::{fill, rng, stock};
@@ -23,13 +23,13 @@ async fn the_leader_keeps_some_and_each_can_be_restored() {
     fill(&cluster.client(0), 200, &mut rng()).await;
     let expected = stock(&cluster.client(0)).await;
     let ours = || backups(directory.path()).into_iter().filter(|path| *path != foreign).collect::<Vec<_>>();
-    // Two that were begun after the last write.
+    // Wait for two backups that started after the last write.
     let old = ours();
     let newest =
         eventually("new backups", || async { (ours().len() == 2 && ours().iter().all(|path| !old.contains(path))).then(ours) }).await;
     assert!(foreign.exists(), "what isn't ours stays");
-    // Whoever leads has made some, or soon will.
-    eventually("a member that tells of its backups", || async {
+    // The current leader has written some, or soon will.
+    eventually("backup metrics on the leader", || async {
         let leader = cluster.leader().await?;
         let metrics = run_curl(&format!("{}/metrics", cluster.members[leader].client_url()));
         let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
@@ -37,7 +37,7 @@ async fn the_leader_keeps_some_and_each_can_be_restored() {
         (made >= 1.0 && bytes > 100_000.0).then_some(())
     })
     .await;
-    // The member goes on removing old ones, so the snapshot is copied first.
+    // The member keeps deleting old backups, so copy the snapshot first.
     let copy = directory.path().join("copy");
     drop(cluster);
     std::fs::copy(backups(directory.path()).pop().expect("one is left"), &copy).expect("it copies");

@@ -1,5 +1,5 @@
-//! A restore with `--bump-revision`, by etcdutl and by rusd: whoever serves the data then, clients
-//! are told the same.
+//! Restores with `--bump-revision`, by etcdutl and by rusd. Clients get the same responses from
+//! either server.
 
 use crate::etcd_files::round::{Kind, restored, restored_by, save, tell};
 use crate::etcd_files::shop::{etcds, fill, rng};
@@ -44,12 +44,11 @@ async fn keys(client: &Client, revision: i64) -> String {
     }
 }
 
-/// What a watch of all keys says from a revision on, up to the event of the revision `until`, or to
-/// its end.
+/// The events of a watch on all keys, from `start_revision` up to `until` or until it is canceled.
 async fn events(client: &Client, start_revision: i64, until: i64) -> Vec<String> {
     let create = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    // The stream ends with the sender, and until then a server that is stopped would wait for it.
+    // Dropping the sender closes the stream; until then a stopping server would wait for it.
     let (sender, requests) = tokio::sync::mpsc::channel(1);
     sender.send(create).await.expect("there is room");
     let mut answers = client.watch.clone().watch(ReceiverStream::new(requests)).await.expect("a stream").into_inner();
@@ -69,7 +68,7 @@ async fn events(client: &Client, start_revision: i64, until: i64) -> Vec<String>
     }
 }
 
-/// All of that around each revision at which something happened. The newest is that of a put.
+/// Hashes, keys and events around each marked revision. The newest mark is a put.
 async fn history(client: &Client, marks: &[i64]) -> Vec<String> {
     let newest = *marks.last().expect("there is one");
     let mut told = vec![hash(client, 0).await];
@@ -77,7 +76,7 @@ async fn history(client: &Client, marks: &[i64]) -> Vec<String> {
         told.push(format!("hash at {at}: {}", hash(client, at).await));
         told.push(format!("keys at {at}: {}", keys(client, at).await));
     }
-    // Together, for etcd looks after watches of the past ten times a second.
+    // Run concurrently, because etcd syncs unsynced watchers only ten times a second.
     let watched = marks.iter().map(|mark| async move { format!("events from {mark}: {:?}", events(client, *mark, newest).await) });
     told.extend(join_all(watched).await);
     told
@@ -92,8 +91,8 @@ async fn compact(client: &Client, revision: i64) {
     client.kv.clone().compact(CompactionRequest { revision, physical: true }).await.expect("compacted");
 }
 
-/// What is said of a snapshot: by both tools the same, and for etcd the same history as in any
-/// other.
+/// Saves a snapshot, checks that both tools report the same status, and returns etcdutl's hash of
+/// its history.
 fn file(from: &Cluster) -> Vec<String> {
     let path = from.root().join("saved.db");
     save(from, &path);
@@ -103,7 +102,7 @@ fn file(from: &Cluster) -> Vec<String> {
     vec![tell(tool("etcdutl"), &["hashkv", &path]).stdout]
 }
 
-/// Goes on with a store, and tells after each step what clients see.
+/// Writes, compacts and restarts, and records what clients see after each step.
 async fn life(cluster: &mut Cluster) -> Vec<Vec<String>> {
     let client = Client::patient(&cluster.members[0].client_url());
     let mut told = Vec::new();
@@ -136,7 +135,7 @@ async fn life(cluster: &mut Cluster) -> Vec<Vec<String>> {
 
 async fn compare(snapshot: &Path) {
     let mut etcd = restored(Kind::Etcd, snapshot, &BUMP).await;
-    // etcd keeps no hash of a compaction that begins before this one has ended.
+    // etcd keeps no hash of a compaction that starts before this one has finished.
     etcd.members[0].process().wait_line("finished scheduled compaction").await;
     let expected = life(&mut etcd).await;
     for tool in [Kind::Rusd, Kind::Etcd] {
@@ -170,7 +169,7 @@ async fn a_jump_ahead_looks_as_with_etcd() {
     compare(&path).await;
 }
 
-/// A snapshot of an etcd with one key, which stands at revision 2.
+/// A snapshot of an etcd with one key, at revision 2.
 async fn one_key(path: &Path) {
     let mut source = etcds(1, &[]);
     source.start_all();
@@ -201,8 +200,8 @@ async fn a_jump_that_leaves_too_little_is_refused() {
     }
 }
 
-/// etcdutl refuses no jump. An etcd that has used up its revisions ends with the next write, and
-/// with each start after it.
+/// etcdutl accepts any bump. An etcd that has run out of revisions exits on the next write, and on
+/// every later start.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_near_the_last_revision_is_taken_over() {
     let files = tempfile::tempdir().expect("a directory");
@@ -233,7 +232,7 @@ async fn an_etcd_near_the_last_revision_is_taken_over() {
     }
     drop(cluster);
 
-    // One more revision than a store can have here.
+    // One revision beyond rusd's maximum.
     let jump = jump_to(i64::MAX);
     let mut cluster = restored(Kind::Etcd, &path, &jump.each_ref().map(String::as_str)).await;
     cluster.terminate(0).await;

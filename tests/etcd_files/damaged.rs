@@ -1,4 +1,4 @@
-//! Files that aren't whole: one sentence, exit code 1, and nothing left behind.
+//! Corrupt files are rejected with one error line and exit code 1, and leave nothing behind.
 
 use crate::etcd_files::shop::{etcds, fill, rng};
 use crate::harness::cluster::Cluster;
@@ -12,10 +12,10 @@ use std::time::Duration;
 /// Nothing here is large.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs `rusd snapshot` with these words, and returns its code and what it says.
+/// Runs `rusd snapshot` with these arguments, and returns its exit code and stderr.
 fn snapshot(words: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(rusd());
-    // A file may claim gigabytes; nobody may believe it.
+    // A file may claim a size of gigabytes, which must not be trusted.
     command.arg("snapshot").args(words);
     let ended = run(command, LIMIT);
     (ended.code, ended.stderr)
@@ -69,7 +69,7 @@ async fn a_snapshot_that_was_cut_or_flipped_is_refused() {
         let (at, mut bad) = (rng.random_range(0..good.len()), good.clone());
         bad[at] ^= 1 << rng.random_range(0..8);
         std::fs::write(&path, &bad).expect("it writes");
-        // The digest finds it, wherever it is.
+        // The digest detects a flip at any position.
         let data_dir = files.path().join("data");
         let (code, said) = snapshot(&["restore", &path.display().to_string(), "--data-dir", &data_dir.display().to_string()]);
         assert!(code == Some(1) && said.contains("expected sha256 ["), "a flip at {at}: {code:?} {said}");
@@ -107,8 +107,8 @@ async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
     cluster.wait_ready(0).await;
 }
 
-/// A database that was copied while its etcd was stopped has no hash. The refusal says that this
-/// one may do without.
+/// A database copied from a stopped etcd has no hash. The error suggests the flag that skips the
+/// check.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_database_is_restored_as_it_says() {
     let mut cluster = etcds(1, &[]);

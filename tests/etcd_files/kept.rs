@@ -1,6 +1,6 @@
-//! Stores that former releases have written are kept in `tests/etcd_files/stores`: the data
-//! dir of a killed member as `COMMIT.tar.gz`, and beside it what was in it. This release
-//! must open them all.
+//! On-disk compatibility: this release must open every store of an earlier release in
+//! `tests/etcd_files/stores`. Each is the data dir of a killed member, as `COMMIT.tar.gz`, with its
+//! expected content beside it.
 
 use crate::etcd_files::shop::{fill, rng, stock};
 use crate::harness::client::Client;
@@ -39,7 +39,7 @@ async fn stores_of_former_releases_open() {
     }
 }
 
-/// `RUSD_BIN` is the program of that release, in a directory that is named after its commit.
+/// `RUSD_BIN` is the binary of that release, in a directory named after its commit.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes into the source tree, once for each release: make keep-store"]
 async fn keep_a_store() {

@@ -1,5 +1,5 @@
-//! The keys of a backup are printed as `etcdctl get` prints those of the server from which it
-//! comes.
+//! `rusd snapshot get` prints the keys of a backup as `etcdctl get` prints them from the original
+//! server.
 
 use crate::etcd_files::round::{save, tell};
 use crate::etcd_files::shop::{etcds, fill, rng};
@@ -38,7 +38,7 @@ async fn a_backup_tells_the_keys_that_its_server_had() {
         fill(&client, 300, &mut rng()).await;
         let then = client.put("/registry/pods/a", "old").await.expect("a put").to_string();
         client.put("/registry/pods/a", "new").await.expect("a put");
-        // What etcdctl is asked, and how the same is asked of a backup.
+        // The arguments for etcdctl, and their equivalent for a backup.
         let questions = [
             (vec!["/registry/", "--prefix"], vec!["--prefix=/registry/"]),
             (vec!["", "--prefix", "--write-out=json"], vec!["--prefix=", "--write-out=json"]),
@@ -59,7 +59,7 @@ async fn a_backup_tells_the_keys_that_its_server_had() {
         let file = cluster.root().join("backup.db");
         save(&cluster, &file);
         compare(&cluster, &expected, &file.display().to_string());
-        // The same of the data dir, once the member has stopped.
+        // The same for the data dir, once the member has stopped.
         cluster.terminate(0).await;
         compare(&cluster, &expected, &cluster.members[0].data_dir.display().to_string());
         let status = tell(rusd(), &["snapshot", "status", &file.display().to_string(), "--prefixes=1", "-wjson"]).stdout;

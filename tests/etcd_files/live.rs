@@ -1,5 +1,5 @@
-//! `--rusd-take-over`: three members change from etcd to rusd one after the other, while clients
-//! write, watch and hold leases.
+//! Live migration (`--rusd-take-over`): three members switch from etcd to rusd one at a time, while
+//! clients write, watch and hold leases.
 
 use crate::etcd_files::load::Load;
 use crate::etcd_files::shop::{etcds, fill, rng};
@@ -21,7 +21,7 @@ async fn prepared(cluster: &Cluster, member: usize) -> Process {
     process
 }
 
-/// With `harshly` everything is killed once in each step.
+/// With `with_kills`, every process is killed once in each step.
 async fn change(harshly: bool) {
     let mut cluster = etcds(3, &[]);
     cluster.start_all();
@@ -31,7 +31,7 @@ async fn change(harshly: bool) {
     for member in 0..3 {
         load.goes_on(50).await;
         if harshly {
-            // One that ends while it prepares leaves nothing that is in the way.
+            // A rusd that exits while preparing leaves nothing that blocks a retry.
             drop(prepared(&cluster, member).await);
         }
         let process = prepared(&cluster, member).await;
@@ -89,15 +89,14 @@ async fn the_data_have_their_usual_name_at_once() {
     let current = || std::fs::read_to_string(member.join("CURRENT")).expect("the store is here");
     assert!(!new.exists());
 
-    // What the open store makes and removes from now on is there, too.
+    // Files that the open store creates and removes later show up there too.
     let before = current();
     client.maintenance.clone().defragment(DefragmentRequest {}).await.expect("a smaller file");
     assert_ne!(current(), before);
     client.put("after", "all").await.expect("it goes on");
     cluster.kill(0);
 
-    // Both names as a crash between the renames leaves them, and as they are where nobody can
-    // rename what is open.
+    // Both names, as left by a crash between the renames, or where open files can't be renamed.
     for keeps_etcd_out in [false, true] {
         std::fs::rename(&member, &new).expect("renamed");
         if keeps_etcd_out {
@@ -111,7 +110,7 @@ async fn the_data_have_their_usual_name_at_once() {
     }
 }
 
-/// An etcd speaks HTTP/2 on such a port only to who says so in the handshake.
+/// On such a port etcd only speaks HTTP/2 to clients that negotiate it in the TLS handshake.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_is_read_over_tls_while_it_runs() {
     let mut cluster = etcds(1, &["--auto-tls"]);

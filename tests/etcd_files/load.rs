@@ -1,5 +1,5 @@
-//! Clients that write, watch and keep a lease alive while the servers change under them, and what
-//! must be there in the end.
+//! Background load for migration and upgrade tests: clients write, watch and keep a lease alive
+//! while servers are replaced, and the result is verified afterwards.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -15,14 +15,14 @@ use tokio::task::JoinHandle;
 
 const WRITERS: usize = 4;
 
-/// Clients of all members, which go on with the next one when one fails.
+/// Clients of all members, with failover to the next one.
 #[derive(Clone)]
 struct Clients(Vec<Client>);
 
-/// What the writers were told.
+/// The writes acknowledged so far.
 #[derive(Default)]
 struct Told {
-    /// The last write that each was told of.
+    /// Each writer's last acknowledged write.
     acknowledged: [AtomicUsize; WRITERS],
     /// The longest time without any acknowledged write, in milliseconds.
     pause: AtomicUsize,
@@ -62,16 +62,16 @@ impl Load {
         Self { clients, patient, told, stop, until, from, lease: id, tasks, watchers }
     }
 
-    /// Waits until a writer was told of so many more writes.
+    /// Waits until a writer has had `more` further writes acknowledged.
     pub async fn goes_on(&self, more: usize) {
         let written = || self.told.acknowledged[0].load(Ordering::Relaxed);
         let before = written();
         eventually("more writes", || async { (written() > before + more).then_some(()) }).await;
     }
 
-    /// Stops them, and checks that nothing acknowledged is lost, and that each watcher has seen
-    /// what is in the history, once, and in its order. Returns the longest pause between two writes
-    /// in milliseconds.
+    /// Stops the clients, and checks that no acknowledged write is lost and that each watcher saw
+    /// the history exactly once, in order. Returns the longest gap between two writes in
+    /// milliseconds.
     pub async fn end(self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -79,7 +79,7 @@ impl Load {
         }
         let client = self.patient;
         assert_eq!(client.get("leased").await.expect("an answer"), Some(b"1".to_vec()));
-        // Nobody renews it any more, and after this nothing shall change.
+        // It is no longer renewed, and nothing may change after this.
         client.lease.clone().lease_revoke(LeaseRevokeRequest { id: self.lease }).await.expect("revoked");
         let last = client.put("w/last", "").await.expect("a put");
         self.until.store(last as usize, Ordering::Relaxed);
@@ -87,7 +87,7 @@ impl Load {
         let history = tokio::time::timeout(PATIENCE, history).await.expect("in time");
         for (name, acknowledged) in self.told.acknowledged.iter().enumerate() {
             let own = history.iter().filter(|(_, key, _)| *key == format!("w/{name}").into_bytes());
-            // A writer that got no answer has written the same once more.
+            // A writer that got no response has retried the same write.
             let numbers: BTreeSet<usize> = own.map(|(_, _, value)| String::from_utf8_lossy(value).parse().expect("a number")).collect();
             let lost = (1..=acknowledged.load(Ordering::Relaxed)).find(|number| !numbers.contains(number));
             assert_eq!(lost, None, "writer {name} was told that this write was made");
@@ -122,8 +122,7 @@ fn watch_from(start_revision: i64) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-/// Watches on from the last event whenever the connection breaks, until an event of
-/// `until` has come.
+/// Watches until revision `until`, resuming after the last event whenever the connection breaks.
 async fn watch(clients: Clients, first: usize, from: i64, until: Arc<AtomicUsize>) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
     for at in first.. {

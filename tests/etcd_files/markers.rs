@@ -1,5 +1,5 @@
-//! Start scripts and k3s look for `member/wal` to see whether a member has data, and delete or
-//! restore if it is missing. Every data dir of a rusd has it, however it came about.
+//! The `member/wal` marker: start scripts and k3s use it to detect existing data, and delete or
+//! restore if it is missing. Every rusd data dir has it, however it was created.
 
 use crate::etcd_files::round::{Kind, restored, save};
 use crate::etcd_files::shop::etcds;

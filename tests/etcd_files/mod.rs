@@ -1,20 +1,19 @@
-//! etcd's files as they come in and go out: snapshots, and data dirs that change their owner, with
-//! the real etcd on the other side.
+//! File compatibility with the real etcd, in both directions: snapshots and data dirs.
 //!
-//! | file | what |
+//! | file | covers |
 //! |---|---|
-//! | `shop` | fills a server with what users have, and tells all that two servers must agree on |
-//! | `round` | etcd -> rusd -> etcd -> rusd by snapshot files |
-//! | `bumped` | revisions that jumped ahead in a restore |
-//! | `takeover` | a rusd starts on the data dir of an etcd that was stopped, killed or restored |
-//! | `markers` | what start scripts and a real etcd find in the data dir of a rusd |
-//! | `load` | clients that write, watch and keep leases alive while servers change under them |
-//! | `live` | members change from etcd to rusd one by one, under that load |
-//! | `upgrade` | members of the released build become members of this one, or of an older etcd |
-//! | `kept` | stores that former releases have written |
-//! | `damaged` | files that were cut, flipped or never were snapshots |
-//! | `backups` | a member writes backups by itself |
-//! | `keys` | what `rusd snapshot get` and `status --prefixes` tell of all these files |
+//! | `dataset` | fills a server with realistic data, and reads back what two servers must agree on |
+//! | `round_trip` | etcd -> rusd -> etcd -> rusd by snapshot files |
+//! | `bumped` | restores with a revision bump |
+//! | `takeover` | rusd starts on the data dir of a stopped, killed or restored etcd |
+//! | `markers` | what start scripts and a real etcd find in a rusd data dir |
+//! | `load` | clients that write, watch and keep leases alive while servers are replaced |
+//! | `live` | live migration from etcd to rusd under that load |
+//! | `upgrade` | rolling upgrades from the last release, and migration to an older etcd |
+//! | `old_stores` | stores written by earlier releases |
+//! | `damaged` | truncated, corrupt and non-snapshot files |
+//! | `backups` | periodic backups |
+//! | `keys` | output of `rusd snapshot get` and `status --prefixes` for all these files |
 
 mod backups;
 mod bumped;

@@ -1,4 +1,4 @@
-//! By snapshot files from etcd to rusd, back, and there again.
+//! Snapshot round trips: from etcd to rusd, back to etcd, and to rusd again.
 
 use crate::etcd_files::shop::{Stock, etcds, fill, rng, stock};
 use crate::harness::client::Client;
@@ -20,11 +20,11 @@ pub fn tell(program: PathBuf, arguments: &[&str]) -> Ended {
     ended
 }
 
-/// Which program restores a snapshot, and which one serves it.
+/// Which binary restores a snapshot, or serves it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
     Etcd,
-    /// The etcd of the release before.
+    /// The previous etcd release.
     Former,
     Rusd,
 }
@@ -38,7 +38,7 @@ pub async fn restored(kind: Kind, snapshot: &Path, more: &[&str]) -> Cluster {
     restored_by(kind, kind, snapshot, more).await
 }
 
-/// The same with the tool of one, and the server of another.
+/// Like `restored`, with the restore tool and the server chosen separately.
 pub async fn restored_by(tools: Kind, kind: Kind, snapshot: &Path, more: &[&str]) -> Cluster {
     let mut cluster = match kind {
         Kind::Etcd => etcds(1, &[]),
@@ -85,7 +85,7 @@ async fn round(keys: usize) {
         let begun = Instant::now();
         save(&now, &path);
         let saved = begun.elapsed();
-        // Both tell the same of a file, whoever has written it.
+        // Both tools report the same for a file, whichever server wrote it.
         let status = |program: PathBuf| tell(program, &["snapshot", "status", &path.display().to_string(), "--write-out=json"]).stdout;
         assert_eq!(status(tool("etcdutl")).trim(), status(rusd()).trim());
         drop(now);
@@ -101,14 +101,14 @@ async fn data_go_there_and_back_unchanged() {
     round(3000).await;
 }
 
-/// `DOOR_KEYS` says how many.
+/// `DOOR_KEYS` sets the number of keys.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes"]
 async fn a_million_keys_go_there_and_back_unchanged() {
     round(std::env::var("DOOR_KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000)).await;
 }
 
-/// Kubernetes needs revisions that only grow, and an old cache that notices.
+/// Kubernetes needs monotonic revisions, and stale caches must be invalidated.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_may_jump_ahead() {
     let files = tempfile::tempdir().expect("a directory");

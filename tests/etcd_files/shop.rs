@@ -1,4 +1,4 @@
-//! What users have in a server, and what two servers with the same data agree on.
+//! A realistic test dataset, and the state on which two servers with the same data must agree.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -9,7 +9,8 @@ use rusd::pb::authpb;
 use rusd::pb::etcdserverpb::request_op::Request;
 use rusd::pb::etcdserverpb::*;
 
-/// `RUSD_SEED`, or another number each time. It is printed, so a failure can be repeated.
+/// A generator seeded with `RUSD_SEED`, or differently on each run. The seed is printed, so a
+/// failure can be reproduced.
 pub fn rng() -> StdRng {
     let seed = std::env::var("RUSD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
@@ -32,9 +33,9 @@ async fn put_all(client: &Client, puts: Vec<PutRequest>) {
     }
 }
 
-/// So many keys in random order; then some are overwritten, some deleted, and half of the history
-/// is compacted. There are leases with and without keys, values from nothing to 1.4 MB, and users
-/// that nobody asks for yet.
+/// Writes `keys` keys in random order, overwrites and deletes some, and compacts half of the
+/// history. Adds leases with and without keys, values from empty to 1.4 MB, and users, with auth
+/// left disabled.
 pub async fn fill(client: &Client, keys: usize, rng: &mut StdRng) {
     for id in [7, 1 << 40, -5] {
         client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: 50_000 }).await.expect("a lease");
@@ -63,7 +64,7 @@ pub async fn fill(client: &Client, keys: usize, rng: &mut StdRng) {
     }
 }
 
-/// The first releases of rusd had none.
+/// The first releases of rusd had no auth.
 async fn knows_users(client: &Client) -> bool {
     let status = client.auth.clone().role_list(AuthRoleListRequest {}).await;
     !status.is_err_and(|status| status.code() == tonic::Code::Unimplemented)
@@ -78,7 +79,7 @@ async fn add_users(client: &Client) {
     auth.user_grant_role(AuthUserGrantRoleRequest { user: "ann".into(), role: "reader".into() }).await.expect("granted");
 }
 
-/// All that stays the same wherever the data go. Comparing two of them names the first difference.
+/// Everything that a migration must preserve. Comparing two of them names the first difference.
 #[derive(Debug, PartialEq)]
 pub struct Stock {
     pub revision: i64,
@@ -94,8 +95,8 @@ async fn hash(client: &Client, revision: i64) -> HashKvResponse {
     client.maintenance.clone().hash_kv(HashKvRequest { revision }).await.expect("a hash").into_inner()
 }
 
-/// Takes stock. Hashes begin above the compact revision: there a server may answer what it has kept
-/// from when it compacted.
+/// Reads a server's contents. Hashes start above the compact revision, where a server may return
+/// the hash that it cached at compaction.
 pub async fn stock(client: &Client) -> Stock {
     let now = hash(client, 0).await;
     let (revision, compact_revision) = (now.hash_revision, now.compact_revision);

@@ -1,4 +1,4 @@
-//! A plain start with etcd's flags on the data dir of an etcd.
+//! Offline takeover: rusd starts with etcd's flags on an etcd data dir.
 
 use crate::etcd_files::shop::{etcds, fill, rng, stock};
 use crate::harness::client::Client;
@@ -42,7 +42,7 @@ async fn a_member_goes_on_as_rusd_and_back() {
     assert_eq!(client.get("after").await.expect("an answer"), Some(b"all".to_vec()));
     cluster.terminate(0).await;
 
-    // An etcd that is started by mistake ends, and leaves everything as it is.
+    // An etcd started by mistake exits without changing anything.
     becomes(&mut cluster, tool("etcd"));
     cluster.start(0);
     assert!(!cluster.members[0].process().wait().await.success());
@@ -52,7 +52,7 @@ async fn a_member_goes_on_as_rusd_and_back() {
     assert_eq!(client.get("after").await.expect("an answer"), Some(b"all".to_vec()));
     cluster.terminate(0).await;
 
-    // The way back: the old data as they were.
+    // Rollback: the old data is unchanged.
     let data_dir = cluster.members[0].data_dir.clone();
     std::fs::remove_dir_all(data_dir.join("member")).expect("removed");
     std::fs::rename(data_dir.join("member.etcd"), data_dir.join("member")).expect("renamed");
@@ -104,7 +104,7 @@ async fn nothing_acknowledged_is_lost_after_kill_9() {
                 assert_eq!(found, Some(number.to_string().into_bytes()), "writer {name}, write {number} of {count:?}");
             }
         }
-        // Members whose databases had come to different entries agree.
+        // Members agree although their databases had applied different entries.
         let first = stock(&client).await;
         for member in 1..count {
             let other = Client::patient(&cluster.members[member].client_url());
@@ -157,7 +157,7 @@ async fn an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone() {
 
     cluster.terminate(0).await;
     becomes(&mut cluster, rusd());
-    // Killed a little later each time, until one comes to the end.
+    // Kill it a little later each time, until one attempt completes.
     let aside = cluster.members[0].data_dir.join("member.etcd");
     for round in 0.. {
         cluster.start(0);

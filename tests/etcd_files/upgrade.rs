@@ -1,5 +1,5 @@
-//! From release to release: members of the last rusd become members of this one under load, and a
-//! cluster goes to the etcd before ours.
+//! Rolling upgrades under load from the last rusd release, and migration of a cluster to the
+//! previous etcd release.
 
 use crate::etcd_files::load::Load;
 use crate::etcd_files::round::{Kind, restored, save};
@@ -14,11 +14,11 @@ use rusd::pb::inspect::inspect_client::InspectClient;
 use std::path::PathBuf;
 use tonic::Code;
 
-/// A release that can't read that a downgrade begins.
+/// A release that can't read the command that starts a downgrade.
 const BEFORE_DOWNGRADES: &str = "bf07ae6b62113dbf1770381966466796a2ed82f7";
 
-/// The rusd of this release, or else of the last one; `None` if it can't be built, because
-/// there is no history.
+/// The rusd binary of `commit`, or else of the last release; `None` if there is no git history to
+/// build it from.
 fn release(commit: Option<&str>) -> Option<PathBuf> {
     let mut script = std::process::Command::new(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts/last-release.sh"));
     let output = script.envs(commit.map(|commit| ("RELEASE", commit))).stderr(std::process::Stdio::inherit()).output().expect("it runs");
@@ -49,8 +49,8 @@ async fn downgrade(client: &Client, enable: bool) -> Result<(), tonic::Status> {
     client.maintenance.clone().downgrade(request).await.map(drop)
 }
 
-/// Stops a member in order, or kills it, and goes on with another program once so much was written
-/// that it needs a snapshot.
+/// Stops or kills a member, and restarts it with another binary once it is far enough behind to
+/// need a snapshot.
 async fn becomes(cluster: &mut Cluster, load: &Load, member: usize, program: &PathBuf, harshly: bool) {
     load.goes_on(10).await;
     match harshly {
@@ -63,14 +63,14 @@ async fn becomes(cluster: &mut Cluster, load: &Load, member: usize, program: &Pa
     cluster.wait_ready(member).await;
 }
 
-/// Old and new ones lead each other, send each other snapshots, and one goes back to the old
-/// release and forth again.
+/// Old and new members each act as leader and send each other snapshots; one is rolled back and
+/// upgraded again.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released build: make upgrade"]
 async fn members_are_updated_one_by_one_under_load() {
     let Some(old) = release(None) else { return };
     let mut cluster = updated(&old, true).await;
-    // Until something new is used, the way back is open.
+    // Rollback is possible until a new feature is used.
     cluster.terminate(2).await;
     cluster.members[2].program.clone_from(&old);
     cluster.start(2);
@@ -78,8 +78,8 @@ async fn members_are_updated_one_by_one_under_load() {
     assert_eq!(cluster.client(2).get("w/last").await.expect("an answer"), Some(Vec::new()));
 }
 
-/// Nobody sends the only member a snapshot, so the old release has to read what this one has
-/// written. Each kind of last write before a clean stop is tried.
+/// A single member gets no snapshot, so the old release must read what this one wrote. Each kind of
+/// last write before a clean stop is tried.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released build: make upgrade"]
 async fn the_only_member_goes_back_after_each_clean_stop() {
@@ -112,8 +112,8 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
     }
 }
 
-/// What the old members can't read isn't written before all are new. From then on there
-/// is no way back.
+/// Nothing that old members can't read is written until all are upgraded. After that there is no
+/// rollback.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds an older release: make upgrade"]
 async fn members_that_know_less_are_updated_first() {
@@ -121,7 +121,8 @@ async fn members_that_know_less_are_updated_first() {
     let mut cluster = updated(&old, false).await;
     downgrade(&cluster.client(2), true).await.expect("all can read it");
     downgrade(&cluster.client(2), false).await.expect("cancelled");
-    // The old release can't read that store any more. It says so and leaves it as it is.
+    // The old release can't read that store any more. It reports that and leaves the store
+    // unchanged.
     cluster.terminate(2).await;
     cluster.members[2].program.clone_from(&old);
     cluster.start(2);
@@ -133,8 +134,8 @@ async fn members_that_know_less_are_updated_first() {
     assert_eq!(cluster.client(2).get("w/last").await.expect("an answer"), Some(Vec::new()));
 }
 
-/// Three members of `old` become members of this release under load. Whether the old ones know
-/// downgrades decides if one is taken meanwhile.
+/// Upgrades three members from `old` to this release under load. A downgrade request is accepted
+/// meanwhile only if the old release supports downgrades.
 async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     let new = rusd();
     let mut cluster = Cluster::prepare(3, &["--snapshot-count=50", "--snapshot-catchup-entries=10"]);
@@ -173,7 +174,7 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     cluster
 }
 
-/// Of members that don't know the question how far they are, it is told that they are there.
+/// Members too old to report their progress are still listed as reachable.
 async fn sees_older_ones(cluster: &Cluster) {
     let mut client = InspectClient::new(channel(&cluster.members[0].client_url(), PATIENCE));
     let seen = client.overview(OverviewRequest {}).await.expect("an answer").into_inner();
@@ -183,7 +184,7 @@ async fn sees_older_ones(cluster: &Cluster) {
     assert_eq!(told, [(true, false, false), (true, true, true), (true, true, true)], "{seen:?}");
 }
 
-/// As docs/operations.md says it.
+/// Follows the procedure in docs/operations.md.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the etcd before ours: make upgrade"]
 async fn a_cluster_goes_to_the_etcd_before() {

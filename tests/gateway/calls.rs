@@ -1,4 +1,4 @@
-//! Every path of the gateway, in an order in which each finds what it needs.
+//! Every gateway endpoint, ordered so that each finds the state that it needs.
 
 use crate::gateway::talk::{Ask, Pair, post};
 use std::collections::BTreeSet;
@@ -93,7 +93,7 @@ const MAINTENANCE: &[(&str, &str)] = &[
     ("cluster/member/promote", r#"{"ID":5}"#),
 ];
 
-/// Answers that tell numbers of the member's own; only their form is compared.
+/// Responses with member-specific numbers; only their structure is compared.
 const OWN_NUMBERS: &[(&str, &str)] = &[
     ("maintenance/status", "{}"),
     ("maintenance/hash", "{}"),

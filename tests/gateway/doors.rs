@@ -1,5 +1,4 @@
-//! Who may ask: web pages by their origin, and everybody by the host that they name. And
-//! which ports answer.
+//! Gateway access control: CORS origins, the host whitelist, and which ports serve it.
 
 use crate::gateway::talk::{Ask, Pair, ask, post};
 use crate::harness::cluster::Cluster;

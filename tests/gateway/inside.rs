@@ -1,4 +1,4 @@
-//! What the page asks that etcd hasn't: searches, and the last hour.
+//! The web UI's endpoints that etcd lacks: search, and the last hour's statistics.
 
 use crate::gateway::talk::post;
 use crate::gateway::users::{USERS, token};
@@ -19,7 +19,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-/// How many searches a member does at once.
+/// Maximum number of concurrent searches on a member.
 const SEARCHES: usize = 8;
 
 async fn fill(client: &Client, keys: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) {
@@ -34,7 +34,7 @@ async fn fill(client: &Client, keys: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) {
     }
 }
 
-/// A thousand keys of 20 KB each, so that their names don't fit into what a client gets unasked.
+/// A thousand keys of 20 KB each, so that the results exceed the client's flow-control window.
 fn long_keys() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     (0..1000).map(|number| (format!("a{number:04}{}", "x".repeat(20_000)).into_bytes(), Vec::new()))
 }
@@ -47,7 +47,7 @@ async fn begin(channel: &Channel, request: SearchRequest, token: Option<&str>) -
     Ok(InspectClient::new(channel.clone()).search(request).await?.into_inner())
 }
 
-/// All that a search finds, and its last message.
+/// All results of a search, and its last message.
 async fn whole(mut answers: Streaming<SearchResponse>) -> Result<(Vec<Found>, SearchResponse), Status> {
     let mut found = Vec::new();
     while let Some(mut message) = answers.message().await? {
@@ -100,7 +100,7 @@ async fn a_search_finds_what_a_client_would_in_all_keys() {
         let (prefix, key_part, value_part) = (prefix.into(), key_part.into(), value_part.into());
         let mut request = SearchRequest { prefix, key_part, value_part, limit, ..Default::default() };
         let most = if limit == 0 { 100 } else { limit as usize };
-        // Where one ends, the next goes on.
+        // Each search continues where the previous one stopped.
         loop {
             let (found, last) = search(&channel, &request).await;
             let (now, later) = expected.split_at(expected.len().min(most));
@@ -120,7 +120,7 @@ async fn a_search_finds_what_a_client_would_in_all_keys() {
     }
 }
 
-/// Bytes that mean something somewhere: ends of ranges, letters in both cases, parts of letters.
+/// Bytes with a special meaning: range ends, letters in both cases, partial UTF-8 sequences.
 fn odd(rng: &mut StdRng, most: usize) -> Vec<u8> {
     const BYTES: [u8; 7] = [0, b'/', b'A', b'a', 0x80, 0xc3, 0xff];
     (0..rng.random_range(0..=most)).map(|_| BYTES[rng.random_range(0..BYTES.len())]).collect()
@@ -165,7 +165,7 @@ async fn too_many_results_or_searches_are_refused() {
         assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, "invalid limit: a search returns up to 1000 results"));
     }
     fill(&client, long_keys()).await;
-    // These wait for clients that don't read on, each on a connection of its own.
+    // These block on clients that stop reading, each on its own connection.
     let mut open = Vec::new();
     for number in 0..SEARCHES {
         let ask = post("rusd/search", r#"{"limit":"1000"}"#);
@@ -178,7 +178,7 @@ async fn too_many_results_or_searches_are_refused() {
     assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
     let refused = post("rusd/search", "{}").send(port).await;
     assert_eq!(refused.status, 429, "{refused:?}");
-    // Whoever closes the connection has ended the search.
+    // Closing the connection cancels the search.
     drop(open.pop());
     let (found, last) = eventually("a free place", || async {
         let answers = begin(&asked, SearchRequest { limit: 3, ..Default::default() }, None).await.ok()?;
@@ -188,8 +188,8 @@ async fn too_many_results_or_searches_are_refused() {
     assert_eq!((found.len(), &last.next), (3, &found[2].key));
 }
 
-/// Reads one message of a search that has many, lets something happen, and returns how many results
-/// came before the search broke off, and why.
+/// Reads the first message of a long search, awaits `happens`, and returns how many results arrived
+/// before the search failed, and the error.
 async fn broken_off(channel: &Channel, token: Option<&str>, happens: impl Future<Output = ()>) -> (usize, Status) {
     let request = SearchRequest { prefix: "a".into(), limit: 1000, ..Default::default() };
     let mut answers = begin(channel, request, token).await.expect("it begins");
@@ -219,7 +219,7 @@ async fn a_search_ends_with_the_permission_or_the_history_on_which_it_rests() {
     assert!(count < 1000, "{count}");
 
     for (path, body) in USERS {
-        // The role `a` is for all keys that begin so.
+        // The role `a` covers all keys with that prefix.
         let body = if *path == "auth/role/grant" { body.replace("}}", r#","range_end":"Yg=="}}"#) } else { (*body).to_owned() };
         assert_eq!(post(path, body).send(port).await.status, 200, "{path}");
     }
@@ -250,7 +250,7 @@ async fn the_last_hour_is_told_in_json() {
     let (client, port) = (cluster.client(0), cluster.members[0].client_port);
     let ask = async |path: &str| -> Value { serde_json::from_str(&post(path, "{}").send(port).await.body).expect("JSON") };
     let number = |value: &Value| value.as_str().and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
-    // Ten seconds may end at any moment.
+    // A ten-second interval may end at any time.
     let (mut puts, mut reads) = (0, 0);
     let busy = eventually("a sample with calls", || {
         (puts, reads) = (puts + 1, reads + 2);

@@ -1,4 +1,4 @@
-//! At the sizes that users have.
+//! Gateway requests and responses of realistic sizes.
 
 use crate::gateway::talk::{Pair, post};
 use base64::Engine;
@@ -18,7 +18,7 @@ async fn values_are_as_large_as_over_grpc() {
     for (bytes, status) in [(1_572_864, 400), (2_097_130, 400), (2_097_200, 429), (3_000_000, 429)] {
         assert_eq!(pair.same(put(bytes)).await.status, status, "{bytes}");
     }
-    // So much isn't read, so its size is only nearly told.
+    // A body this large isn't read completely, so the reported size is approximate.
     let [etcd, rusd] = pair.ports();
     for port in [etcd, rusd] {
         let reply = put(10_000_000).send(port).await;
@@ -26,7 +26,7 @@ async fn values_are_as_large_as_over_grpc() {
     }
 }
 
-/// A list goes out while it is read, however long it is.
+/// A list is streamed while it is read, however long it is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_of_20_000_keys_is_etcds() {
     const KEYS: usize = 20_000;

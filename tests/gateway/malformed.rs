@@ -1,8 +1,8 @@
-//! Requests that are none, and requests to nowhere.
+//! Malformed requests and unknown routes.
 
 use crate::gateway::talk::{Ask, Pair, ask, post};
 
-/// What isn't JSON, and what doesn't fit a put.
+/// Bodies that aren't JSON, or aren't a valid put.
 const BODIES: &[&str] = &[
     "",
     " \n",
@@ -117,7 +117,8 @@ async fn methods_and_paths_are_told_apart() {
         post("kv/put", "{\"key\":\"Zm9v\"}").with("content-type", "application/grpc"),
         post("kv/put", "{\"key\":\"Zm9v\"}").with("accept", "text/html"),
         post("kv/put", "{\"key\":\"Zm9v\"}").with("te", "trailers"),
-        // Escaped letters are letters, and to the gateway an escaped slash is one.
+        // Percent-encoded characters are decoded, and the gateway treats an encoded slash as a
+        // slash.
         post("kv%2Frange", "{\"key\":\"Zm9v\"}"),
         post("%6Bv/range", "{\"key\":\"Zm9v\"}"),
         post("%2Fkv/range", "{}"),
@@ -147,7 +148,7 @@ async fn headers_set_time_limits_and_ask_for_a_leader() {
         put().with("authorization", "nonsense"),
         post("watch", "{\"create_request\":{\"key\":\"Zm9v\"}}").with("grpc-timeout", "500m"),
         post("watch", "").with("grpc-timeout", "500m"),
-        // Somebody else has the lock.
+        // Another client holds the lock.
         post("lease/grant", "{\"TTL\":1000,\"ID\":7}"),
         post("lease/grant", "{\"TTL\":1000,\"ID\":8}"),
         post("lock/lock", "{\"name\":\"YQ==\",\"lease\":7}"),

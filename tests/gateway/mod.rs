@@ -1,20 +1,20 @@
-//! The JSON gateway, as curl and browsers use it. The real etcd gets the same requests, and the
-//! answers must be the same to the letter: status, headers, order of fields, texts of errors. Only
-//! ids and times may differ.
+//! Differential tests of the JSON gateway, as curl and browsers use it. The real etcd gets the same
+//! requests, and the responses must be identical: status, headers, field order, error messages.
+//! Only ids and times may differ.
 //!
-//! | file | what |
+//! | file | covers |
 //! |---|---|
-//! | `talk` | HTTP/1.1 by hand, and the comparison |
-//! | `calls` | every path, with good and bad requests |
-//! | `malformed` | what isn't JSON or doesn't fit, wrong methods, unknown paths, time limits |
-//! | `streams` | watches, keep-alives, snapshots; who leaves, and how many may come |
+//! | `http_client` | a minimal HTTP/1.1 client, and the comparison |
+//! | `calls` | every endpoint, with good and bad requests |
+//! | `malformed` | invalid bodies, wrong methods, unknown paths, timeouts |
+//! | `streams` | watches, keep-alives, snapshots; disconnects and stream limits |
 //! | `sockets` | the same over WebSockets |
-//! | `doors` | CORS, `--host-whitelist`, `--enable-grpc-gateway`, ports for HTTP alone |
+//! | `access` | CORS, `--host-whitelist`, `--enable-grpc-gateway`, HTTP-only ports |
 //! | `users` | tokens, and certificates that name a user |
-//! | `odd` | what a user may ask for whose permissions change, at random |
-//! | `page` | who gets the page at `/ui` |
-//! | `inside` | what that page asks, which etcd hasn't |
-//! | `large` | values of 1.5 MB, a LIST of 20,000 keys, requests that are too large |
+//! | `random_permissions` | random requests of a user whose permissions change |
+//! | `web_ui` | access to the web UI at `/ui` |
+//! | `ui_api` | the web UI's endpoints that etcd lacks |
+//! | `large` | values of 1.5 MB, a LIST of 20,000 keys, oversized requests |
 
 mod calls;
 mod doors;

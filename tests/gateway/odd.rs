@@ -1,6 +1,6 @@
-//! A user asks for odd ranges while its permissions change: empty, reversed, of one key, to the
-//! end. What is let in and what is denied must be as with etcd. `ODD_SEED` and `ODD_STEPS`
-//! change what is asked.
+//! Randomized authorization test: a user requests edge-case ranges (empty, reversed, single-key,
+//! open-ended) while its permissions change. Each request must be allowed or denied as in etcd.
+//! `ODD_SEED` and `ODD_STEPS` vary the requests.
 
 use crate::gateway::talk::{Ask, Pair, post};
 use crate::gateway::users::{USERS, token};
@@ -29,7 +29,7 @@ impl Asking {
         STANDARD.encode(self.one(&KEYS)).into()
     }
 
-    /// A range, and some fields more.
+    /// A random range, plus the fields in `more`.
     fn range(&mut self, mut more: Value) -> Value {
         more["key"] = self.key();
         more["range_end"] = STANDARD.encode(self.one(&ENDS)).into();
@@ -58,7 +58,7 @@ impl Asking {
         (0..self.0.random_range(0..3)).map(|_| self.operation()).collect()
     }
 
-    /// What the user asks for.
+    /// A random request of the user.
     fn question(&mut self) -> Ask {
         let (path, body) = match self.0.random_range(0..10) {
             0..4 => ("kv/range", self.flagged("serializable")),
@@ -74,7 +74,7 @@ impl Asking {
         post(path, body.to_string())
     }
 
-    /// What changes around it.
+    /// A random change between the user's requests.
     fn change(&mut self) -> Ask {
         let (path, body) = match self.0.random_range(0..8) {
             0 => ("lease/grant", json!({"ID": self.0.random_range(1..3), "TTL": 100_000})),

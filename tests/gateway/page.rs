@@ -1,4 +1,4 @@
-//! The page at `/ui`: who gets it, and with which headers. What it shows, a browser tests.
+//! The web UI at `/ui`: access control and response headers. Its content is tested in a browser.
 
 use crate::gateway::talk::{Ask, ask, post};
 use crate::gateway::users::USERS;
@@ -7,7 +7,7 @@ use crate::harness::process::run;
 use crate::harness::{PATIENCE, rusd};
 use std::process::Command;
 
-/// What browsers say when they open a page.
+/// The request that a browser sends to open a page.
 fn open(path: &str) -> Ask {
     ask("GET", path).with("accept", "text/html,*/*;q=0.8").with("user-agent", "Mozilla/5.0")
 }
@@ -16,7 +16,7 @@ fn for_somebody_else(path: &str) -> Ask {
     open(path).with("x-forwarded-for", "192.0.2.7, 127.0.0.1")
 }
 
-/// The files that the page names.
+/// The assets that the page references.
 async fn named(port: u16) -> Vec<String> {
     let page = open("/ui").send(port).await.body;
     let names = ["src=\"", "href=\""].iter().flat_map(|before| page.split(before).skip(1)).filter_map(|rest| rest.split('"').next());
@@ -61,7 +61,8 @@ async fn the_page_comes_with_strict_headers_and_only_once() {
     assert!(nothing.status == 404 && nothing.body.contains("Web UI: /ui\n"), "{nothing:?}");
 }
 
-/// Without TLS and users only this machine gets the page. A proxy on it asks for others.
+/// Without TLS and authentication, only localhost gets the UI. A local proxy's requests count as
+/// remote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn others_get_the_page_once_there_are_users() {
     let cluster = Cluster::running(1, &["--bcrypt-cost=4", "--host-whitelist=localhost"]).await;

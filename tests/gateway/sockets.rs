@@ -20,7 +20,7 @@ const HANDSHAKE: &[(&str, &str)] = &[
 struct Socket(WebSocketStream<TcpStream>);
 
 impl Socket {
-    /// Connects, and returns the interesting lines of the server's answer, too.
+    /// Connects, and also returns the relevant lines of the handshake response.
     async fn open(port: u16, path: &str, headers: &[(&str, &str)]) -> (Self, Vec<String>) {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
         let mut request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n");
@@ -42,7 +42,7 @@ impl Socket {
         self.0.send(Message::text(text)).await.expect("it reads");
     }
 
-    /// The next text; `None` if the server has left.
+    /// The next text message; `None` if the server has closed the connection.
     async fn hear(&mut self) -> Option<String> {
         loop {
             match tokio::time::timeout(PATIENCE, self.0.next()).await.expect("something") {
@@ -101,7 +101,7 @@ async fn keep_alives_tokens_and_wrong_turns() {
             &[("Cookie", &format!("a=b; token={token}"))],
             &[("Sec-WebSocket-Protocol", "Bearer, nonsense")],
             &[("Sec-WebSocket-Protocol", "chat")],
-            // Browsers can't send it, and it isn't taken.
+            // Browsers can't send it, and it isn't accepted.
             &[("Authorization", token)],
             &[],
         ] {
@@ -131,8 +131,8 @@ async fn keep_alives_tokens_and_wrong_turns() {
     .await;
 }
 
-/// Here rusd does more than etcd, which waits for the end of the requests before it looks at the
-/// first, and never answers.
+/// rusd does more than etcd here, which waits for the end of the request stream before it handles
+/// the first request, and so never responds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_request_is_answered() {
     let cluster = crate::harness::cluster::Cluster::running(1, &[]).await;

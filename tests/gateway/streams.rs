@@ -1,4 +1,4 @@
-//! Answers that go on: each message is a line, and comes at once.
+//! Streaming responses: each message is one line, flushed immediately.
 
 use crate::gateway::talk::{Ask, Pair, ask, masked, post};
 use crate::harness::cluster::Cluster;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// An answer that is read line by line.
+/// A response that is read line by line.
 struct Lines {
     body: Incoming,
     text: String,
@@ -54,7 +54,7 @@ async fn a_watch_tells_each_change_at_once() {
             ("kv/deleterange", "{\"key\":\"YQ==\"}"),
         ] {
             assert_eq!(post(path, body).send(port).await.status, 200);
-            // The request ended long ago, and the next line comes all the same.
+            // The request body ended long ago, and the next line still arrives.
             story.push(lines.next().await);
         }
         stories.push(story);
@@ -107,8 +107,8 @@ async fn a_leader_is_observed_and_a_snapshot_is_whole() {
     assert_eq!(stories[0], stories[1]);
 }
 
-/// As with etcd, all calls through the gateway share `--max-concurrent-streams`, and those beyond
-/// wait until one ends.
+/// As in etcd, all gateway requests share `--max-concurrent-streams`; further ones wait until one
+/// finishes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_leaves_makes_room_for_the_next() {
     let pair = Pair::start(&["--max-concurrent-streams=3"]).await;
@@ -129,8 +129,7 @@ async fn who_leaves_makes_room_for_the_next() {
     }
 }
 
-/// A connection on which this was sent, and to which something was answered if a part of the
-/// answer is given.
+/// Connects, sends `request`, and waits for `part` of the response if it isn't empty.
 async fn begun(port: u16, request: &str, part: &str) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
     stream.write_all(request.as_bytes()).await.expect("it reads");
@@ -142,8 +141,8 @@ async fn begun(port: u16, request: &str, part: &str) -> TcpStream {
     stream
 }
 
-/// A client may leave before its request has ended, or after more than belongs to it. Its watch
-/// ends all the same, and nobody else waits for a lock behind it.
+/// A client may disconnect mid-request, or after sending extra bytes. Its watch is still canceled,
+/// and no other client waits for a lock behind it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_leaves_is_gone_whatever_it_has_sent() {
     let pair = Pair::start(&[]).await;
@@ -155,7 +154,7 @@ async fn who_leaves_is_gone_whatever_it_has_sent() {
             let is_told = || async { ask("GET", "/metrics").send(port).await.body.contains(&line).then_some(()) };
             eventually(&format!("{count} watches"), is_told).await;
         };
-        // etcd answers only once the request has ended, but watches already.
+        // etcd only responds once the request has ended, but has already started the watch.
         let client = begun(port, &watch, "").await;
         watches(1).await;
         drop(client);

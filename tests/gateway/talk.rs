@@ -1,4 +1,4 @@
-//! Asks a server over HTTP/1.1, and compares what etcd and rusd answer.
+//! A minimal HTTP/1.1 client that compares the responses of etcd and rusd.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::{PATIENCE, eventually, tool};
@@ -21,7 +21,7 @@ const HEADERS: [&str; 9] = [
     "www-authenticate",
     "x-content-type-options",
 ];
-/// Texts in quotes that differ between any two members.
+/// String fields that differ between any two members.
 const OWN: [&str; 10] =
     ["cluster_id", "member_id", "raft_term", "leader", "raftIndex", "raftTerm", "raftAppliedIndex", "dbSize", "dbSizeInUse", "token"];
 
@@ -34,7 +34,7 @@ pub struct Ask {
     body: Bytes,
 }
 
-/// What came back.
+/// One response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub status: u16,
@@ -67,7 +67,7 @@ impl Ask {
         request.body(Full::new(self.body.clone())).expect("a request")
     }
 
-    /// Sends it on a connection of its own, and returns the answer once it has begun.
+    /// Sends the request on a new connection, and returns once the response headers have arrived.
     pub async fn begin(&self, port: u16) -> (http::Response<Incoming>, AbortOnDropHandle<()>) {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("HTTP");
@@ -91,16 +91,15 @@ impl Ask {
 }
 
 impl Reply {
-    /// Without what may differ in an answer to `ask`.
+    /// The response with everything masked that may differ.
     fn masked(self) -> Self {
         Self { body: masked(&self.body), ..self }
     }
 }
 
-/// Takes out ids, times and the blanks by which protobuf-go's builds differ.
+/// Masks ids, times, and the whitespace that differs between builds of protobuf-go.
 pub fn masked(text: &str) -> String {
-    // etcd's gateway and its server end a call at the same time, and now and then the
-    // server is first.
+    // etcd's gateway and its server time out simultaneously, and sometimes the server wins.
     let text = text.replace('\u{a0}', " ").replace("stream terminated by RST_STREAM with error code: CANCEL", "context deadline exceeded");
     let mut rest = text.as_str();
     let mut masked = String::new();
@@ -142,7 +141,7 @@ impl Pair {
         [&self.etcd, &self.rusd].map(|cluster| cluster.members[0].client_port)
     }
 
-    /// Waits until both know the version of their cluster, which they tell.
+    /// Waits until both have decided their cluster version, which their responses include.
     pub async fn versions_decided(&self) {
         for port in self.ports() {
             eventually("the versions are decided", || async {
@@ -152,7 +151,7 @@ impl Pair {
         }
     }
 
-    /// Sends a request to both, and returns the common answer.
+    /// Sends a request to both, asserts equal responses, and returns the response.
     pub async fn same(&self, ask: Ask) -> Reply {
         let [etcd, rusd] = self.ports();
         let (etcd, rusd) = tokio::join!(ask.send(etcd), ask.send(rusd));
@@ -161,7 +160,7 @@ impl Pair {
         rusd
     }
 
-    /// Sends a request to both with the token that each has given, and compares the answers.
+    /// Sends a request to both, each with its own token, and compares the responses.
     pub async fn same_with(&self, ask: Ask, [etcds, ours]: &[String; 2]) {
         let [etcd, rusd] = self.ports();
         let with = |token: &String| ask.clone().with("authorization", token.clone());
@@ -169,7 +168,7 @@ impl Pair {
         assert!(etcd == rusd, "{}\n  etcd: {}\n  rusd: {}", short(&ask), short(&etcd), short(&rusd));
     }
 
-    /// Sends requests one after the other. All differences are told at once.
+    /// Sends requests in order, and reports all differences together.
     pub async fn all_same(&self, asks: impl IntoIterator<Item = Ask>) -> Vec<Reply> {
         let (mut replies, mut wrong) = (Vec::new(), Vec::new());
         for ask in asks {

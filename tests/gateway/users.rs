@@ -1,5 +1,5 @@
-//! Who asks through the gateway: whoever has a token. The name of a certificate
-//! doesn't count there.
+//! Gateway authentication: tokens identify the user, and a client certificate's common name
+//! doesn't.
 
 use crate::gateway::talk::{Pair, masked, post};
 use crate::harness::PATIENCE;
@@ -21,7 +21,7 @@ pub const USERS: &[(&str, &str)] = &[
     ("auth/enable", "{}"),
 ];
 
-/// What different users may ask, and what goes wrong.
+/// Allowed and failing requests of different users.
 const CALLS: &[(&str, &str)] = &[
     ("kv/put", r#"{"key":"YQ=="}"#),
     ("kv/put", r#"{"key":"Yg=="}"#),
@@ -54,7 +54,7 @@ async fn tokens_open_what_their_users_may() {
     let [etcd, rusd] = pair.ports();
     for user in ["", "nonsense", "alice", "root"] {
         for (path, body) in CALLS {
-            // To root a snapshot is a file of megabytes.
+            // For root, the response is a snapshot of several megabytes.
             if user == "root" && *path == "maintenance/snapshot" {
                 continue;
             }
@@ -77,8 +77,8 @@ async fn tokens_open_what_their_users_may() {
     }
 }
 
-/// An etcd or a rusd that asks clients for certificates, and takes plain connections
-/// on the same port.
+/// An etcd or a rusd that requires client certificates, and accepts plaintext connections on the
+/// same port.
 async fn with_certificates(program: Option<&str>) -> (Cluster, Authority) {
     let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4", "--client-cert-auth"]);
     let authority = Authority::new(cluster.root());
@@ -140,7 +140,7 @@ async fn the_name_of_a_certificate_is_left_at_the_door() {
     assert_eq!(refused, 12, "{stories:?}");
 }
 
-/// What etcdctl gets with a certificate: its exit code, and the error that it tells.
+/// Runs etcdctl with a certificate, and returns its exit code and error message.
 fn etcdctl(port: u16, authority: &Authority, name: &str, arguments: &[&str]) -> String {
     let mut command = Command::new(tool("etcdctl"));
     let [certificate, key] = ["crt", "key"].map(|kind| authority.path(&format!("{name}.{kind}")));
@@ -151,8 +151,8 @@ fn etcdctl(port: u16, authority: &Authority, name: &str, arguments: &[&str]) -> 
     format!("{arguments:?}: {:?} {error}", ended.code)
 }
 
-/// Probes show such certificates. They are known and have no rights, which is enough to see that a
-/// member is well.
+/// Health probes use such certificates. They are authenticated but have no permissions, which is
+/// enough for a health check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_without_a_name_may_ask_how_a_member_is() {
     let mut stories = Vec::new();

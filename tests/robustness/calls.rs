@@ -1,5 +1,5 @@
-//! Calls that are valid HTTP/2, but wrong gRPC. Codes and texts must be those of etcd and grpc-go.
-//! Where etcd is built, it is tested, too.
+//! Requests that are valid HTTP/2, but invalid gRPC. Status codes and messages must match etcd and
+//! grpc-go. If etcd is built, it is tested too.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::{PATIENCE, find_tool, skipped};
@@ -30,7 +30,7 @@ struct Call {
     body: Vec<u8>,
     code: u8,
     message: &'static str,
-    /// Whether etcd answers the same. Where it doesn't, a comment gives the reason.
+    /// Whether etcd responds the same way. Where it doesn't, a comment gives the reason.
     as_etcd: bool,
 }
 
@@ -206,7 +206,7 @@ fn unescaped(text: &[u8]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Sends a call, and returns headers, body and trailers of the answer.
+/// Sends a request, and returns the response's headers, body and trailers.
 async fn exchange(url: &str, call: &Call) -> (HeaderMap, Bytes, HeaderMap) {
     let authority = url.strip_prefix("http://").expect("http").to_owned();
     let io = TokioIo::new(tokio::net::TcpStream::connect(&authority).await.expect("it accepts"));
@@ -231,7 +231,7 @@ async fn exchange(url: &str, call: &Call) -> (HeaderMap, Bytes, HeaderMap) {
     answer
 }
 
-/// Sends a call, and returns code and message of the answer.
+/// Sends a request, and returns the status code and message.
 async fn ask(url: &str, call: &Call) -> (u8, String) {
     let (head, _, trailers) = exchange(url, call).await;
     let field = |name: &str| trailers.get(name).or_else(|| head.get(name)).map(|value| unescaped(value.as_bytes()));
@@ -239,9 +239,9 @@ async fn ask(url: &str, call: &Call) -> (u8, String) {
     (code, field("grpc-message").unwrap_or_default())
 }
 
-/// Clients that have gzip built in announce it in every call, and kube-apiserver is one of them. As
-/// in grpc-go, an answer is only compressed if the client has compressed its request, because
-/// compressing takes many times as long as sending.
+/// Clients with gzip support, such as kube-apiserver, advertise it in every request. As in grpc-go,
+/// a response is only compressed if the request was, because compressing takes many times as long
+/// as sending.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_are_compressed_for_who_compresses() {
     const TAKES: Headers = &[("grpc-accept-encoding", b"gzip")];

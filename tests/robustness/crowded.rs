@@ -1,5 +1,5 @@
-//! One client that asks for much on one connection, as a kube-apiserver does, or a proxy for many
-//! clients. Whatever it asks, the connection must live, because all its watches live on it.
+//! Heavy multiplexing on one connection, as from a kube-apiserver or a proxy. The connection must
+//! survive any load, because all of the client's watches depend on it.
 
 use crate::harness::PATIENCE;
 use crate::robustness::victim::Victim;
@@ -10,13 +10,13 @@ use rusd::pb::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchReq
 use std::collections::HashMap;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// So much may the server send before it is told that anything was read.
+/// The flow-control window granted to the server.
 const WIDE: u32 = 1 << 30;
 
-/// A connection that takes all answers at once.
+/// A connection that accepts all responses at once.
 struct Crowded {
     wire: Wire,
-    /// What has come on each stream: its messages, and whether it has ended.
+    /// What each stream has received: its messages, and whether it has ended.
     come: HashMap<u32, (Vec<u8>, bool)>,
 }
 
@@ -46,8 +46,7 @@ impl Crowded {
         let mut wire = Wire::http2(port).await;
         let window = [&[0, 4][..], &WIDE.to_be_bytes()].concat();
         wire.send(&[frame(SETTINGS, 0, 0, &window), frame(WINDOW_UPDATE, 0, 0, &WIDE.to_be_bytes())].concat()).await;
-        // How much may be sent at once is known after the server has said so, for a stream and
-        // for all of them.
+        // Wait for the server to announce its stream and connection windows.
         let (mut stream, mut connection) = (false, false);
         while !(stream && connection) {
             match wire.next(PATIENCE).await.expect("the server's settings") {
@@ -59,13 +58,13 @@ impl Crowded {
         Self { wire, come: HashMap::new() }
     }
 
-    /// Sends it all before anything is read.
+    /// Sends everything before reading anything.
     async fn send(&mut self, pieces: impl IntoIterator<Item = Vec<u8>>) {
         let all: Vec<u8> = pieces.into_iter().flatten().collect();
         assert!(self.wire.send(&all).await, "the server takes all that is sent");
     }
 
-    /// Reads until a stream has so many messages, or has ended if that is 0.
+    /// Reads until a stream has `messages` messages, or has ended if that is 0.
     async fn until(&mut self, stream: u32, messages: usize) {
         while self.come.get(&stream).is_none_or(|(bytes, ended)| if messages == 0 { !ended } else { count(bytes) < messages }) {
             let (kind, flags, id, payload) = self.wire.next(PATIENCE).await.expect("the connection lives");

@@ -1,5 +1,4 @@
-//! Floods of input. Other clients must be served meanwhile, and nothing may remain of the
-//! flood afterwards.
+//! Denial-of-service floods. Other clients must be served meanwhile, and no resources may leak.
 
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{
@@ -11,8 +10,7 @@ use std::time::Duration;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// Sends all pieces on one connection, or stops when the server has closed it. The
-/// answers aren't read.
+/// Sends all pieces on one connection, until the server closes it. Responses aren't read.
 async fn pour(port: u16, pieces: impl Iterator<Item = Vec<u8>>) -> Wire {
     let mut wire = Wire::http2(port).await;
     for piece in pieces {
@@ -61,7 +59,7 @@ async fn rapid_resets_wear_nobody_out() {
     }
 }
 
-/// Small frames that each need an answer, which is never read, and empty frames.
+/// Small frames that each need a reply, which is never read, and empty frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_of_small_frames_are_endured() {
     let mut victim = Victim::new(&[]).await;

@@ -1,4 +1,4 @@
-//! Bytes that belong to no protocol, and frames that violate it.
+//! Random bytes and protocol violations.
 
 use crate::harness::PATIENCE;
 use crate::robustness::victim::Victim;
@@ -155,8 +155,7 @@ async fn malformed_requests_end_their_connection_at_most() {
             let mut wire = Wire::http2(port).await;
             wire.send(bytes).await;
             wire.send(&frame(PING, 0, 0, b"anybody?")).await;
-            // h2 ends the connection for some of these. It is enough that the server
-            // answers something.
+            // h2 closes the connection for some of these. Any reply from the server is enough.
             let mut told = 0;
             while let Some((kind, flags, _, _)) = wire.next(PATIENCE).await {
                 told += 1;

@@ -1,5 +1,5 @@
-//! A member with little memory, and clients that request many times as much at once. Some of them
-//! read the answer, some read slowly, and some never.
+//! Bounded response memory: clients request many times a small member's memory at once. Some read
+//! the response, some read slowly, and some never.
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -71,7 +71,7 @@ async fn ask(port: u16, number: usize, reads: bool, done: Arc<AtomicBool>) -> us
         match tokio::time::timeout(Duration::from_secs(1), wire.0.read(&mut buffer)).await {
             Ok(Ok(0) | Err(_)) => break,
             Ok(Ok(bytes)) => got += bytes,
-            // The answer is complete, or the request was refused.
+            // The response is complete, or the request was rejected.
             Err(_) if got > 100 => break,
             Err(_) => {}
         }
@@ -79,7 +79,7 @@ async fn ask(port: u16, number: usize, reads: bool, done: Arc<AtomicBool>) -> us
     got
 }
 
-/// What is missing from the first 65,535 bytes of a connection's window to the largest one.
+/// The increment from a connection's initial window of 65,535 bytes to the maximum.
 fn endless_rest() -> [u8; 4] {
     (i32::MAX.cast_unsigned() - 65_535).to_be_bytes()
 }
@@ -111,8 +111,8 @@ async fn a_member_survives_answers_of_many_times_its_memory() {
         async move {
             client.put("small", "1").await.expect("a put meanwhile");
             new.get("small").await.expect("a read meanwhile");
-            // A quarter of the clients read. Half of these want a filtered answer, and may be
-            // refused because there are too many.
+            // A quarter of the clients read. Half of these request a filtered response, and may be
+            // rejected with `too many requests`.
             (whole.load(SeqCst) >= CLIENTS / 4 / 2).then_some(())
         }
     })

@@ -1,10 +1,10 @@
-//! Sends bad input to both ports of a running member. Whatever arrives, the member must go on,
-//! serve other clients meanwhile, and keep its memory bounded.
+//! Robustness tests: bad input on both ports of a running member. Whatever arrives, the member must
+//! stay up, keep serving other clients, and keep its memory bounded.
 //!
 //! | file | input |
 //! |---|---|
-//! | `calls` | calls that are valid HTTP/2, but wrong gRPC; the answers must be etcd's |
-//! | `crowded` | nothing bad, but much of it on one connection |
+//! | `calls` | valid HTTP/2, but invalid gRPC; the responses must match etcd's |
+//! | `busy_connection` | valid but heavy traffic on one connection |
 //! | `floods` | floods of resets, pings, headers and streams |
 //! | `garbage` | random bytes, invalid frames, half a preface |
 //! | `memory` | requests for more data at once than the member has memory for |

@@ -1,4 +1,4 @@
-//! Thousands of clients that don't read, don't write, or send nothing at all.
+//! Slow and idle clients: thousands that don't read, don't write, or send nothing at all.
 
 use crate::harness::client::{Client, channel};
 use crate::harness::{PATIENCE, eventually, skipped};
@@ -107,7 +107,7 @@ fn all() -> Vec<u8> {
 async fn answers_that_nobody_reads_stay_bounded() {
     let mut victim = Victim::new(&[]).await;
     fill(&victim, 64).await;
-    // All answers together would take 1,280 MiB.
+    // All responses together would take 1,280 MiB.
     victim.settle(400);
     let mut wires = Vec::new();
     for _ in 0..40 {
@@ -116,7 +116,7 @@ async fn answers_that_nobody_reads_stay_bounded() {
         wires.push(wire);
     }
     victim.check("forty answers of 32 MiB that nobody reads").await;
-    // A client that reads gets the whole answer, although the others still hold theirs.
+    // A client that reads gets its whole response, although the others still hold theirs.
     let client = Client::patient(&victim.url());
     let range = RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
     let whole = eventually("an answer for whoever reads", || async { client.kv.clone().range(range.clone()).await.ok() }).await;

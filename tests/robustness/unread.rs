@@ -1,6 +1,6 @@
-//! Thousands of requests on one stream, sent by a client that doesn't read the answers meanwhile.
-//! HTTP/2 carries each of them in a frame of its own, and whoever serves it may end a connection
-//! with too many small frames that nobody has read.
+//! Pipelining: thousands of requests on one stream, from a client that doesn't read the responses
+//! meanwhile. Each request is its own HTTP/2 frame, and an HTTP/2 server may close a connection
+//! with too many small unread frames.
 
 use crate::harness::cluster::Cluster;
 use futures::{Stream, StreamExt};
@@ -14,13 +14,13 @@ use tonic::transport::{Channel, Endpoint};
 
 const COUNT: i64 = 15_000;
 
-/// A client that takes few answers before it reads them, as Go's does.
+/// A client with a small receive window, like Go's.
 fn reluctant(url: &str) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
     endpoint.initial_stream_window_size(65_535).initial_connection_window_size(65_535).connect_lazy()
 }
 
-/// Requests that leave one by one. `sent` is told when all have left; then the stream stays open.
+/// Yields requests one by one. `sent` is notified after the last; the stream then stays open.
 fn one_by_one<T: Send + 'static>(make: fn(i64) -> T, sent: Arc<Notify>) -> impl Stream<Item = T> + Send + 'static {
     let requests = futures::stream::iter(1..=COUNT).then(move |number| async move {
         tokio::task::yield_now().await;

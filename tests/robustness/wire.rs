@@ -1,4 +1,4 @@
-//! HTTP/2 frames that are written by hand, so that they can be wrong.
+//! Hand-written HTTP/2 frames, so that tests can send invalid ones.
 
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -18,7 +18,7 @@ const STEPS: usize = 15;
 static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
     let target = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("rust-client");
     let protoc = target.join("debug/examples/protoc");
-    // They are examples, because `cargo install --git` looks for programs in all of a repository.
+    // They are examples, because `cargo install --git` looks for binaries in the whole repository.
     for program in ["protoc", "rust-client"] {
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--locked", "-p", program, "--example", program, "--target-dir"]).arg(&target).env("PROTOC", &protoc);

@@ -1,4 +1,4 @@
-//! Who gets in by TLS and who doesn't, over real sockets, with certificates made for each case.
+//! TLS and mTLS handshakes over real sockets, with certificates generated for each case.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -41,7 +41,7 @@ impl Authority {
         self.directory.path().join("ca.pem")
     }
 
-    /// A pair for `localhost` and 127.0.0.1 with this common name, changed by `change`.
+    /// A key pair for `localhost` and 127.0.0.1 with this common name, modified by `change`.
     fn sign(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> PairFiles {
         let mut params = CertificateParams::new(["localhost".to_owned(), "127.0.0.1".into()]).expect("names");
         params.distinguished_name.push(DnType::CommonName, name);
@@ -55,7 +55,7 @@ impl Authority {
         }
     }
 
-    /// Both sides trust this CA, and each shows `pair`.
+    /// Both sides trust this CA, and each presents `pair`.
     fn settings(&self, pair: PairFiles) -> Settings {
         Settings { pair: Some(pair), trusted_ca: Some(self.bundle()), client_cert_auth: true, ..Settings::default() }
     }
@@ -72,7 +72,7 @@ fn dialer(settings: &Settings) -> Dialer {
     Dialer::new(Arc::new(Connector::new(settings).expect("the settings are good")))
 }
 
-/// One connection; what the server made of it, and what the client read or heard.
+/// Makes one connection, and returns the outcome on the server and on the client.
 async fn meet(server: &Listening, address: &str, client: &Settings) -> (Result<Stream, Refused>, Result<String, String>) {
     let urls = [format!("https://{address}")];
     let calling = async {
@@ -155,7 +155,7 @@ async fn only_some_of_a_ca_may_be_allowed() {
             assert!(!enters && refused.error.ends_with("client certificate authentication failed"), "{allowed:?} {refused}");
             assert_eq!(heard, Err("remote error: tls: bad certificate".into()));
         }
-        // A member that calls another one asks the same of it.
+        // A member that dials a peer applies the same check.
         let (server, address) = listen(&settings, false);
         let (_, heard) = meet(&server, &address, &Settings { allowed, ..settings.clone() }).await;
         assert_eq!(heard.is_ok(), enters);
@@ -210,7 +210,7 @@ async fn a_self_signed_certificate_is_trusted_where_it_is_named() {
     assert_eq!(meet(&server, &address, &anybody).await.1.as_deref(), Ok("hello"));
 }
 
-/// rustls takes all that a CA file holds for CAs.
+/// rustls treats every certificate in a CA file as a CA.
 #[tokio::test]
 async fn who_is_trusted_for_itself_can_sign_nobody() {
     let authority = Authority::new();
@@ -252,7 +252,7 @@ async fn renewed_files_count_from_the_next_connection_on() {
     let of_next = Settings { pair: Some(renewed.clone()), ..settings.clone() };
     let (stream, _) = meet(&server, &address, &of_next).await;
     assert_eq!(stream.expect("its CA is trusted now").remote().certificate.as_ref().expect("a certificate").common_name, "b");
-    // Half of a pair is none: the old one is shown until the other half is there.
+    // A half-replaced pair is ignored: the old one is presented until both files match.
     let shown = settings.pair.clone().expect("it has one");
     std::fs::copy(&renewed.certificate, &shown.certificate).expect("it copies");
     let trusts_next = Settings { trusted_ca: Some(next.bundle()), ..of_next.clone() };
@@ -344,7 +344,7 @@ async fn members_come_from_where_their_certificate_says() {
     assert_eq!(refused.remote.certificate.expect("it was shown").common_name, "b");
 }
 
-/// A client has a certificate of the same CA, and must not be taken for a member.
+/// A client with a certificate from the same CA must not be accepted as a peer.
 #[tokio::test]
 async fn a_clients_certificate_makes_no_member_of_it() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -374,8 +374,8 @@ async fn a_clients_certificate_makes_no_member_of_it() {
     }
 }
 
-/// Certificates with each kind of key, shown on both sides. `tests/rules` has what Go's TLS says of
-/// two such members.
+/// Certificates with each key type, presented by both sides. `tests/rules` has the results of Go's
+/// TLS for two such members.
 #[tokio::test]
 async fn members_with_any_kind_of_key_meet_as_in_go() {
     let read = |path: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).expect("it reads");
@@ -404,8 +404,8 @@ async fn members_with_any_kind_of_key_meet_as_in_go() {
     }
 }
 
-/// A list that can't be read could hold anybody, so nobody gets in until it can. As with etcd,
-/// the member runs.
+/// An unreadable CRL could revoke any certificate, so all clients are rejected until it is
+/// readable. As in etcd, the member keeps running.
 #[tokio::test]
 async fn a_broken_revocation_list_keeps_all_out_until_it_is_mended() {
     let authority = Authority::new();
@@ -416,7 +416,7 @@ async fn a_broken_revocation_list_keeps_all_out_until_it_is_mended() {
     assert!(meet(&server, &address, &client).await.0.is_err());
     std::fs::remove_file(&path).expect("it is there");
     assert!(meet(&server, &address, &client).await.0.is_err());
-    // A list of nobody. Who has signed it isn't asked.
+    // An empty CRL. Its signature isn't checked.
     authority.write("crl", b"0\x150\x130\x000\x00\x17\x0d260101000000Z");
     assert!(meet(&server, &address, &client).await.0.is_ok());
 }

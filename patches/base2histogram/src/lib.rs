@@ -1,23 +1,22 @@
-//! Stands in for the crate of this name, with which openraft makes its statistics. When the first
-//! histogram is made, the original fills tables for sixteen precisions. They take 26 MB for ever,
-//! and openraft uses one of them only. This crate has what openraft 0.10 calls, computes where the
-//! original looks up, and has no tables. rusd itself reads none of these statistics.
+//! Patched `base2histogram`, which openraft uses for its statistics. With its first histogram, the
+//! original builds lookup tables for sixteen precisions: 26 MB that are never freed, although
+//! openraft uses only one. This crate has the API that openraft 0.10 calls, and computes buckets
+//! without tables. rusd reads none of these statistics.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Smaller values have a bucket each. From this value on every power of two has so many buckets, so
-/// that a value is off by a quarter at most.
+/// Smaller values get a bucket each. From this value on, each power of two has this many buckets,
+/// so the relative error is at most 25%.
 const SUB_BUCKETS: u64 = 4;
 
-/// How many buckets there are, which is enough for every value of 64 bits: one for each small
-/// value, then four for each higher bit.
+/// Enough buckets for any 64-bit value: one for each small value, then four for each higher bit.
 const BUCKETS: usize = 252;
 
-/// Counts how often values of about the same size were seen.
+/// A log-linear histogram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
-    /// They are made by the first record, because most histograms stay empty.
+    /// Allocated on first use, because most histograms stay empty.
     buckets: Vec<u64>,
     samples: u64,
     periods: PhantomData<T>,
@@ -29,7 +28,7 @@ impl<T> Default for Histogram<T> {
     }
 }
 
-/// Returns how many bits of a value are below those that tell buckets apart.
+/// Returns the number of low bits that don't affect the bucket.
 fn shift(value: u64) -> u32 {
     (u64::BITS - value.leading_zeros()).saturating_sub(3)
 }
@@ -42,7 +41,7 @@ fn bucket(value: u64) -> usize {
     (SUB_BUCKETS * u64::from(shift) + (value >> shift)) as usize
 }
 
-/// Returns the least value of a bucket.
+/// Returns the lower bound of a bucket.
 fn least(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     if bucket < 2 * SUB_BUCKETS {
@@ -53,7 +52,7 @@ fn least(bucket: usize) -> u64 {
 }
 
 impl<T> Histogram<T> {
-    /// Creates a histogram that has seen nothing.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self { buckets: Vec::new(), samples: 0, periods: PhantomData }
     }
@@ -63,7 +62,7 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts a value so many times.
+    /// Counts a value `count` times.
     pub fn record_n(&mut self, value: u64, count: u64) {
         if self.buckets.is_empty() {
             self.buckets = vec![0; BUCKETS];
@@ -77,8 +76,8 @@ impl<T> Histogram<T> {
         self.samples
     }
 
-    /// Returns the least value of the bucket in which this part (0 to 1) of all values is reached;
-    /// 0 if there are none.
+    /// Returns the lower bound of the bucket that holds this quantile (0 to 1); 0 if the histogram
+    /// is empty.
     pub fn percentile(&self, part: f64) -> u64 {
         let mut left = (self.samples as f64 * part).ceil().max(1.0) as u64;
         for (bucket, count) in self.buckets.iter().enumerate() {
@@ -127,8 +126,8 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Named histograms side by side. openraft draws them with its feature `runtime-stats` only, which
-/// rusd doesn't have.
+/// Named histograms side by side. openraft only draws them with its `runtime-stats` feature, which
+/// rusd doesn't enable.
 #[derive(Clone, Debug, Default)]
 pub struct AsciiChart(Vec<(String, Histogram)>);
 

@@ -1,19 +1,21 @@
-//! Takes the place of parking_lot 0.11, which only sled 0.34 asks for: the locks of 0.12, and a
-//! condition variable of its own.
+//! Patched parking_lot 0.11, used only by sled 0.34: it re-exports the locks of 0.12 and adds a
+//! `Condvar` that changes how sled schedules its tasks. It finds sled's private task queue by
+//! `TypeId` and runs its tasks inline, so it depends on sled's internals.
 //!
-//! sled hands every write of its log to a pool of seven threads, and wakes all of them for one
-//! task: six find nothing, one after the other, for each holds the queue's lock meanwhile. Those
-//! wake-ups were more than half of all futex calls of a put, and on a busy machine the one thread
-//! that has work waits behind them. Its threads are the only ones in sled that wait with a deadline
-//! ([`Condvar::wait_until`]), and each of them takes any task; so if nobody else waits, waking one
-//! of them is enough.
+//! **Inline execution.** [`Condvar::wait_until`] recognizes the queue by the `TypeId` of the
+//! guarded value and keeps a pointer to it. Inside [`here`], `notify_all` pops the newest task and
+//! runs it on the calling thread, which would wait for it anyway. That saves two consecutive thread
+//! wake-ups while a client waits.
 //!
-//! A thread that makes sled write and waits for it anyway can do that task itself, within [`here`].
-//! Then two threads less have to wake up, one after the other, while a client waits.
+//! **No thundering herd.** sled hands every log write to a pool of seven threads and wakes all of
+//! them for one task; six take the queue's lock in turn and find nothing. Those wake-ups were more
+//! than half of a put's futex calls, and on a busy machine they delay the thread that has work. The
+//! pool's threads are sled's only callers of `wait_until`, and any of them takes any task, so if
+//! there are no other waiters, `notify_all` wakes just one.
 //!
-//! sled also forgets to wake those who wait for a flush if a write fails that another thread's
-//! insertion began. So waits end by themselves after a while (`LOOK_AGAIN`), and everybody in sled
-//! who waits looks again, also for an error.
+//! **Lost wake-ups.** sled doesn't wake flush waiters when a write started by another thread's
+//! insert fails. So `wait` returns spuriously after `LOOK_AGAIN`, and sled's waiters recheck their
+//! condition, including errors.
 
 pub use current::{
     MappedMutexGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard, WaitTimeoutResult,
@@ -25,33 +27,33 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a wait lasts at most without a wake-up. It is short enough for an error to be noticed
-/// soon, and long enough to cost nothing.
+/// Maximum wait without a notification: short enough to notice an error soon, long enough to cost
+/// nothing.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 /// A task of sled's pool.
 type Task = Box<dyn FnOnce() + Send>;
 
-/// sled's queue of tasks, and the address of what its pool waits for. Both are static.
+/// sled's private task queue, and the address of its pool's condition variable. Both are statics.
 struct Pool {
     condvar: usize,
     queue: &'static Mutex<VecDeque<Task>>,
 }
 
-/// sled's pool, which is known once one of its threads has waited.
+/// sled's pool, discovered when one of its threads first waits.
 static POOL: OnceLock<Pool> = OnceLock::new();
 
 thread_local! {
     static HERE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `work`. A task that it gives to sled's pool is done by this thread, at once.
+/// Runs `work`. A task that it submits to sled's pool runs inline on this thread.
 pub fn here<T>(work: impl FnOnce() -> T) -> T {
     let _as_before = Before(HERE.replace(true));
     work()
 }
 
-/// Restores what was said of this thread before, also after a panic.
+/// Restores the previous value of `HERE` on drop, also after a panic.
 struct Before(bool);
 
 impl Drop for Before {
@@ -60,18 +62,18 @@ impl Drop for Before {
     }
 }
 
-/// A condition variable for sled. If all that wait can do the same, it wakes only one of them, even
-/// if all are asked for. The introduction of this crate says why.
+/// A condition variable for sled. If all waiters are interchangeable, `notify_all` wakes only one.
+/// See the crate documentation.
 #[derive(Debug, Default)]
 pub struct Condvar {
     condvar: current::Condvar,
-    /// How many wait for something of their own; then all are woken. They are counted while their
-    /// lock is held, so that whoever changes what they wait for sees them.
+    /// Number of waiters that aren't interchangeable; if there are any, all are woken. They are
+    /// counted under their lock, so a thread that changes their condition sees them.
     particular: AtomicUsize,
 }
 
 impl Condvar {
-    /// Creates one for which nobody waits.
+    /// Creates a condition variable.
     pub const fn new() -> Self {
         Self { condvar: current::Condvar::new(), particular: AtomicUsize::new(0) }
     }
@@ -80,21 +82,22 @@ impl Condvar {
         std::ptr::from_ref(self).addr()
     }
 
-    /// Wakes one waiter. Returns whether somebody waited.
+    /// Wakes one waiter. Returns whether there was one.
     pub fn notify_one(&self) -> bool {
         self.condvar.notify_one()
     }
 
-    /// Wakes all waiters, or one if all that wait can do the same. Returns how many.
+    /// Wakes all waiters, or one if they are interchangeable, and returns how many. Inside
+    /// [`here`], notifying sled's pool runs its newest task inline instead.
     pub fn notify_all(&self) -> usize {
         if HERE.get()
             && let Some(pool) = POOL.get().filter(|pool| pool.condvar == self.address())
         {
-            // The newest task is the one that was just queued, or one of another thread. Then that
-            // thread has woken one of the pool, which takes ours instead.
+            // The newest task is ours or another thread's. In the latter case that thread has woken
+            // a pool thread, which runs ours instead.
             let task = pool.queue.lock().pop_back();
             if let Some(task) = task {
-                // What the task itself queues is left to the pool, because the task may hold locks.
+                // Nested tasks are left to the pool, because this task may hold locks.
                 let _as_before = Before(HERE.replace(false));
                 task();
             }
@@ -103,15 +106,15 @@ impl Condvar {
         if self.particular.load(Ordering::SeqCst) == 0 { usize::from(self.condvar.notify_one()) } else { self.condvar.notify_all() }
     }
 
-    /// Waits, but not for ever: the caller must look whether it has what it waited for, as after
-    /// any wait.
+    /// Waits for at most `LOOK_AGAIN`. As with any condition variable, the caller must recheck its
+    /// condition.
     pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) {
         self.particular.fetch_add(1, Ordering::SeqCst);
         let _ = self.condvar.wait_for(guard, LOOK_AGAIN);
         self.particular.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Waits no longer than this.
+    /// Waits for at most `timeout`.
     pub fn wait_for<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>, timeout: Duration) -> WaitTimeoutResult {
         self.particular.fetch_add(1, Ordering::SeqCst);
         let result = self.condvar.wait_for(guard, timeout);
@@ -119,13 +122,13 @@ impl Condvar {
         result
     }
 
-    /// Waits for work that any of several threads can do. A queue of tasks must be a static, as
-    /// that of sled's pool is, the only one in sled.
+    /// Waits as an interchangeable worker. If the guard holds a task queue, it is recorded as
+    /// sled's. That queue must be a static, as sled's only one is.
     pub fn wait_until<T: 'static>(&self, guard: &mut MutexGuard<'_, T>, deadline: Instant) -> WaitTimeoutResult {
         if TypeId::of::<T>() == TypeId::of::<VecDeque<Task>>() {
             POOL.get_or_init(|| {
                 let queue = std::ptr::from_ref(MutexGuard::mutex(guard)).cast();
-                // SAFETY: the types are the same, as was just compared, and the queue is a static.
+                // SAFETY: the `TypeId`s are equal, and the queue is a static.
                 #[allow(unsafe_code)]
                 let queue = unsafe { &*queue };
                 Pool { condvar: self.address(), queue }
@@ -179,7 +182,7 @@ mod tests {
         }
     }
 
-    /// Seven that take tasks as sled's pool does, and give back what they took.
+    /// Seven workers take tasks as sled's pool does, and report what they took.
     #[test]
     fn no_task_is_left_lying() {
         let pool = Arc::new((Mutex::new(VecDeque::new()), Condvar::new()));

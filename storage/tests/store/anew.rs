@@ -1,5 +1,5 @@
-//! A member whose last run ended while many frames were being replaced. The opening shows old
-//! frames before it finds the new one, and what was shown must then be forgotten.
+//! Recovery after a crash in the middle of replacing many frames. Recovery yields old frames before
+//! it finds the new one, and must then discard them.
 
 use crate::common::Member;
 use crate::common::copies::{self, Copies};

@@ -1,4 +1,4 @@
-//! What applied entries do besides answering. The answers themselves are tested by the scripts in
+//! Side effects of applying entries. The responses are tested by the scripts in
 //! `storage/testscripts`.
 
 use crate::common::{Member, bytes, put};
@@ -100,8 +100,8 @@ mod members {
     }
 }
 
-/// A proposer assumes that its proposal is lost once an entry of a later term is applied, and
-/// proposes again. So the old proposal must not count in a later term.
+/// A proposer treats its proposal as lost once an entry of a later term is applied, and retries. So
+/// the old proposal must not take effect in a later term.
 #[tokio::test]
 async fn a_proposal_counts_in_the_term_it_was_made_for_and_in_no_other() {
     use prost::Message;
@@ -152,8 +152,8 @@ async fn many_deletes_and_many_puts_that_keep_their_leases_are_applied_in_time()
     assert_eq!(member.value("k").as_deref(), Some("2"));
 }
 
-/// Only the clock of a leader writes the remaining time of a lease. The next leader must be able to
-/// count on from any value that it finds.
+/// Only a leader's clock sets a lease's remaining TTL. The next leader must be able to resume from
+/// any stored value.
 #[tokio::test]
 async fn no_lease_has_more_time_than_there_can_be() {
     let (_directory, mut member) = member().await;
@@ -165,8 +165,8 @@ async fn no_lease_has_more_time_than_there_can_be() {
     }
 }
 
-/// A leader decides that a lease has expired. Before its revoke a client ends the lease, and
-/// grants the id anew.
+/// The leader decides that a lease has expired. Before its revoke is applied, a client revokes the
+/// lease and grants the same id again.
 #[tokio::test]
 async fn a_lease_that_expires_is_no_other_one_with_its_id() {
     let (directory, mut member) = member().await;

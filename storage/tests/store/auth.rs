@@ -1,5 +1,5 @@
-//! Users and roles beyond their answers, which `storage/testscripts/auth` tells: what members learn
-//! of tokens, what moves and stays, and what it costs when there are many.
+//! Auth state beyond the responses, which `storage/testscripts/auth` covers: token notifications,
+//! snapshots and restarts, and the cost of many users.
 
 use crate::common::moving::{chunks, directories, install, outgoing, visible};
 use crate::common::{Member, bytes, put};
@@ -27,7 +27,7 @@ fn login(token: &str) -> Kind {
     Kind::Authenticate(Authenticate { name: "alice".into(), token: token.into() })
 }
 
-/// Auth is on; `alice` may write below `a`.
+/// Enables auth; `alice` may write below `a`.
 async fn secured(member: &mut Member) {
     let steps = [
         add_user("root"),
@@ -47,7 +47,7 @@ fn revision(member: &Member) -> u64 {
     member.opened.state.auth_revision()
 }
 
-/// Permissions are those of the entries before, though nobody could have read them yet.
+/// Permission checks see all earlier entries, even those not yet visible to readers.
 #[tokio::test]
 async fn a_grant_counts_for_the_next_entry_of_its_batch() {
     let (directory, _) = directories();
@@ -92,7 +92,7 @@ async fn every_member_learns_of_tokens_and_the_state_keeps_none() {
         [(0, "alice=one"), (2, "alice="), (3, "alice=two"), (4, "alice="), (6, "=")].map(|(after, told)| (index + after, told.to_string()));
     assert_eq!(*member.answers.tokens.lock(), told);
 
-    // From the log they come again, from frames they don't.
+    // Log replay reports them again; recovery from frames doesn't.
     let member = member.restart(directory.path()).await;
     assert_eq!(*member.answers.tokens.lock(), told);
     let mut member = member;
@@ -101,7 +101,7 @@ async fn every_member_learns_of_tokens_and_the_state_keeps_none() {
     assert!(member.answers.tokens.lock().is_empty());
 }
 
-/// All that readers see of it.
+/// The auth state as readers see it.
 fn seen(member: &Member) -> String {
     let auth = member.opened.state.auth();
     let users: Vec<_> = auth.users().map(|(name, user)| (name, user.password_hash(), user.roles())).collect();
@@ -122,7 +122,7 @@ async fn a_snapshot_brings_users_and_a_restart_keeps_them() {
     assert!(state.is_auth_enabled() && state.auth_revision() == revision(&sender), "who asks without a lock sees it, too");
     assert!(!before.is_enabled() && before.user("of the past").is_some(), "who keeps a view has what it was");
 
-    // It is the same `Auth` as before: what is applied from now on is seen, too.
+    // It is the same `Auth` as before, so later entries are visible too.
     let now = revision(&receiver);
     receiver.apply_as(("root", now), add_role("s")).await.expect("root may");
     assert_eq!(state.auth_revision(), now + 1);
@@ -135,7 +135,7 @@ async fn a_snapshot_brings_users_and_a_restart_keeps_them() {
     receiver.apply_as(("alice", now + 1), Kind::Put(put("b", "1", 0))).await.expect_err("she may not");
 }
 
-/// etcd looks at each key of a lease for each put with it.
+/// etcd checks every key of a lease on each put with that lease.
 #[tokio::test]
 async fn a_put_takes_as_long_however_many_keys_its_lease_has() {
     const KEYS: usize = 100_000;
@@ -158,7 +158,7 @@ async fn a_put_takes_as_long_however_many_keys_its_lease_has() {
         *took = watch.elapsed();
     }
     println!("{PUTS} puts took {:?} with a lease of their own, {:?} with one of {KEYS} keys", took[0], took[1]);
-    // Looking at each key would take a thousand times as long.
+    // Checking every key would take a thousand times as long.
     assert!(took[1] < took[0] * 20 + Duration::from_secs(2), "{took:?}");
     let state = &member.opened.state;
     assert_eq!(state.lease(7, true).expect("it lives").1.len(), KEYS + PUTS);
@@ -191,7 +191,7 @@ async fn ten_thousand_users_of_a_thousand_roles_move_and_stay() {
     assert!(made.iter().all(Result::is_ok));
     println!("made in {:?}", watch.elapsed());
 
-    // One role of all of them: each change of it concerns everybody.
+    // All users share one role, so each change to it affects them all.
     let everybody: Vec<_> = (0..USERS).map(|number| (("root", 1), grant_role(&format!("user{number}"), "r"))).collect();
     sender.apply_all(everybody).await;
     let watch = Stopwatch::start();

@@ -1,5 +1,5 @@
-//! What an honest consensus never asks for is refused, and so is a store that no
-//! member leaves behind.
+//! Raft safety checks: operations that correct consensus never requests are rejected, and so are
+//! stores that no correct member can leave behind.
 
 use crate::common::{Answers, Member};
 use openraft::entry::RaftEntry;
@@ -31,7 +31,7 @@ fn append(engine: &Engine, positions: impl IntoIterator<Item = LogPosition>) {
     durably(|done| engine.append(positions.into_iter().map(|position| encode(&blank(position))).collect(), done));
 }
 
-/// A member that has applied the entries 2 to 5, and all of it is on disk.
+/// A member that has applied entries 2 to 5, all durably.
 async fn member(directory: &Path) -> Member {
     let mut member = Member::open(directory);
     for number in 2..6 {
@@ -41,7 +41,7 @@ async fn member(directory: &Path) -> Member {
     member
 }
 
-/// Why a store doesn't open.
+/// The error from opening a store.
 fn refusal(directory: &Path) -> String {
     Member::try_open(directory, 1 << 20).map(|_| ()).expect_err("nobody leaves that behind")
 }
@@ -101,7 +101,7 @@ async fn another_entry_than_the_applied_one_is_damage() {
     assert!(refused.contains("order of log and state: entry 5 was applied in term 1, the log has it in term 2"), "{refused}");
 }
 
-/// Whoever is killed may have written entries of a new term before the term itself.
+/// A killed member may have written entries of a new term before the term itself.
 #[test]
 fn an_import_knows_the_term_of_its_last_entry() {
     for (vote, expected) in [((1, 7), (2, 0)), ((2, 7), (2, 7)), ((3, 7), (3, 7))] {

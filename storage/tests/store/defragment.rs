@@ -1,5 +1,4 @@
-//! A store whose file has grown too large is rewritten at a start, and has the same
-//! content afterwards.
+//! Defragmentation at startup: an oversized file is rewritten, with the same content.
 
 use crate::common::moving::{Visible, visible};
 use crate::common::{Answers, Member, copies, put};

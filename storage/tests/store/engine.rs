@@ -1,4 +1,4 @@
-//! Compares the engine with a simple model, across restarts, kills, damage and failing disks.
+//! Model-based tests of the engine, across restarts, kills, corruption and failing disks.
 
 use crate::common::copies::Copies;
 use bytes::Bytes;
@@ -213,8 +213,8 @@ fn a_failed_sync_of_a_partial_store_is_never_forgotten() {
     wait(|done| engine.switch(incoming, position(1, 500), done)).expect_err("it is spoiled");
 }
 
-/// Runs whose parts lie far apart take little memory while the store is opened, and each is
-/// shown exactly once.
+/// Runs whose parts lie far apart take little memory during recovery, and each is yielded exactly
+/// once.
 #[test]
 fn runs_are_shown_once_however_little_memory_they_may_take() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -244,9 +244,9 @@ fn runs_are_shown_once_however_little_memory_they_may_take() {
     }
 }
 
-/// So many frames are replaced at once that a sync happens between the new frame and the markers of
-/// the last old ones. A store that is opened from that moment shows old frames before it finds out
-/// that they were replaced.
+/// So many frames are replaced at once that a sync falls between the new frame and the markers of
+/// the last old ones. Recovery from that state yields old frames before it finds that they were
+/// replaced.
 #[test]
 fn frames_that_a_newer_one_replaces_do_not_count() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -295,7 +295,7 @@ fn purge_never_passes_the_state() {
     wait(|done| engine.purge(position(1, 6), done)).expect_err("not covered");
 }
 
-/// Whoever asks for entry 3 and gets entry 6 would take it for the third.
+/// A caller that requests entry 3 and gets entry 6 would mistake it for entry 3.
 #[test]
 fn who_reads_from_the_purged_part_gets_nothing() {
     for tail_bytes_max in [0, usize::MAX] {

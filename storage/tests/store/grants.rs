@@ -1,6 +1,6 @@
-//! Holds roles, and what they allow, against what etcd's own store has said of the same changes.
-//! `tools/authrules` asks it, and tells what its lines mean. The variable `AUTHRULES` names another
-//! file of answers, from another seed or with more steps.
+//! Differential test of roles and permissions against recorded results of etcd's auth store.
+//! `tools/authrules` records them and documents the format. `AUTHRULES` names another result file,
+//! from another seed or with more steps.
 
 use crate::common::{Member, bytes};
 use rusd_storage::auth::Permissions;
@@ -18,7 +18,7 @@ fn word(raw: &[u8]) -> String {
     if raw.is_empty() { "-".into() } else { String::from_utf8_lossy(raw).replace('\0', "0") }
 }
 
-/// What may be asked for, four answers to a digit.
+/// The results of all permission checks, four per digit.
 fn answers(may: &Permissions) -> String {
     let ranges = KEYS.iter().flat_map(|key| ENDS.map(|end| (raw(key), raw(end))));
     let bits = ranges.flat_map(|(key, end)| {

@@ -1,5 +1,5 @@
-//! Writes that a journal promises, in a directory of its own, while the store's own file
-//! is synced later.
+//! The write-ahead log (journal) in a separate directory: it makes writes durable before the
+//! database file is synced.
 
 use crate::common::copies::copy;
 use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, Recovered};
@@ -32,7 +32,7 @@ fn check(engine: &Engine, recovered: &Recovered, upto: u64) {
     assert_eq!(engine.read_log(0, upto + 1, usize::MAX).expect("readable"), (0..=upto).map(entry).collect::<Vec<_>>());
 }
 
-/// A store that was killed: its own file lacks what the journal has promised.
+/// A killed store: its database file lacks writes that are durable in the journal.
 fn killed() -> (tempfile::TempDir, tempfile::TempDir) {
     let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
     let (engine, _) = open(directory.path(), None).expect("a new store");
@@ -76,7 +76,7 @@ fn a_journal_that_lost_something_is_refused() {
     let (directory, disk) = killed();
     let [path] = &files(disk.path())[..] else { panic!("one file") };
     let whole = std::fs::read(path).expect("it reads");
-    // The last record that counts has one entry.
+    // The last valid record has one entry.
     let last = 48 + 21 + 100;
     let records = 1 + (31..50).count();
     let refuses = |at: usize| {
@@ -86,7 +86,7 @@ fn a_journal_that_lost_something_is_refused() {
         let error = open(directory.path(), Some(disk.path().into())).err().expect("something is missing").to_string();
         assert!(error.contains("there were more"), "byte {at}: {error}");
     };
-    // A power cut may take this file with it. The later records tell as much.
+    // A power cut may lose this file. The later records carry the same information.
     let _ = std::fs::remove_file(directory.path().join("db-1/SYNCED"));
     [0, 4, 48, last * (records - 3) + 9].into_iter().for_each(refuses);
     std::fs::write(path, whole).expect("it writes");
@@ -94,7 +94,7 @@ fn a_journal_that_lost_something_is_refused() {
     check(&engine, &recovered, 49);
 }
 
-/// After a power cut `SYNCED` may not know of any record.
+/// After a power cut `SYNCED` may not cover any record.
 #[test]
 fn a_journal_that_was_cut_is_refused() {
     let (directory, disk) = killed();
@@ -110,7 +110,7 @@ fn a_journal_that_was_cut_is_refused() {
     check(&engine, &recovered, 49);
 }
 
-/// A power cut has taken the newest version of `SYNCED`, and the journal is older still.
+/// A power cut lost the newest version of `SYNCED`, and the journal is older still.
 #[test]
 fn a_journal_from_before_the_last_checkpoint_is_refused() {
     let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
@@ -121,7 +121,7 @@ fn a_journal_from_before_the_last_checkpoint_is_refused() {
         journals.push(copy(disk.path()).expect("copied"));
         synced = std::fs::read(directory.path().join("db-1/SYNCED")).expect("it reads");
         wait(|done| engine.append(vec![entry(index)], done));
-        // By this the journal begins anew.
+        // This resets the journal.
         wait(|done| engine.sync(done));
     }
     wait(|done| engine.append(vec![entry(3)], done));
@@ -151,7 +151,8 @@ fn a_journal_leaves_no_trace_that_earlier_releases_miss() {
     assert_eq!(synced(true), synced(false));
 }
 
-/// The database is whole without it. Who has no other copy must get at what is there.
+/// The database is consistent without the journal. An operator with no other copy must be able to
+/// recover what is there.
 #[test]
 fn without_its_journal_a_store_has_the_rest() {
     let forced = |directory: &Path, disk: &Path| {
@@ -171,7 +172,7 @@ fn without_its_journal_a_store_has_the_rest() {
     }
 }
 
-/// The disk of the data dir was set back, and that of the journal wasn't.
+/// The data dir's disk was rolled back, and the journal's wasn't.
 #[test]
 fn a_journal_that_goes_on_from_later_data_is_noticed() {
     let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
@@ -179,7 +180,7 @@ fn a_journal_that_goes_on_from_later_data_is_noticed() {
     engine.keep_journal(disk.path(), 7).expect("a journal");
     wait(|done| engine.append((0..10).map(entry).collect(), done));
     let before = copy(directory.path()).expect("copied");
-    // By this the journal begins anew.
+    // This resets the journal.
     wait(|done| engine.sync(done));
     wait(|done| engine.append((10..20).map(entry).collect(), done));
     let journal = copy(disk.path()).expect("copied");
@@ -190,7 +191,7 @@ fn a_journal_that_goes_on_from_later_data_is_noticed() {
     assert!(error.contains("0 records can be read, and there were more"), "{error}");
 }
 
-/// A disk of the data dir that begins to refuse syncs.
+/// A data disk whose syncs start to fail.
 #[derive(Debug, Default)]
 struct Refuses(AtomicBool);
 
@@ -237,8 +238,8 @@ fn what_a_start_that_ended_early_has_left_is_removed() {
     assert_eq!(engine.read_log(0, 3, usize::MAX).expect("readable").len(), 3);
 }
 
-/// Entries wait in memory until they fill a frame, and readers find them there, whatever was
-/// asked for meanwhile.
+/// Entries stay in memory until they fill a frame, and are readable there, whatever operations come
+/// in between.
 #[test]
 fn entries_are_readable_before_and_after_they_fill_a_frame() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -246,7 +247,7 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
     let (engine, _) = Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
     engine.keep_journal(directory.path(), 1).expect("a journal");
     let all = |upto: u64| (0..upto).map(entry).collect::<Vec<_>>();
-    // More than the journal holds, some of it in one piece that doesn't fit into it at all.
+    // More than the journal holds, including one piece that is larger than the whole journal.
     for (index, bytes) in (0..4000).map(|index| (index, if index % 1000 == 999 { 3 << 20 } else { 0 })) {
         let body = if bytes > 0 { vec![7; bytes].into() } else { entry(index).body };
         wait(|done| engine.append(vec![LogEntry { position: entry(index).position, body }], done));

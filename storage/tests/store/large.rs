@@ -1,6 +1,6 @@
-//! A store with thousands of keys, whose index has three levels. The keys are written in scattered
-//! order, mostly deleted, and compacted, and the store is opened again and moved. After each step
-//! it must hold the same as a map, and its self-check must find nothing. `RUSD_SEED` repeats a run.
+//! Model-based test with thousands of keys, enough for a three-level index. Keys are written in
+//! scattered order, mostly deleted, and compacted; the store is reopened and transferred. After
+//! each step it must match a map and pass its self-check. `RUSD_SEED` repeats a run.
 
 use crate::common::moving::{chunks, install, outgoing};
 use crate::common::{Member, put};

@@ -1,5 +1,5 @@
-//! Revisions come to an end only where a restore has moved them there. Then writes are refused, and
-//! nothing is lost.
+//! Revision exhaustion, reachable only through a restore that bumps the revision. Writes are then
+//! rejected, and nothing is lost.
 
 use crate::common::moving::{chunks, directories, install, outgoing, visible};
 use crate::common::{Answers, Member, bytes, put};
@@ -16,7 +16,7 @@ fn record(main: i64, sub: i64, key: &str) -> Record {
     Record { revision: Revision::new(main, sub), tombstone: false, kv }
 }
 
-/// A store with one key, whose revisions have jumped to `newest`.
+/// A store with one key, whose revision was bumped to `newest`.
 fn jumped(directory: &Path, newest: i64) -> Result<(), StorageError> {
     let mut import = Import::begin(directory, Options::default())?;
     import.record(&record(2, 0, "old"))?;
@@ -54,7 +54,7 @@ async fn the_last_revision_is_written_and_nothing_after_it() {
     assert_eq!(last, Response::Put { revision: REVISION_MAX, prev_kv: None });
     refuses_writes(&mut member).await;
 
-    // What takes no revision goes on.
+    // Commands that need no revision still work.
     member.apply(Kind::LeaseGrant(LeaseGrant { id: 9, ttl_secs: 60 })).await.expect("a lease");
     member.apply(Kind::LeaseRevoke(LeaseRevoke { id: 8 })).await.expect("it has no keys");
     let store = member.opened.state.store();

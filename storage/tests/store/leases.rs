@@ -1,4 +1,4 @@
-//! How much disk space many leases take.
+//! Disk usage of many leases.
 
 use crate::common::{Member, put};
 use rusd_storage::command::proposal::Command as Kind;
@@ -19,7 +19,7 @@ async fn member(leases: i64) -> (TempDir, Member) {
     (directory, member)
 }
 
-/// Stores the remaining time of every lease, as a leader does from time to time.
+/// Checkpoints the remaining TTL of every lease, as a leader does periodically.
 async fn checkpoint(member: &mut Member, leases: i64, remaining_ttl_secs: i64) {
     for first in (1..=leases).step_by(1000) {
         let items = (first..first + 1000).map(|number| lease_checkpoint::Item { id: id(number), remaining_ttl_secs, granted: 0 }).collect();
@@ -39,7 +39,7 @@ async fn assert_restored(directory: &TempDir, member: Member) {
     assert!(member.opened.state.leases() == leases && member.all() == keys, "something is lost");
 }
 
-/// If no key changes, nobody compacts. The changes of leases must not fill the disk all the same.
+/// Without key changes there are no compactions. Lease checkpoints must still not fill the disk.
 #[tokio::test]
 async fn leases_that_only_live_on_take_no_more_disk() {
     const LEASES: i64 = 20_000;
@@ -55,8 +55,7 @@ async fn leases_that_only_live_on_take_no_more_disk() {
     assert_restored(&directory, member).await;
 }
 
-/// Keys that stay alive share frames with changes of leases that are void. These must be erased
-/// from among them.
+/// Live keys share frames with obsolete lease changes, which GC must still remove.
 #[tokio::test]
 async fn images_leave_the_disk_from_among_living_keys() {
     const LEASES: i64 = 20_000;
@@ -86,7 +85,7 @@ async fn what_a_lease_takes_does_not_grow_with_their_number() {
     for number in 10_001..=80_000 {
         member.apply(Kind::LeaseGrant(LeaseGrant { id: id(number), ttl_secs: 600 })).await.expect("a lease");
     }
-    // Nothing was swept yet, so this is everything that was written.
+    // GC hasn't run yet, so this is everything that was written.
     let many = state_bytes(&mut member).await;
     println!("{} bytes a lease of 10,000, {} of 80,000", few / 10_000, many / 80_000);
     assert!(many < few * 8 * 3, "{few} bytes for 10,000, {many} for 80,000");

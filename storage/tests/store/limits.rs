@@ -1,4 +1,5 @@
-//! Limits count to the byte, whatever has become of the keys. `RUSD_KEYS` says how many there are.
+//! Size limits stay exact to the byte, whatever happens to the keys. `RUSD_KEYS` sets the number of
+//! keys.
 
 use crate::common::moving::{chunks, install, outgoing};
 use crate::common::{Member, put};
@@ -67,7 +68,7 @@ async fn the_last_byte_counts_after_all_that_can_happen_to_keys() {
     check(&mut receiver, "moved, and opened again").await;
 }
 
-/// After so many changes an image takes the place of all earlier ones, which then leave the disk.
+/// After this many changes an image supersedes all earlier ones, which are then removed from disk.
 #[tokio::test]
 async fn limits_outlive_the_command_that_set_them() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -1,22 +1,23 @@
-//! What a store keeps: in order, after a crash, and at the sizes that users have.
+//! Integration tests of the store: ordering, crash recovery, and realistic sizes.
 //!
-//! No test here may start a process: for a moment it would hold the locks of all stores that are
-//! open, and others couldn't open theirs again.
+//! No test here may spawn a process: the child would briefly hold the locks of all open stores, and
+//! other tests couldn't reopen theirs.
 //!
-//! | file | what |
+//! | file | covers |
 //! |---|---|
-//! | `engine`, `engine_scale` | frames in sled: order, and sizes |
-//! | `journal` | what is promised on another disk |
-//! | `untouched` | what only reads, or refuses, changes no file |
+//! | `engine`, `engine_scale` | frames in sled: ordering and sizes |
+//! | `journal` | the write-ahead log on another disk |
+//! | `untouched` | read-only and failed opens change no file |
 //! | `raft` | openraft's own suite for log stores and state machines |
-//! | `apply`, `auth`, `leases`, `large` | what entries do, also to thousands of keys and users |
-//! | `limits` | how much keys may hold |
-//! | `grants` | what grants make of roles, beside etcd's own answers |
-//! | `last` | revisions that are used up |
-//! | `snapshot`, `resume` | how the state comes to another member, and goes on after it broke off |
-//! | `contradictions` | what consensus never asks for, and stores that no member leaves behind |
-//! | `anew`, `self_check` | starts after half a replacement, an index compared with its disk |
-//! | `defragment`, `smaller` | a smaller file, made at a start or while the store is in use |
+//! | `apply`, `auth`, `leases`, `large` | applying entries, also with thousands of keys and users |
+//! | `limits` | size limits on keys |
+//! | `grants` | role permissions, compared with etcd's |
+//! | `revision_exhaustion` | running out of revisions |
+//! | `snapshot`, `resume` | snapshot transfer, and resuming an interrupted one |
+//! | `divergence` | Raft safety checks |
+//! | `interrupted_replace` | recovery from a partial frame replacement |
+//! | `self_check` | the index checked against the disk |
+//! | `defragment`, `online_defrag` | defragmentation at startup and while in use |
 
 mod anew;
 mod apply;

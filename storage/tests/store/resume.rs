@@ -1,5 +1,5 @@
-//! A broken snapshot transfer is continued by the same sender or another one, or starts anew where
-//! continuing would be wrong.
+//! Resumable snapshot transfer: an interrupted transfer continues from the same or another sender,
+//! or restarts where resuming would be wrong.
 
 use crate::common::moving::{Visible, chunks, feed, install, outgoing, switch, visible};
 use crate::common::{Member, put};
@@ -34,7 +34,7 @@ async fn past(member: &mut Member) {
     member.delete("late100", "late110").await;
 }
 
-/// What happens after the first transfer broke.
+/// The writes made after the first transfer was interrupted.
 async fn since(member: &mut Member) {
     // The lease may exist already.
     let _ = member.apply(Kind::LeaseGrant(LeaseGrant { id: LEASE + 1, ttl_secs: 60 })).await;
@@ -79,8 +79,7 @@ fn broken(home: &Home, chunks: &[Bytes]) -> Option<Receiver> {
     receiver.interrupted()
 }
 
-/// Continues the transfer, or starts it anew. Returns whether it was continued, and how many
-/// chunks it took.
+/// Resumes or restarts the transfer. Returns whether it was resumed, and how many chunks it took.
 async fn complete(home: &mut Home, left: Option<Receiver>, meta: &SnapshotMeta, mut outgoing: Outgoing) -> (bool, usize) {
     let resumes = left.as_ref().is_some_and(|left| outgoing.resume(&left.progress()));
     let rest = chunks(&mut outgoing);
@@ -120,8 +119,8 @@ fn db_directories(home: &Home) -> usize {
     entries.filter(|entry| entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with("db-")).count()
 }
 
-/// Breaks a transfer after every chunk, and continues it with a newer snapshot of `sender`. Returns
-/// the revisions after which it was continued.
+/// Interrupts a transfer after every chunk, and resumes it with a newer snapshot of `sender`.
+/// Returns the revisions after which it was resumed.
 async fn break_everywhere(first: &[Bytes], sender: &mut Member) -> Vec<i64> {
     let expected = (visible(sender), hashes(sender));
     let (meta, held) = outgoing(sender).await;
@@ -140,14 +139,14 @@ async fn break_everywhere(first: &[Bytes], sender: &mut Member) -> Vec<i64> {
             resumed.push(from);
         }
         assert_same(&home.member, &expected, &format!("broken after chunk {length}"));
-        // The writer removes the old store after it has told of the new one, and before it
-        // does anything else.
+        // The writer removes the old store after it has reported the new one, and before it does
+        // anything else.
         home.member.settle().await;
         assert_eq!(db_directories(&home), 1, "nothing is left over");
         home.member.sweep();
         let mut home = home.restart().await;
         assert_same(&home.member, &expected, &format!("broken after chunk {length}, opened again"));
-        // The receiver erases what is dead, and goes on working.
+        // The receiver garbage-collects dead records and keeps working.
         home.member.sweep();
         home.member.settle().await;
         assert_same(&home.member, &expected, &format!("broken after chunk {length}, swept"));
@@ -179,7 +178,7 @@ async fn a_newer_snapshot_goes_on_where_any_other_broke() {
     for compact in [None, Some(120)] {
         let (mut sender, _directory, first) = first_part(compact).await;
         since(&mut sender).await;
-        // The result must not depend on how much the sender has erased.
+        // The result must not depend on the sender's GC progress.
         sender.sweep();
         let resumed = break_everywhere(&first, &mut sender).await;
         let frames = first.iter().filter(|chunk| chunk[0] == 2).count();
@@ -188,8 +187,8 @@ async fn a_newer_snapshot_goes_on_where_any_other_broke() {
     }
 }
 
-/// The sender compacts in between, and erases what that hides. If the compact revision is above
-/// what had arrived, a key may have been deleted without a trace, so the transfer must start anew.
+/// The sender compacts and runs GC in between. If the compact revision is above what had arrived, a
+/// key may have been deleted without a trace, so the transfer must restart.
 #[tokio::test]
 async fn a_compaction_in_between_is_gone_on_from_only_above_it() {
     let (mut sender, _directory, first) = first_part(Some(60)).await;
@@ -204,8 +203,7 @@ async fn a_compaction_in_between_is_gone_on_from_only_above_it() {
     assert_eq!(break_everywhere(&first, &mut sender).await, []);
 }
 
-/// The content of a snapshot depends neither on the member that sends it, nor on how far that
-/// member is with its physical compaction.
+/// The content of a snapshot depends neither on the sender nor on its GC progress.
 #[tokio::test]
 async fn all_members_send_the_same() {
     let (mut one, mut two) = (Home::new(), Home::new());

@@ -1,5 +1,5 @@
-//! A member checks itself while everything happens that changes its store: writes, deletes,
-//! compactions, restarts, and installed snapshots.
+//! The self-check must report no false corruption during concurrent writes, deletes, compactions,
+//! restarts and snapshot installs.
 
 use crate::common::moving::{chunks, directories, install, outgoing};
 use crate::common::{Member, put};

@@ -1,4 +1,4 @@
-//! A store is made smaller while it is in use, and holds the same afterwards.
+//! Online defragmentation: a store moves into a smaller file while in use, and keeps its content.
 
 use crate::common::moving::visible;
 use crate::common::put;

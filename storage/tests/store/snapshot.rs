@@ -1,4 +1,4 @@
-//! A state moves to another member as a snapshot, and survives restarts there.
+//! Snapshot transfer: the state is installed on another member, and survives restarts there.
 
 use crate::common::moving::{chunks, directories, install, outgoing, visible};
 use crate::common::{Member, put};
@@ -33,8 +33,8 @@ async fn all_parts_move_and_stay_after_a_restart() {
     assert_eq!(visible(&receiver), visible(&sender));
 }
 
-/// The watch hub, which follows the changes of the old state, goes on in the new one. Nothing that
-/// it still needs is erased in between.
+/// The watch dispatcher continues from the old state into the new one. No history that it still
+/// needs is erased in between.
 #[tokio::test]
 async fn the_follower_of_the_old_state_follows_the_new_one() {
     let (from, to) = directories();

@@ -1,4 +1,4 @@
-//! A store that is only read, or that is refused, keeps every byte and every file.
+//! Opening a store read-only, or failing to open it, changes no byte and no file.
 
 use crate::common::copies::copy;
 use rusd_storage::engine::{Completion, Engine, LogEntry, Options};

@@ -1,4 +1,4 @@
-//! Turns the words of a script into commands of the log.
+//! Parses script lines into log commands.
 
 use crate::parse::{self, Words};
 use crate::script::Command as Told;

@@ -1,11 +1,11 @@
-//! Golden tests of the state: each file `storage/testscripts/MODULE/STORY` has commands and, after
-//! `----`, their answers.
+//! Golden tests of the state machine: each script `storage/testscripts/MODULE/SCRIPT` has commands
+//! and, after `----`, their expected output.
 //!
-//! Every story runs several times: as written, with no value in memory, and with kills, restarts
-//! and moves to another member between its blocks. The answers must always be the same, because the
-//! log is the same. `RUSD_STORY=txn/` runs only some stories.
+//! Every script runs several times: as written, with no value in memory, and with kills, restarts
+//! and snapshot transfers between its blocks. The output must always be the same, because the log
+//! is the same. `RUSD_STORY=txn/` runs only some scripts.
 //!
-//! `RUSD_REWRITE=1 cargo test -p rusd-storage --test testscripts` writes the answers anew. Read the
+//! `RUSD_REWRITE=1 cargo test -p rusd-storage --test testscripts` regenerates the output. Read the
 //! diff before you commit it.
 
 mod commands;
@@ -20,22 +20,22 @@ use script::Script;
 use std::path::{Path, PathBuf};
 use teller::Teller;
 
-/// How a story is run.
+/// How a script is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Telling {
     /// The commands run as they are written.
     AsWritten,
     /// The commands run as they are written, and no value stays in memory.
     NothingResident,
-    /// After every block something happens that no reader may notice. The number says
-    /// what happens first.
+    /// Every block is followed by a disruption that readers must not notice. The number selects the
+    /// first one.
     Disturbed(usize),
 }
 
 const TELLINGS: [Telling; 4] = [Telling::AsWritten, Telling::NothingResident, Telling::Disturbed(0), Telling::Disturbed(1)];
 
-/// Does one of three things in turn: a kill, after which the log is applied again; a move to a new
-/// member as a snapshot; or a restart from frames.
+/// Does one of three things in turn: a kill and log replay; a snapshot transfer to a new member; or
+/// a restart from frames.
 async fn disturb(teller: &mut Teller, turn: usize) {
     match turn % 3 {
         0 => teller.restart().await,
@@ -72,7 +72,7 @@ async fn tell(script: &Script, telling: Telling) -> Vec<String> {
     answers
 }
 
-/// Runs one story in every way, and returns the answers that differ from the file.
+/// Runs one script in every mode, and returns the output that differs from the file.
 async fn check(path: PathBuf, rewrite: bool) -> Vec<String> {
     let text = std::fs::read_to_string(&path).expect("a readable story");
     let mut script = Script::parse(&text).unwrap_or_else(|reason| panic!("{}: {reason}", path.display()));

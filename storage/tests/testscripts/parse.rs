@@ -1,18 +1,18 @@
-//! The words of a command: `name argument argument option=value +flag`.
+//! Argument parser for script commands: `name argument argument option=value +flag`.
 //!
-//! Bytes are written as they are, except that `\0` is a zero byte, `""` is empty, and `x*400` is an
-//! `x` four hundred times.
+//! Bytes are literal, except that `\0` is a zero byte, `""` is empty, and `x*400` is an `x` four
+//! hundred times.
 
 use bytes::Bytes;
 
-/// The words of one command that were not read yet.
+/// The unread arguments of one command.
 pub struct Words<'a> {
     line: &'a str,
     words: std::collections::VecDeque<&'a str>,
 }
 
 impl<'a> Words<'a> {
-    /// Splits a line into words.
+    /// Splits a line into arguments.
     pub fn of(line: &'a str) -> Self {
         Self { line, words: line.split_whitespace().collect() }
     }
@@ -64,7 +64,7 @@ impl<'a> Words<'a> {
         at.and_then(|at| self.words.remove(at)).is_some()
     }
 
-    /// Checks that all words were read.
+    /// Checks that all arguments were read.
     pub fn end(self) {
         assert!(self.words.is_empty(), "{:?}: nobody knows {:?}", self.line, self.words);
     }
@@ -74,7 +74,7 @@ fn number<N: std::str::FromStr>(text: &str, line: &str) -> N {
     text.parse().unwrap_or_else(|_| panic!("{line:?}: {text:?} is no such number"))
 }
 
-/// The bytes that a word stands for.
+/// Decodes an argument into bytes.
 pub fn bytes(word: &str) -> Bytes {
     if word == "\"\"" {
         return Bytes::new();

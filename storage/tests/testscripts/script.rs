@@ -1,26 +1,26 @@
-//! The format of a story: blocks of commands, then `----`, then the answer, then an empty line. A
-//! line that begins with `#` is a comment.
+//! The script format: blocks of commands, then `----`, then the expected output, then an empty
+//! line. A line that begins with `#` is a comment.
 //!
-//! Indented lines belong to the command above them. If the first lines include `once`, the story
-//! only runs as written, because its answers show what a restart changes (what lies on disk, or is
-//! remembered in memory).
+//! Indented lines belong to the command above them. If the first lines include `once`, the script
+//! only runs as written, because its output shows what a restart changes (what is on disk, or
+//! cached in memory).
 
-/// A story.
+/// A parsed script.
 pub struct Script {
-    /// Whether the story only runs as written.
+    /// Whether the script only runs as written.
     pub once: bool,
     /// The blocks in order.
     pub blocks: Vec<Block>,
     tail: String,
 }
 
-/// Some commands and their answer.
+/// Commands and their expected output.
 pub struct Block {
     /// Comments and empty lines before it, kept as they are.
     head: String,
     /// The commands.
     pub commands: Commands,
-    /// The lines that the commands must answer.
+    /// The expected output.
     pub answer: String,
 }
 
@@ -53,7 +53,7 @@ impl Commands {
 }
 
 impl Script {
-    /// Parses a story.
+    /// Parses a script.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut script = Self { once: false, blocks: Vec::new(), tail: String::new() };
         let (mut head, mut commands) = (String::new(), Vec::<Command>::new());
@@ -83,7 +83,7 @@ impl Script {
         Ok(script)
     }
 
-    /// The text of the story.
+    /// The text of the script.
     pub fn text(&self) -> String {
         let blocks: Vec<String> =
             self.blocks.iter().map(|block| format!("{}{}----\n{}", block.head, block.commands.text(), block.answer)).collect();

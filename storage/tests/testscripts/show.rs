@@ -1,4 +1,4 @@
-//! Formats answers as the stories show them.
+//! Formats responses as script output.
 
 use rusd_storage::auth::AuthView;
 use rusd_storage::command::limit::Kind;
@@ -22,7 +22,7 @@ pub fn kv(kv: &KeyValue) -> String {
     format!("{key} = {value} (created {}, changed {}, version {}{lease})", kv.create_revision, kv.mod_revision, kv.version)
 }
 
-/// The answer to a range.
+/// A range response.
 pub fn range(result: &RangeResult) -> String {
     let more = if result.more { ", and more" } else { "" };
     let mut text = format!("revision {}, count {}{more}\n", result.revision, result.count);
@@ -57,7 +57,7 @@ pub fn alarms(alarms: &[state::AlarmMember]) -> String {
     alarms.iter().map(|alarm| format!("{} at member {}\n", alarm.r#type().as_str_name(), alarm.member_id)).collect()
 }
 
-/// Users and roles, and whether they count.
+/// Users, roles, and whether auth is enabled.
 pub fn auth(auth: &AuthView) -> String {
     let switch = if auth.is_enabled() { "on" } else { "off" };
     let mut text = format!("auth is {switch}, at revision {}\n", auth.revision());
@@ -81,7 +81,7 @@ fn permission(permission: &Permission) -> String {
     format!("{} {}{end}", permission.kind().as_str_name(), bytes(&permission.key))
 }
 
-/// Limits, and how much of those for sizes is used.
+/// Limits, with the usage of the size limits.
 pub fn limits(limits: &LimitsView, size: impl Fn(&[u8]) -> u64) -> String {
     let mut text = String::new();
     for kind in [Kind::Size, Kind::Writes, Kind::User, Kind::Client] {

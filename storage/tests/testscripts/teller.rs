@@ -1,4 +1,4 @@
-//! Runs a story on a member: it applies the commands of the log, and answers the questions.
+//! Script runner: applies log commands to a member, and runs queries against its state.
 
 use crate::commands;
 use crate::common::Member;
@@ -14,7 +14,7 @@ use rusd_storage::transfer::{Receiver, Transferred};
 use std::collections::{BTreeMap, BTreeSet};
 use tempfile::TempDir;
 
-/// The member that a story runs on.
+/// The member that a script runs on.
 pub struct Teller {
     directory: TempDir,
     member: Option<Member>,
@@ -67,7 +67,7 @@ impl Teller {
         self.directory = directory;
     }
 
-    /// Runs the commands of a block, and returns their answers.
+    /// Runs the commands of a block, and returns their output.
     pub async fn block(&mut self, commands: &Commands) -> String {
         let mut answer = String::new();
         for command in commands.iter() {
@@ -79,8 +79,8 @@ impl Teller {
     async fn command(&mut self, told: &Command) -> String {
         let mut words = Words::of(&told.line);
         let mut name = words.next();
-        // `as USER [at=AUTH_REVISION] COMMAND`, and `login USER TOKEN [at=AUTH_REVISION]`; now, if
-        // nothing else is said.
+        // `as USER [at=AUTH_REVISION] COMMAND`, and `login USER TOKEN [at=AUTH_REVISION]`. The
+        // default is the current auth revision.
         let (mut user, mut auth_revision) = (String::new(), 0);
         if name == "as" || name == "login" {
             let now = self.member().opened.state.auth_revision();
@@ -175,7 +175,7 @@ impl Teller {
         show::result(&result)
     }
 
-    /// Answers a question about the state.
+    /// Runs a read-only query.
     fn ask(&mut self, name: &str, words: &mut Words<'_>) -> Option<String> {
         let state = self.member().opened.state.clone();
         let store = state.store();
