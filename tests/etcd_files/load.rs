@@ -90,7 +90,7 @@ impl Load {
             // A writer that got no response has retried the same write.
             let numbers: BTreeSet<usize> = own.map(|(_, _, value)| String::from_utf8_lossy(value).parse().expect("a number")).collect();
             let lost = (1..=acknowledged.load(Ordering::Relaxed)).find(|number| !numbers.contains(number));
-            assert_eq!(lost, None, "writer {name} was told that this write was made");
+            assert_eq!(lost, None, "writer {name} lost an acknowledged write");
         }
         for watcher in self.watchers {
             let live = tokio::time::timeout(PATIENCE, watcher).await.expect("in time").expect("it ends");

@@ -2,15 +2,15 @@
 //!
 //! | file | covers |
 //! |---|---|
-//! | `dataset` | fills a server with realistic data, and reads back what two servers must agree on |
-//! | `round_trip` | etcd -> rusd -> etcd -> rusd by snapshot files |
+//! | `dataset` | fills a server with realistic data, and reads what two servers must agree on |
+//! | `round` | etcd -> rusd -> etcd -> rusd by snapshot files |
 //! | `bumped` | restores with a revision bump |
 //! | `takeover` | rusd starts on the data dir of a stopped, killed or restored etcd |
 //! | `markers` | what start scripts and a real etcd find in a rusd data dir |
 //! | `load` | clients that write, watch and keep leases alive while servers are replaced |
 //! | `live` | live migration from etcd to rusd under that load |
 //! | `upgrade` | rolling upgrades from the last release, and migration to an older etcd |
-//! | `old_stores` | stores written by earlier releases |
+//! | `kept` | stores written by earlier releases |
 //! | `damaged` | truncated, corrupt and non-snapshot files |
 //! | `backups` | periodic backups |
 //! | `keys` | output of `rusd snapshot get` and `status --prefixes` for all these files |

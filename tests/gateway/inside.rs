@@ -229,7 +229,7 @@ async fn a_search_ends_with_the_permission_or_the_history_on_which_it_rests() {
         let refused = begin(&channel, request, Some(&alice)).await.expect_err("not hers");
         assert_eq!((refused.code(), refused.message()), (Code::PermissionDenied, "etcdserver: permission denied"), "{prefix}");
     }
-    let refused = begin(&channel, SearchRequest::default(), None).await.expect_err("nobody");
+    let refused = begin(&channel, SearchRequest::default(), None).await.expect_err("no token");
     assert_eq!(refused.message(), "etcdserver: user name is empty");
     for path in ["rusd/overview", "rusd/recent"] {
         assert_eq!(post(path, "{}").send(port).await.status, 400, "{path}");

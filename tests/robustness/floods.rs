@@ -31,8 +31,8 @@ pub async fn beside_others(victim: &mut Victim, what: &str, work: impl Future<Ou
         async move {
             let mut rounds = 0u32;
             while !done.load(Ordering::SeqCst) {
-                client.put("other", rounds.to_string()).await.expect("a put of somebody else");
-                assert_eq!(client.get("other").await.expect("a read of somebody else"), Some(rounds.to_string().into_bytes()));
+                client.put("other", rounds.to_string()).await.expect("a put of another client");
+                assert_eq!(client.get("other").await.expect("a read of another client"), Some(rounds.to_string().into_bytes()));
                 rounds += 1;
             }
             rounds
@@ -41,7 +41,7 @@ pub async fn beside_others(victim: &mut Victim, what: &str, work: impl Future<Ou
     work.await;
     done.store(true, Ordering::SeqCst);
     let rounds = other.await.unwrap_or_else(|error| panic!("{what}: {error}"));
-    println!("{what}: {rounds} puts and reads of somebody else meanwhile");
+    println!("{what}: {rounds} puts and reads of another client meanwhile");
     victim.check(what).await;
 }
 

@@ -115,11 +115,11 @@ async fn answers_that_nobody_reads_stay_bounded() {
         wire.send(&[frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Range")), frame(DATA, END_STREAM, 1, &all())].concat()).await;
         wires.push(wire);
     }
-    victim.check("forty answers of 32 MiB that nobody reads").await;
+    victim.check("forty unread responses of 32 MiB").await;
     // A client that reads gets its whole response, although the others still hold theirs.
     let client = Client::patient(&victim.url());
     let range = RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
-    let whole = eventually("an answer for whoever reads", || async { client.kv.clone().range(range.clone()).await.ok() }).await;
+    let whole = eventually("a response for a client that reads", || async { client.kv.clone().range(range.clone()).await.ok() }).await;
     assert_eq!(whole.into_inner().kvs.len(), 64);
     victim.check("one that is read").await;
     hang_up(wires);
@@ -146,7 +146,7 @@ async fn watches_that_nobody_reads_cost_no_more_than_their_window() {
     // It is always the same key, and it is compacted from time to time, so only what the
     // watches hold can grow.
     for _ in 0..400 {
-        client.put("w", vec![b'v'; 256 << 10]).await.expect("a put while nobody reads");
+        client.put("w", vec![b'v'; 256 << 10]).await.expect("a put while the watches are unread");
     }
     victim.check("a hundred megabytes of events that fifty watches don't read").await;
     // A watch that is read at last gets all events.

@@ -203,7 +203,7 @@ async fn a_self_signed_certificate_is_trusted_where_it_is_named() {
     let trusting = |trusted_ca: Option<&Path>| Settings { trusted_ca: trusted_ca.map(Path::to_owned), ..Settings::default() };
     let (stream, heard) = meet(&server, &address, &trusting(Some(&pair.certificate))).await;
     assert_eq!(heard.as_deref(), Ok("hello"));
-    assert!(stream.expect("nobody's certificate is asked for").remote().certificate.is_none());
+    assert!(stream.expect("no client certificate is requested").remote().certificate.is_none());
     let (_, heard) = meet(&server, &address, &trusting(None)).await;
     assert_eq!(heard, Err("tls: failed to verify certificate: x509: certificate signed by unknown authority".into()));
     let anybody = Settings { trusts_anybody: true, ..Settings::default() };

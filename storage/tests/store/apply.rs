@@ -115,7 +115,7 @@ async fn a_proposal_counts_in_the_term_it_was_made_for_and_in_no_other() {
         assert_eq!(member.value("k").as_deref(), value, "meant for term {term}");
     }
     let told: Vec<u64> = member.answers.results.lock().iter().map(|(sequence, _)| *sequence).collect();
-    assert_eq!((told, member.revision()), (vec![1, 0], 3), "nobody is told of what doesn't count");
+    assert_eq!((told, member.revision()), (vec![1, 0], 3), "an ignored proposal reports no result");
 }
 
 #[tokio::test]

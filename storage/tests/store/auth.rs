@@ -164,7 +164,7 @@ async fn a_put_takes_as_long_however_many_keys_its_lease_has() {
     assert_eq!(state.lease(7, true).expect("it lives").1.len(), KEYS + PUTS);
     let alice = state.auth().authorize("alice", now).expect("a user");
     assert!(state.may_write_lease(&alice, 7) && !state.may_read_lease(&alice, 7));
-    assert!(state.may_read_lease(&alice, 9), "nobody has it, so it has no keys");
+    assert!(state.may_read_lease(&alice, 9), "the lease doesn't exist, so it has no keys");
     member.apply_as(("root", now), Kind::Put(put("z", "v", 7))).await.expect("root may");
     assert!(!member.opened.state.may_write_lease(&alice, 7), "one key is enough");
 }

@@ -43,7 +43,7 @@ async fn member(directory: &Path) -> Member {
 
 /// The error from opening a store.
 fn refusal(directory: &Path) -> String {
-    Member::try_open(directory, 1 << 20).map(|_| ()).expect_err("nobody leaves that behind")
+    Member::try_open(directory, 1 << 20).map(|_| ()).expect_err("an inconsistent store is rejected")
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn what_is_committed_or_applied_is_never_truncated() {
     assert!(refused.contains("entries from 7 on were to be removed, up to 7 they are committed"), "{refused}");
     assert!(log.truncate_after(None).await.is_err());
     assert_eq!(log.get_log_state().await.expect("readable").last_log_id, Some(log_id(at(1, 9))), "nothing was removed");
-    log.truncate_after(Some(log_id(at(1, 7)))).await.expect("the rest is nobody's");
+    log.truncate_after(Some(log_id(at(1, 7)))).await.expect("the rest is uncommitted");
     assert_eq!(log.get_log_state().await.expect("readable").last_log_id, Some(log_id(at(1, 7))));
 }
 

@@ -51,7 +51,7 @@ fn killed() -> (tempfile::TempDir, tempfile::TempDir) {
     }
     let left = (copy(directory.path()).expect("copied"), copy(disk.path()).expect("copied"));
     engine.close().expect("a healthy disk");
-    assert_eq!((files(disk.path()), format()), (Vec::<PathBuf>::new(), before), "after an orderly end nobody needs it");
+    assert_eq!((files(disk.path()), format()), (Vec::<PathBuf>::new(), before), "a clean shutdown removes the journal");
     drop(engine);
     let (engine, recovered) = open(directory.path(), None).expect("an orderly end");
     check(&engine, &recovered, 49);
@@ -168,7 +168,7 @@ fn without_its_journal_a_store_has_the_rest() {
         assert!((30..50).contains(&last), "it was synced after entry 30: {last}");
         assert_eq!(engine.read_log(0, last + 1, usize::MAX).expect("readable"), (0..=last).map(entry).collect::<Vec<_>>());
         drop(engine);
-        open(directory.path(), None).expect("from now on nobody needs the journal");
+        open(directory.path(), None).expect("the journal is no longer required");
     }
 }
 
@@ -227,7 +227,7 @@ fn what_a_start_that_ended_early_has_left_is_removed() {
     let journals = || files(directory.path()).into_iter().filter(|path| path.extension().is_some_and(|end| end == "journal")).count();
     drop(open(directory.path(), None).expect("a new store"));
     std::fs::write(directory.path().join("rusd-0000000000000005.journal"), [0; 100]).expect("it writes");
-    let (engine, _) = open(directory.path(), None).expect("nobody needs that file");
+    let (engine, _) = open(directory.path(), None).expect("that file isn't required");
     assert_eq!(journals(), 0);
     engine.keep_journal(directory.path(), 5).expect("its name is free");
     wait(|done| engine.append((0..3).map(entry).collect(), done));

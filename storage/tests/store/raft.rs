@@ -173,7 +173,7 @@ async fn who_goes_on_alone_keeps_its_whole_log() {
 
     let mut again = opened(directory.path()).expect("reopened");
     assert_eq!(again.newest_membership().expect("readable").voter_ids().collect::<Vec<_>>(), [3]);
-    assert_eq!(again.will_be_alone(3).expect("readable"), Some(3000), "whoever starts it again must wait for the entry");
+    assert_eq!(again.will_be_alone(3).expect("readable"), Some(3000), "a restart must wait for the entry");
     let vote = again.log_store.vote_cell().get().expect("a vote");
     assert_eq!((vote.leader_id.term, vote.leader_id.voted_for, vote.committed), (8, 3, false));
     let applied = again.state.applied().map_or(0, |at| at.index + 1);

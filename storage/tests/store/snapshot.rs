@@ -51,7 +51,7 @@ async fn the_follower_of_the_old_state_follows_the_new_one() {
     assert_eq!(store.remaining_history(2, 21, usize::MAX).expect("it is all there").0.len(), 20);
     store.keep_from(22);
     receiver.sweep();
-    store.remaining_history(2, 21, usize::MAX).expect_err("nobody wants it any more");
+    store.remaining_history(2, 21, usize::MAX).expect_err("the history is released");
 }
 
 #[tokio::test]

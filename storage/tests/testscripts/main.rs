@@ -103,7 +103,7 @@ async fn stories_end_as_written() {
         stories.into_iter().filter(|path| path.to_string_lossy().contains(&only)).map(|path| tokio::spawn(check(path, rewrite))).collect();
     let mut wrong = Vec::new();
     for story in told {
-        wrong.extend(story.await.expect("a story that can be told"));
+        wrong.extend(story.await.expect("the script doesn't panic"));
     }
     assert!(wrong.is_empty(), "{} answers differ\n\n{}", wrong.len(), wrong.join("\n"));
 }

@@ -66,7 +66,7 @@ impl<'a> Words<'a> {
 
     /// Checks that all arguments were read.
     pub fn end(self) {
-        assert!(self.words.is_empty(), "{:?}: nobody knows {:?}", self.line, self.words);
+        assert!(self.words.is_empty(), "{:?}: unknown arguments {:?}", self.line, self.words);
     }
 }
 
