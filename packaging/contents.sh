@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Says what the program is made of: packages of Rust with their licences, and the C code in them.
+# Lists the binary's third-party components: Rust crates with their licences, and bundled C code.
 #
-# contents.sh TARGET sbom        prints a list for programs (CycloneDX 1.5, JSON)
-# contents.sh TARGET licenses    prints the licences of all of them, each text once
+# contents.sh TARGET sbom        prints the software bill of materials (CycloneDX 1.5, JSON)
+# contents.sh TARGET licenses    prints all licence texts, deduplicated
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 target=${1:?usage: contents.sh TARGET sbom|licenses}
 
-# Only what gets into the program: neither tests nor what runs while it is built.
+# Only what is linked into the binary: no dev or build dependencies.
 packages=$(cargo metadata --locked --format-version 1 --filter-platform "$target" | jq '
     . as $all
     | (.resolve.nodes | map({ (.id): [.deps[] | select(any(.dep_kinds[]; .kind == null)) | .pkg] }) | add) as $uses
@@ -47,19 +47,19 @@ case ${2:-sbom} in
     licenses)
         texts=$(mktemp -d)
         trap 'rm -rf "$texts"' EXIT
-        echo "rusd contains the software below. A line with its name, version and licence stands above the text that its authors ship."
+        echo "rusd contains the software below. Each licence text follows the names, versions and licences of the packages that ship it."
         while IFS=$'\t' read -r name license manifest; do
-            said=""
+            has_text=""
             while IFS= read -r file; do
                 sum=$(sha256sum <"$file" | cut -d' ' -f1)
                 [ -e "$texts/$sum.text" ] || cp "$file" "$texts/$sum.text"
                 echo "$name ($license)" >>"$texts/$sum.names"
-                said=yes
+                has_text=yes
             done < <(find "$(dirname "$manifest")" -maxdepth 3 -type f \( -iname 'license*' -o -iname 'copying*' -o -iname 'notice*' \) \
                 ! -name '*.rs' ! -name '*.html' | LC_ALL=C sort)
-            [ -n "$said" ] || echo "$name ($license)" >>"$texts/none.names"
+            [ -n "$has_text" ] || echo "$name ($license)" >>"$texts/none.names"
         done < <(jq -r '.packages[] | select(.source) | [.name + " " + .version, .license // "see its source", .manifest_path] | @tsv' <<<"$packages")
-        [ ! -e "$texts/none.names" ] || { printf '\nWithout a text of their own:\n'; sort -u "$texts/none.names"; }
+        [ ! -e "$texts/none.names" ] || { printf '\nPackages that ship no licence text:\n'; sort -u "$texts/none.names"; }
         for names in "$texts"/*.names; do
             text=${names%.names}.text
             [ -e "$text" ] || continue
@@ -69,5 +69,5 @@ case ${2:-sbom} in
             cat "$text"
         done
         ;;
-    *) echo "contents.sh: sbom or licenses?" >&2; exit 1 ;;
+    *) echo "contents.sh: expected sbom or licenses" >&2; exit 1 ;;
 esac

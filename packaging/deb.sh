@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Makes a Debian package of a built program, with dpkg-deb alone.
+# Builds a Debian package from a compiled binary, using only dpkg-deb.
 #
 # deb.sh ARCH PROGRAM DOCS OUT
 #
 # DOCS is a directory with LICENSE, third-party.txt and the like. Prints the path of the package.
 #
-# It takes the place of Debian's etcd-server and etcd-client: same paths, user, unit and settings. A
-# second package has what debuggers want.
+# The package replaces Debian's etcd-server and etcd-client: same paths, user, unit and settings. A
+# second package holds the debug symbols.
 set -euo pipefail
 arch=$1 program=$(realpath "$2") docs=$(realpath "$3") out=$(realpath "$4")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -21,7 +21,7 @@ build() { # build NAME COMPRESSION: from $work/NAME
     dpkg-deb --root-owner-group -Z"$2" -b "$work/$1" "$out/$1_${version}_$arch.deb" >/dev/null
     echo "$out/$1_${version}_$arch.deb"
 }
-describe() { # describe NAME TREE FIELDS...: the control file, and sums of all files
+describe() { # describe NAME TREE FIELDS...: the control file, and checksums of all files
     local name=$1 root=$work/$1; shift
     mkdir -p "$root/DEBIAN"
     {
@@ -39,7 +39,7 @@ install -D -m 644 packaging/deb/rusd.default "$root/etc/default/rusd"
 install -D -m 644 packaging/deb/copyright "$doc/copyright"
 install -D -m 644 packaging/deb/lintian-overrides "$root/usr/share/lintian/overrides/rusd"
 gzip -9n <"$docs/third-party.txt" >"$doc/third-party.txt.gz"
-printf 'rusd (%s) stable; urgency=medium\n\n  * What has changed is in CHANGELOG.md, beside the source.\n\n -- %s  %s\n' \
+printf 'rusd (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the source tree.\n\n -- %s  %s\n' \
     "$version" "$maintainer" "$(date -uR -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$doc/changelog.gz"
 mkdir -p "$man"
 gzip -9n <packaging/deb/rusd.1 >"$man/rusd.1.gz"
@@ -49,10 +49,10 @@ for name in etcd etcdctl etcdutl; do
 done
 describe rusd 'Depends: adduser' 'Pre-Depends: init-system-helpers (>= 1.54~)' 'Conflicts: etcd-server, etcd-client' \
     'Replaces: etcd-server, etcd-client' "Provides: etcd-server (= $etcd), etcd-client (= $etcd)" 'Section: net' 'Priority: optional' \
-    'Description: etcd v3 server, and its command line' \
-    ' A highly-available store for configuration, locks and the state of Kubernetes.' \
-    ' rusd takes the place of etcd 3.7: it has the same flags, calls, metrics and' ' snapshot files, and goes on with the data of an etcd.' \
-    ' .' ' The commands etcd, etcdctl and etcdutl are in the same program.'
+    'Description: etcd v3 server and command-line tools' \
+    ' A distributed key-value store for configuration, locks and Kubernetes state.' \
+    ' rusd is a drop-in replacement for etcd 3.7: it has the same flags, API,' ' metrics and snapshot files, and takes over existing etcd data.' \
+    ' .' ' One binary provides the commands etcd, etcdctl and etcdutl.'
 echo /etc/default/rusd >"$root/DEBIAN/conffiles"
 for script in postinst prerm postrm; do install -m 755 "packaging/deb/$script" "$root/DEBIAN/$script"; done
 build rusd xz

@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Writes a container image as an OCI layout, for all processors that were built. No
-# engine is needed.
+# Writes a multi-architecture container image as an OCI layout. Needs no container engine.
 #
 # image.sh OUT ARCH=PROGRAM...     OUT is a directory that doesn't exist yet
 #
-# The image is like etcd's official one: /usr/local/bin/{etcd,etcdctl,etcdutl}, the ports 2379 and
-# 2380, /var/lib/etcd as working directory, etcd as its command without an entrypoint, the user
-# root, no shell. So whoever names it in place of that one has nothing else to change.
+# The image is a drop-in replacement for etcd's official one: /usr/local/bin/{etcd,etcdctl,etcdutl},
+# ports 2379 and 2380, working directory /var/lib/etcd, command etcd with no entrypoint, user root,
+# no shell.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 out=$(realpath -m "$1"); shift
@@ -16,7 +15,7 @@ trap 'rm -rf "$work"' EXIT
 umask 022
 mkdir -p "$out/blobs/sha256"
 
-keep() { # keep FILE MEDIA_TYPE: moves it to the blobs, and prints what refers to it
+keep() { # keep FILE MEDIA_TYPE: moves it to the blobs, and prints its descriptor
     local sum size
     sum=$(sha256sum "$1" | cut -d' ' -f1) size=$(stat -c %s "$1")
     mv "$1" "$out/blobs/sha256/$sum"
@@ -32,10 +31,10 @@ for each in "$@"; do
     printf 'root:x:0:0:root:/root:/sbin/nologin\nnobody:x:65534:65534:nobody:/nonexistent:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/home/nonroot:/sbin/nologin\n' \
         >"$root/etc/passwd"
     printf 'root:x:0:\nnobody:x:65534:\nnonroot:x:65532:\n' >"$root/etc/group"
-    # Engines write this file anew. Without one nobody would know `localhost`, where members
-    # listen by default.
+    # Container engines overwrite this file. Without it `localhost`, the default listen address,
+    # would not resolve.
     printf '127.0.0.1 localhost\n::1 localhost\n' >"$root/etc/hosts"
-    # For etcdctl, which trusts whom the system trusts.
+    # For etcdctl, which uses the system's trust store.
     if [ -e /etc/ssl/certs/ca-certificates.crt ]; then cp -L /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/"; fi
     install -m 755 "${each#*=}" "$root/usr/local/bin/rusd"
     # One file under four names, so that each can be copied out of the image alone.

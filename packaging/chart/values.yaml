@@ -1,16 +1,17 @@
-# How many members: 1, 3, 5, 7 or 9. Change it with `helm upgrade`, never with `kubectl scale`: members must be told before their pods go.
+# Cluster size: 1, 3, 5, 7 or 9. Change it with `helm upgrade`, never with `kubectl scale`: members
+# must be removed from the cluster before their pods are deleted.
 members: 3
 
 image:
-  # Written by scripts/package.sh, as are the versions in Chart.yaml.
+  # Set by scripts/package.sh, like the versions in Chart.yaml.
   repository: localhost/rusd/etcd
-  # Without a tag that of this chart's version.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 
 storage:
   size: 8Gi
-  # Without a name the cluster's default class. Take a fast disk.
+  # Defaults to the cluster's default storage class. Use a fast disk.
   className: ""
 
 resources:
@@ -19,21 +20,23 @@ resources:
     memory: 256Mi
 
 tls:
-  # A secret with ca.crt, tls.crt and tls.key for the members, as cert-manager makes it. The certificate needs the usages of servers and of
-  # clients, and the names that `helm template` shows in templates/tls.yaml. Without a name certificates are made at the first installation,
-  # for ten years; tools that only render charts, such as Argo CD, would make new ones each time, so name a secret there.
+  # Name of a secret with the members' ca.crt, tls.crt and tls.key, as cert-manager issues it. The
+  # certificate needs both server and client usages, and the names that `helm template` shows in
+  # templates/tls.yaml. If empty, certificates valid for ten years are generated at the first
+  # install. Set it with tools that only render charts, such as Argo CD, which would regenerate them
+  # each time.
   secret: ""
 
-# More flags of members, such as --quota-backend-bytes=8589934592 or --auto-compaction-retention=1h.
+# Extra server flags, such as --quota-backend-bytes=8589934592 or --auto-compaction-retention=1h.
 flags: []
 
 monitoring:
-  # Needs Prometheus' operator: what to scrape, and alerts.
+  # Create a PodMonitor and alert rules. Requires the Prometheus Operator.
   enabled: false
-  # A board for Grafana, in a ConfigMap that its sidecar finds.
+  # Create a Grafana dashboard, in a ConfigMap that Grafana's sidecar discovers.
   board: false
 
-# What pods get besides.
+# Extra pod settings.
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}

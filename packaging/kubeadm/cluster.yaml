@@ -1,9 +1,9 @@
-# kubeadm puts rusd in the place of etcd: `kubeadm init --config` for a new cluster, `kubeadm upgrade apply --config` for one that runs.
-# It asks for the image REPOSITORY/etcd:TAG. A tag begins with the version of etcd that the members report, since kubeadm compares it.
+# Makes kubeadm run rusd instead of etcd: `kubeadm init --config` for a new cluster, `kubeadm upgrade apply --config` for an existing one.
+# kubeadm pulls REPOSITORY/etcd:TAG. The tag begins with the etcd version that the members report, because kubeadm compares it.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 etcd:
   local:
-    # Both are written by scripts/package.sh.
+    # Both are set by scripts/package.sh.
     imageRepository: localhost/rusd
     imageTag: 0.0.0

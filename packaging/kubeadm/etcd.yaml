@@ -1,4 +1,5 @@
-# /etc/kubernetes/manifests/etcd.yaml as kubeadm 1.37 writes it for the node `node` with the address 10.0.0.1. Only the image's name is another.
+# /etc/kubernetes/manifests/etcd.yaml as kubeadm 1.37 writes it for the node `node` at 10.0.0.1.
+# Only the image name differs.
 apiVersion: v1
 kind: Pod
 metadata:

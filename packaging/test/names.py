@@ -1,4 +1,4 @@
-"""A name server for tests: at 127.0.0.1:53 it knows from-server.example.test, which is 127.0.0.1, and nobody else."""
+"""Stub DNS server on 127.0.0.1:53: resolves only from-server.example.test, to 127.0.0.1."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""Checks manifests against Kubernetes' own schemas, and refuses fields that they don't know.
+"""Validates manifests against Kubernetes' OpenAPI schemas, rejecting unknown fields.
 
 usage: schema.py SWAGGER_JSON MANIFEST...     SWAGGER_JSON is api/openapi-spec/swagger.json of Kubernetes' source
 """
@@ -22,7 +22,7 @@ class Schemas:
         }
 
     def faults_of(self, document):
-        """What is wrong with a document; None if Kubernetes itself doesn't know its kind."""
+        """Returns a document's validation errors, or None if its kind is not built into Kubernetes."""
         group, _, version = document["apiVersion"].rpartition("/")
         name = self.kinds.get((group, version, document["kind"]))
         return name and list(self.faults({"$ref": "#/definitions/" + name}, document, document["kind"]))
@@ -38,7 +38,7 @@ class Schemas:
         if not isinstance(value, TYPES[kind]) or kind != "boolean" and isinstance(value, bool):
             # Quantities are strings that may be written as numbers.
             if not (kind == "string" and schema.get("description", "").startswith("Quantity")):
-                yield f"{path}: {value!r} is no {kind}"
+                yield f"{path}: {value!r} is not of type {kind}"
             return
         if kind == "array":
             for index, item in enumerate(value):
@@ -61,7 +61,7 @@ def main():
                 faults = schemas.faults_of(document)
                 checked += faults is not None
                 found += [f"{path}: {fault}" for fault in faults or []]
-    print("\n".join(found) if found else f"{checked} manifests are as Kubernetes wants them")
+    print("\n".join(found) if found else f"{checked} manifests are valid")
     sys.exit(bool(found) or not checked)
 
 

@@ -14,7 +14,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
-{{- /* Where the members are found, whether they are ready or not. */}}
+{{- /* DNS domain of the headless service, which also resolves members that are not ready. */}}
 {{- define "rusd.domain" -}}
 {{ include "rusd.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -27,7 +27,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ .Values.tls.secret | default (printf "%s-tls" (include "rusd.name" .)) }}
 {{- end }}
 
-{{- /* What members and the job have in common: etcdctl finds the cluster without flags. */}}
+{{- /* Environment shared by the members and the hook job, so that etcdctl needs no flags. */}}
 {{- define "rusd.environment" -}}
 - name: ETCDCTL_CACERT
   value: /etc/rusd/tls/ca.crt

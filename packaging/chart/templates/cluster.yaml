@@ -1,6 +1,6 @@
-{{- /* Who the members are. Pods read it when they start, so a change of their number restarts nobody. */}}
+{{- /* The member list. Pods read it at startup, so scaling restarts no pod. */}}
 {{- if not (has (int .Values.members) (list 1 3 5 7 9)) }}
-{{- fail (printf "members must be 1, 3, 5, 7 or 9, not %v: an even number bears no more losses than one less" .Values.members) }}
+{{- fail (printf "members must be 1, 3, 5, 7 or 9, not %v: an even size tolerates no more failures than the odd size below it" .Values.members) }}
 {{- end }}
 {{- $name := include "rusd.name" . }}
 {{- $domain := include "rusd.domain" . }}
@@ -10,7 +10,7 @@
 {{- $peers = append $peers (printf "%s-%d=https://%s-%d.%s:2380" $name $i $name $i $domain) }}
 {{- $clients = append $clients (printf "https://%s-%d.%s:2379" $name $i $domain) }}
 {{- end }}
-{{- /* Once a member was ready there is a cluster, and pods without data wait for it. After an installation that failed they found it. */}}
+{{- /* Once any member has been ready the cluster exists, and pods without data wait to join it. After a failed install they bootstrap it. */}}
 {{- $former := lookup "v1" "ConfigMap" .Release.Namespace $name }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $founded := or (eq (dig "data" "RUSD_FOUNDED" "" $former) "true") (gt (int (dig "status" "readyReplicas" 0 $running)) 0) }}

@@ -1,4 +1,4 @@
-{{- /* Before an upgrade or a rollback that leaves fewer members, the others are removed from the cluster while all of them still run. */}}
+{{- /* Scale-down hook: before an upgrade or rollback, removes surplus members from the cluster while all pods are still running. */}}
 {{- $name := include "rusd.name" . }}
 apiVersion: batch/v1
 kind: Job
@@ -10,7 +10,7 @@ metadata:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  # Each time it is patient for a minute, and Helm for five.
+  # Each attempt times out after one minute, and Helm after five.
   backoffLimit: 2
   template:
     metadata:
@@ -32,7 +32,7 @@ spec:
             {{- range $i := until (int .Values.members) }}
             - {{ $name }}-{{ $i }}
             {{- end }}
-          # Still says who the members were before.
+          # Still holds the previous member list.
           envFrom:
             - configMapRef:
                 name: {{ $name }}

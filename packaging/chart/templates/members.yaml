@@ -9,14 +9,14 @@ metadata:
 spec:
   replicas: {{ .Values.members }}
   serviceName: {{ $name }}-peers
-  # The first member isn't ready before the second one runs.
+  # The first member cannot become ready until the second is running (quorum).
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
     matchLabels:
       {{- include "rusd.selector" . | nindent 6 }}
-  # Who takes pods away without telling the cluster, as `kubectl scale` does, must be able to bring them back. `join` sets aside what a removed
-  # member has left.
+  # Pods deleted without a membership change, as by `kubectl scale`, must be able to return with
+  # their data. `join` moves a removed member's data aside.
   persistentVolumeClaimRetentionPolicy:
     whenScaled: Retain
     whenDeleted: Retain
@@ -31,7 +31,7 @@ spec:
       {{- end }}
     spec:
       automountServiceAccountToken: false
-      # A service named etcd would give members variables that look like flags.
+      # A service named etcd would inject ETCD_* variables that look like flags.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       securityContext:
@@ -47,7 +47,8 @@ spec:
         - name: etcd
           image: {{ include "rusd.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          # `join` adds this member to a running cluster, or replaces it if its volume was lost. Otherwise it is a member like any other.
+          # `join` adds this member to a running cluster, or replaces it if its volume was lost.
+          # Otherwise it starts normally.
           command: [rusd, join]
           args:
             - --name=$(POD_NAME)
@@ -77,7 +78,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # There is one pod of each name, so a member without data has lost them and may be replaced. Nobody else should set this.
+            # Pod names are unique, so a member without data has lost its volume and can safely be
+            # replaced. Do not set this elsewhere.
             - name: RUSD_JOIN_REPLACES
               value: "true"
             {{- include "rusd.environment" . | nindent 12 }}
@@ -88,7 +90,8 @@ spec:
               containerPort: 2380
             - name: metrics
               containerPort: 2381
-          # A member may wait long for the others, or read much data, and is well all the same.
+          # A healthy member may take long to start: it may wait for its peers or load a large
+          # database.
           startupProbe:
             httpGet:
               path: /livez

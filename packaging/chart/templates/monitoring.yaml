@@ -7,7 +7,7 @@ metadata:
   labels:
     {{- include "rusd.labels" . | nindent 4 }}
 spec:
-  # Makes the job's name `etcd`, by which alerts and boards for etcd find it.
+  # Sets the job name to `etcd`, which etcd's alerts and dashboards select on.
   jobLabel: app.kubernetes.io/component
   selector:
     matchLabels:

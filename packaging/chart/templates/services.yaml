@@ -12,7 +12,7 @@ spec:
       port: 2379
       targetPort: client
 ---
-# Gives each member a name. Members must find each other before they are ready.
+# Headless service: gives each member a DNS name, which must resolve before the member is ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-{{- /* One certificate for all members, and one for clients. They stay what they are when the release is upgraded. */}}
+{{- /* One certificate for all members, and one for clients. Both are preserved across upgrades. */}}
 {{- if not .Values.tls.secret }}
 {{- $name := include "rusd.name" . }}
 {{- $domain := include "rusd.domain" . }}
