@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Prints the path of the rusd of the last release. It is built once, from the history of this
-# repository, and kept outside of the checkout. Nothing was published yet. Until then the commit
-# below counts as released: its data, logs and members go on working with all later ones.
+# Prints the path of the last release's rusd binary, which is built once from git history and cached
+# outside the checkout. Until a release is published, the commit below counts as one: all later
+# commits stay compatible with its data, logs and members.
 #
-# RELEASE chooses another commit. Ends with 3 if the history isn't there, as in a shallow
-# clone or an archive.
+# RELEASE selects another commit. Exits with 3 if the history is missing, as in a shallow clone or
+# an archive.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # What counts as released last. Set this to the new commit after each release, and run

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
-# Builds the programs that packages are made of: static, so that they run on any Linux, also where
-# there is no other file.
+# Builds the release binaries. They are statically linked, so they run on any Linux, even on an
+# otherwise empty file system.
 #
 # package-build.sh [amd64] [arm64]
 #
-# Without a word it builds both. It writes target/package/ARCH/rusd, and rusd.debug beside it.
+# Without arguments it builds both. Writes target/package/ARCH/rusd, and rusd.debug beside it.
 #
-# Needs `rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl`. C parts (jemalloc,
-# aws-lc) are compiled by musl-gcc (Debian's musl-tools) for this machine's own processor, and by
-# zig for another one (`pip install ziglang cargo-zigbuild`). Twenty minutes for each on two
-# cores; CARGO_BUILD_BUILD_DIR chooses where objects are kept.
+# Needs `rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl`. C code (jemalloc,
+# aws-lc) is compiled by musl-gcc (Debian's musl-tools) for the host architecture, and by zig when
+# cross-compiling (`pip install ziglang cargo-zigbuild`). Each takes twenty minutes on two cores;
+# CARGO_BUILD_BUILD_DIR sets the directory for intermediate files.
 #
-# The program is stripped. Names and lines for backtraces and profiles are in rusd.debug, which is
-# found by itself when it lies beside the program, or below /usr/lib/debug.
+# The binary is stripped. Symbols and line numbers for backtraces and profiles are in rusd.debug,
+# which is found automatically beside the binary or under /usr/lib/debug.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Prints the version of this checkout, as Cargo.toml has it; with `etcd` as its word that of the
-# etcd whose behaviour it has.
+# Prints this checkout's version from Cargo.toml or, with the argument `etcd`, the etcd version that
+# it is compatible with.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 case ${1:-rusd} in

@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# Writes dist/: what people install rusd from.
+# Writes the release artifacts to dist/.
 #
 # package.sh [amd64] [arm64]
 #
-# Without a word it takes all processors that scripts/package-build.sh has built. IMAGE is the name
-# that the image gets.
+# Without arguments it packages every architecture that scripts/package-build.sh has built. IMAGE
+# sets the image name.
 #
-#   rusd-vVERSION-CPU-unknown-linux-musl.tar.gz   the program, and links of etcd's names
-#   ...-debug.tar.gz                              rusd.debug, to be unpacked beside it: names and
-#                                                 lines for backtraces and profiles
+#   rusd-vVERSION-CPU-unknown-linux-musl.tar.gz   the binary, with links under etcd's names
+#   ...-debug.tar.gz                              rusd.debug, to be unpacked beside it: symbols
+#                                                 and line numbers for backtraces and profiles
 #   rusd_VERSION_ARCH.deb, rusd-dbgsym_...        for Debian and Ubuntu
-#   rusd-VERSION-image.tar                        a container image for all processors (OCI)
+#   rusd-VERSION-image.tar                        multi-architecture container image (OCI)
 #   rusd-chart-VERSION.tgz                        for helm
 #   kubeadm.yaml                                  for kubeadm
-#   rusd-VERSION-ARCH.cdx.json                    what is in the program (CycloneDX)
+#   rusd-VERSION-ARCH.cdx.json                    software bill of materials (CycloneDX)
 #   SHA256SUMS
 #
-# Needs dpkg-deb and jq. The same commit gives the same files.
+# Needs dpkg-deb and jq. The output is reproducible: the same commit gives the same files.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Gives a member 1 GB and the load of a small Kubernetes such as k3s: 500 updates in a second of
-# 5,000 small objects, a watcher that wants previous values, a LIST every minute, and a compaction
-# every five. Prints memory and disk once a minute, and fails if either is still growing. Needs root.
+# Soak test: runs a member in 1 GB under the load of a small Kubernetes such as k3s: 500 updates per
+# second on 5,000 small objects, a watcher with previous values, a LIST every minute, and a
+# compaction every five. Prints memory and disk usage once a minute, and fails if either is still
+# growing. Needs root.
 #
 # small-machine.sh [MINUTES]     60 by default, and 30 at least. RUSD_BIN chooses the binary.
 set -euo pipefail

@@ -1,22 +1,21 @@
 #!/usr/bin/env bash
-# Builds the real etcd tools that the tests, the benchmarks and CI use, and puts them
-# into tools/bin.
+# Builds the upstream etcd tools used by the tests, benchmarks and CI into tools/bin.
 #
-# tools/go.mod and the go.mod of tools/benchmark, tools/former, tools/alerts, tools/tests and
-# tools/k8s pin the versions. The load generator has a module of its own, because it needs older
-# dependencies, promtool because it brings hundreds, and so have the etcd and etcdutl of the release
-# before, and etcd's own tests. A binary is rebuilt only if its go.mod or go.sum has changed or, for
-# our own programs `bench`, `envelope` (both tools/bench) and `k8swalk` (tools/k8s), their sources.
-# With names as arguments only those are built: tools/build.sh etcdctl. Our programs, the former
-# ones, promtool, etcd's own tests (e2e-tests common-tests) and those of Kubernetes (kube-apiserver
-# kube-controller-manager kubectl), which take minutes, are only built when they are named.
+# Versions are pinned by tools/go.mod and the go.mod files in tools/benchmark, tools/former,
+# tools/alerts, tools/tests and tools/k8s. The load generator has its own module because it needs
+# older dependencies, and promtool because it has hundreds; so do the previous release's etcd and
+# etcdutl, and etcd's test suites. A binary is rebuilt only if its go.mod or go.sum changed or, for
+# our own `bench`, `envelope` (both tools/bench) and `k8swalk` (tools/k8s), its sources. Arguments
+# select what to build: tools/build.sh etcdctl. Our own tools, the previous release, promtool,
+# etcd's test suites (e2e-tests common-tests) and the Kubernetes binaries (kube-apiserver
+# kube-controller-manager kubectl), which take minutes, are built only when named.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 out="$here/bin"
 mkdir -p "$out"
 
 if ! command -v go >/dev/null; then
-    echo "tools: Go is needed to build etcd, etcdctl and their friends (https://go.dev/dl), and it is not in PATH" >&2
+    echo "tools: go not found in PATH; it is needed to build etcd, etcdctl and the other tools (https://go.dev/dl)" >&2
     exit 1
 fi
 
@@ -42,8 +41,7 @@ package() {
     esac
 }
 
-# Kubernetes' own build writes these versions into its programs. Without them the
-# programs report v0.0.0.
+# Kubernetes' own build stamps these versions into its binaries, which otherwise report v0.0.0.
 k8s="$(sed -n 's/.*k8s.io\/kubernetes \(v[0-9.]*\).*/\1/p' "$here/k8s/go.mod")"
 minor="${k8s#v1.}"
 stamps="-X k8s.io/component-base/version.gitVersion=$k8s -X k8s.io/component-base/version.gitMajor=1"
@@ -59,7 +57,7 @@ for name in "${names[@]}"; do
     case "$pkg" in
         k8s.io/*) flags="$stamps" ;;
         go.etcd.io/etcd/tests/*) build=(test -c) tags=e2e ;;
-        # Without the clients of all clouds: it needs to find nobody.
+        # Omit the cloud providers' clients: service discovery is not needed.
         github.com/prometheus/*) tags=remove_all_sd ;;
         rusd/*) mapfile -t -O 2 files < <(find "$dir" -name '*.go' | LC_ALL=C sort) ;;
     esac

@@ -1,4 +1,5 @@
-# Builds, tests and publishes what people install, when a tag is pushed: docs/releasing.md. Started by hand it publishes nothing.
+# Builds, tests and publishes the release artifacts when a tag is pushed (docs/releasing.md). A
+# manual run publishes nothing.
 name: release
 
 on:
@@ -26,11 +27,11 @@ jobs:
     steps:
       - uses: actions/checkout@v4
 
-      - name: The tag is the version
+      - name: Check that the tag matches the version
         if: github.ref_type == 'tag'
         run: test "$GITHUB_REF_NAME" = "v$(scripts/package-version.sh)"
 
-      - name: Rust, and a C compiler for musl
+      - name: Install Rust and a C compiler for musl
         run: |
           rustup toolchain install 1.95 --profile minimal
           rustup default 1.95
@@ -72,7 +73,7 @@ jobs:
         run: |
           rustup toolchain install 1.95 --profile minimal
           rustup default 1.95
-          # Artifacts forget who may run a file.
+          # Artifacts lose the executable bit.
           chmod +x target/package/*/rusd
           scripts/package.sh amd64 arm64
 
@@ -89,7 +90,7 @@ jobs:
           path: dist
           if-no-files-found: error
 
-  # The program for the other processor runs here, too.
+  # Tests the arm64 packages on native hardware.
   arm64:
     needs: package
     runs-on: ubuntu-24.04-arm
