@@ -1,5 +1,5 @@
-// Package gotests tests a running cluster with etcd's official Go client. It knows the server only by its endpoints. It expects what etcd
-// does, and tests/go_client.rs also runs it against the real etcd.
+// Package gotests runs black-box tests against a live cluster with etcd's official Go client. It
+// expects etcd's behaviour, and tests/go_client.rs also runs it against real etcd.
 //
 // RUSD_ENDPOINTS holds the client URLs, separated by commas. Every test uses its own keys, so tests may run in parallel and repeatedly.
 package gotests
@@ -17,8 +17,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// patience is the time limit for things that should happen at once. It is generous, because the machine may be busy.
-const patience = 60 * time.Second
+// waitTimeout bounds operations that should complete at once. It is generous, because the machine
+// may be busy.
+const waitTimeout = 60 * time.Second
 
 // endpoints returns the client URLs of the cluster under test.
 func endpoints(t *testing.T) []string {
@@ -35,7 +36,7 @@ func connect(t *testing.T, urls ...string) *clientv3.Client {
 	t.Helper()
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:          urls,
-		DialTimeout:        patience,
+		DialTimeout:        waitTimeout,
 		MaxCallSendMsgSize: 16 << 20,
 		Logger:             zap.NewNop(),
 	})
@@ -63,7 +64,7 @@ func members(t *testing.T) []*clientv3.Client {
 // scope returns a context and a key prefix for one test.
 func scope(t *testing.T) (context.Context, string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	t.Cleanup(cancel)
 	return ctx, fmt.Sprintf("%s/%s/", t.Name(), rand.Text()[:8])
 }
@@ -116,7 +117,7 @@ func get(t *testing.T, ctx context.Context, kv clientv3.KV, prefix, key string, 
 // eventually waits for a condition.
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !holds(); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(waitTimeout); !holds(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("still not true: %s", what)
 		}

@@ -58,7 +58,7 @@ func TestErrorsAreTheClientsOwn(t *testing.T) {
 		}
 	}
 	over := put_(&pb.PutRequest{Key: key, Value: []byte(strings.Repeat("v", 3<<20))})
-	if want := "ResourceExhausted: grpc: received message larger than max (3145"; !strings.HasPrefix(told(over), want) {
-		t.Errorf("a giant message: got %q, want %q...", told(over), want)
+	if want := "ResourceExhausted: grpc: received message larger than max (3145"; !strings.HasPrefix(wireError(over), want) {
+		t.Errorf("a giant message: got %q, want %q...", wireError(over), want)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// told returns the code and text of an error as they came over the wire.
-func told(err error) string {
+// wireError returns the code and text of an error as they came over the wire.
+func wireError(err error) string {
 	return fmt.Sprintf("%s: %s", status.Code(err), status.Convert(err).Message())
 }
 
@@ -70,7 +70,7 @@ func TestTheLockService(t *testing.T) {
 		t.Fatalf("a lock without a lease gets a session of its own, not the key %q", own.Key)
 	}
 	_, err = locks.Lock(ctx, &lpb.LockRequest{Name: name, Lease: 0x7ee7})
-	equal(t, "unknown lease", told(err), "Unknown: etcdserver: requested lease not found")
+	equal(t, "unknown lease", wireError(err), "Unknown: etcdserver: requested lease not found")
 }
 
 func TestTheElectionService(t *testing.T) {
@@ -80,11 +80,11 @@ func TestTheElectionService(t *testing.T) {
 	elections := epb.NewElectionClient(client.ActiveConnection())
 	name := []byte(prefix + "e")
 	_, err := elections.Leader(ctx, &epb.LeaderRequest{Name: name})
-	equal(t, "nobody leads", told(err), "Unknown: election: no leader")
+	equal(t, "no leader", wireError(err), "Unknown: election: no leader")
 	_, err = elections.Proclaim(ctx, &epb.ProclaimRequest{Value: []byte("x")})
-	equal(t, "proclaim", told(err), `Unknown: "leader" field must be provided`)
+	equal(t, "proclaim", wireError(err), `Unknown: "leader" field must be provided`)
 	_, err = elections.Resign(ctx, &epb.ResignRequest{})
-	equal(t, "resign", told(err), `Unknown: "leader" field must be provided`)
+	equal(t, "resign", wireError(err), `Unknown: "leader" field must be provided`)
 
 	observed, err := elections.Observe(ctx, &epb.LeaderRequest{Name: name})
 	must(t, err)
@@ -118,7 +118,7 @@ func TestTheElectionService(t *testing.T) {
 	must(t, err)
 	equal(t, "leader", string(leads.Kv.Value), "two")
 	_, err = elections.Proclaim(ctx, &epb.ProclaimRequest{Leader: won.Leader, Value: []byte("x")})
-	equal(t, "who no longer leads", told(err), "Unknown: election: not leader")
+	equal(t, "former leader", wireError(err), "Unknown: election: not leader")
 	_, err = elections.Resign(ctx, &epb.ResignRequest{Leader: won.Leader})
 	must(t, err)
 }

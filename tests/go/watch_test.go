@@ -42,7 +42,7 @@ func (w watching) answer() clientv3.WatchResponse {
 	panic("unreachable")
 }
 
-// next returns the events of the next answer.
+// next returns the events of the next response.
 func (w watching) next() string {
 	w.t.Helper()
 	answer := w.answer()
@@ -156,7 +156,7 @@ func TestProgressNeverOvertakesEvents(t *testing.T) {
 	for round := range 50 {
 		revision := put(t, ctx, client, prefix+fmt.Sprint(round%3), "v")
 		for i, watching := range watches {
-			told := int64(0)
+			lastEvent := int64(0)
 			for progress := int64(0); progress < revision; {
 				answer := watching.answer()
 				must(t, answer.Err())
@@ -164,11 +164,11 @@ func TestProgressNeverOvertakesEvents(t *testing.T) {
 					progress = answer.Header.Revision
 				}
 				for _, event := range answer.Events {
-					told = event.Kv.ModRevision
+					lastEvent = event.Kv.ModRevision
 				}
 			}
-			if i%3 == round%3 && told != revision {
-				t.Fatalf("progress came before the event of revision %d (told: %d)", revision, told)
+			if i%3 == round%3 && lastEvent != revision {
+				t.Fatalf("progress came before the event of revision %d (last event: %d)", revision, lastEvent)
 			}
 		}
 	}

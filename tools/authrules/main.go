@@ -1,9 +1,11 @@
-// Command authrules writes down what etcd's own store of users and roles makes of random grants and revocations, and whom it lets ask for what.
+// Command authrules generates golden data: it applies random grants and revocations to etcd's auth
+// store and records the resulting permission checks.
 //
 //	cd tools && go run ./authrules [SEED [STEPS]] >../storage/tests/store/grants.txt
 //
-// storage/tests/store/grants.rs holds rusd against the answers. Each line is a change of one of two roles, and then what their user may read and write of
-// the ranges in questions, four of them to a digit. From time to time a line shows a role's permissions in their order.
+// storage/tests/store/grants.rs checks rusd against the output. Each line is a change to one of two
+// roles, followed by which ranges in `questions` their user may read and write, four ranges per
+// digit. Occasional lines list a role's permissions in order.
 package main
 
 import (
@@ -108,7 +110,7 @@ func main() {
 	}
 }
 
-// answers asks for every range.
+// answers checks the permissions for every range.
 func answers(store auth.AuthStore) string {
 	who := &auth.AuthInfo{Username: "u", Revision: store.Revision()}
 	text, bits, count := "", 0, 0

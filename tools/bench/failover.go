@@ -21,7 +21,7 @@ const (
 	writerPause      = 3 * time.Millisecond
 )
 
-// failover measures for how long a cluster accepts no writes when its leader ends.
+// failover measures for how long a cluster accepts no writes when its leader exits.
 func failover(members, times int) Scenario {
 	prefix := ""
 	if members != 3 {

@@ -67,7 +67,8 @@ func (env *Env) selected(s Scenario) []Workload {
 	return some
 }
 
-// rounds returns how often each server runs a scenario. Who names a long one gets as many rounds as of any other.
+// rounds returns how often each server runs a scenario. A long scenario runs once unless it was
+// selected by name.
 func (env *Env) rounds(s Scenario) int {
 	if s.Long && len(env.Only) == 0 {
 		return 1

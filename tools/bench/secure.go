@@ -121,7 +121,7 @@ func keepAliveStreams() Workload {
 	}}
 }
 
-// crowd lets many clients come at once, and measures how long it takes and what it does to the puts of others.
+// crowd measures how long a connection storm takes, and its effect on other clients' puts.
 func (r *Round) crowd() (report.Sample, error) {
 	idle, err := r.meanwhile(func() error { sleep(r.ctx, 3*time.Second); return nil })
 	if err != nil {
@@ -135,7 +135,7 @@ func (r *Round) crowd() (report.Sample, error) {
 	return sample, nil
 }
 
-// secure makes certificates, and gives the cluster a port that asks for them.
+// secure generates certificates, and gives the cluster a port that requires them.
 func (r *Round) secure() error {
 	dir, err := os.MkdirTemp(r.env.Dir, "certificates-")
 	if err != nil {

@@ -15,21 +15,21 @@ import (
 	"time"
 )
 
-// Certificates need more than one file, since many questions are about the same ones:
+// Certificates take several files, since many test cases share the same ones:
 //
-//	certificates          each certificate, and whether Go can read it
-//	certificates-chains   whether Go lets in who shows them, to a server and to a client
-//	certificates-damaged  whether Go can read a certificate of which one byte is another
+//	certificates          each certificate, and whether Go can parse it
+//	certificates-chains   whether Go accepts a chain, as a server and as a client
+//	certificates-damaged  whether Go can parse a certificate with one corrupted byte
 func init() {
 	formats["certificates"] = func() []answer { return asked().certificates() }
 	formats["certificates-chains"] = func() []answer { return asked().chains }
 	formats["certificates-damaged"] = func() []answer { return asked().damaged() }
 }
 
-// All questions are asked at this time. Certificates are valid from 2020 to 2120 unless they say otherwise.
+// The verification time of all cases. Certificates are valid from 2020 to 2120 by default.
 var now = time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// A certificate is put together by hand, because crypto/x509 doesn't make those that others make wrong.
+// A certificate is assembled by hand, because crypto/x509 cannot generate malformed ones.
 type certificate struct {
 	name             string
 	key              crypto.Signer
@@ -54,7 +54,8 @@ type story struct {
 	chains []answer
 }
 
-// A question is who shows which certificates, leaf first, to whom: a server lets in clients, and a client calls host.
+// A question is one verification case: the chain presented, leaf first, and its verifier: a server
+// checking a client, or a client connecting to host.
 type question struct {
 	Host    string   `json:"host,omitempty"`
 	Sent    []string `json:"sent"`
@@ -172,7 +173,8 @@ func (s *story) certificates() (answers []answer) {
 	return
 }
 
-// damaged changes bytes of some certificates. What is under the signature is read before anybody looks at the signature.
+// damaged corrupts bytes of some certificates. The signed part is parsed before the signature is
+// verified.
 func (s *story) damaged() (answers []answer) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, each := range s.made {

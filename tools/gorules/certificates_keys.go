@@ -13,8 +13,8 @@ import (
 	"math/rand/v2"
 )
 
-// The keys follow from their names, so that the files that are made with them change only when Go's answers do. Nobody may use them for
-// anything else.
+// Keys are derived from their names, so the generated files change only when Go's behaviour does.
+// Never use them for anything else.
 
 func randomOf(name string) *rand.ChaCha8 { return rand.NewChaCha8(sha256.Sum256([]byte(name))) }
 

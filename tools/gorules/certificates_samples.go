@@ -15,7 +15,8 @@ import (
 
 var asked = sync.OnceValue(tell)
 
-// tell makes all certificates and asks all questions. Each block is about one thing that people do.
+// tell generates all certificates and verification cases. Each block covers one real-world
+// practice.
 func tell() *story {
 	s := &story{}
 	p256 := elliptic.P256()
@@ -23,7 +24,7 @@ func tell() *story {
 	both := purposes(serverAuth, clientAuth)
 	here := names("DNS:localhost", "IP:127.0.0.1")
 	root := s.make("root", nil, key("root"), with(authority(-1), usage(5, 6)))
-	// leaf is signed by the root and asked about in both roles, unless it is said otherwise.
+	// leaf is signed by the root and verified in both roles, unless stated otherwise.
 	leaf := func(name string, changes ...change) *certificate {
 		made := s.make(name, root, key(name), changes...)
 		s.ask([]*certificate{root}, []*certificate{made}, "localhost")
@@ -220,7 +221,7 @@ func tell() *story {
 		s.ask(trust(root), chain(made), each.hosts...)
 	}
 
-	// Who is trusted.
+	// Trust anchors.
 	s.ask(nil, chain(usual), "localhost")
 	alone := s.make("self-signed", nil, key("alone"), with(here))
 	s.ask(trust(alone), chain(alone), "localhost", "elsewhere")
@@ -244,7 +245,7 @@ func tell() *story {
 	s.ask(trust(root), chain(usual, alone, other, auto), "localhost")
 	s.ask(trust(root), chain(usual, usual, usual), "localhost")
 
-	// CAs as people make them.
+	// CAs as found in practice.
 	for _, each := range []struct {
 		name    string
 		changes []change
@@ -433,7 +434,7 @@ func demanding(s *story, root *certificate, key func(string) crypto.Signer) {
 	}
 }
 
-// keys is about kinds of keys and signatures: who has such a key as a CA, and as a client.
+// keys covers key and signature algorithms, each for a CA and for a client.
 func keys(s *story, here pkix.Extension) {
 	for _, each := range []struct {
 		name   string

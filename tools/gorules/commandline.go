@@ -15,8 +15,9 @@ func init() {
 	formats["commandlines"] = func() []answer { return each(commandLines, read) }
 }
 
-// read gives a command line, whose words are separated by bars, to flags of each kind that etcd has. The answer has each flag that was set, in the
-// order of their names, and the word that ended the flags.
+// read parses a command line, with arguments separated by bars, into flags of each type that etcd
+// has. The result lists the flags that were set, sorted by name, and the argument that ended flag
+// parsing.
 func read(line string) (any, error) {
 	set := flag.NewFlagSet("", flag.ContinueOnError)
 	set.SetOutput(io.Discard)

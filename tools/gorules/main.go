@@ -1,10 +1,11 @@
-// Command gorules writes down what Go says to samples of what people hand to etcd: flags, URLs, files, certificates.
+// Command gorules generates golden files: how Go parses sample inputs to etcd (flags, URLs, files,
+// certificates).
 //
 //	cd tools/gorules && go run . [FORMAT...]
 //
-// etcd accepts what Go's standard library accepts, so these answers are the measure for rusd's own parsers. They lie in tests/rules, one file for
-// each format, and the tests read them there: nobody needs Go to run the tests. Each format has a file of its own here, which enters itself into
-// formats.
+// etcd accepts what Go's standard library accepts, so these results are the reference for rusd's
+// parsers. They are checked in under tests/rules, one file per format, so the tests do not need Go.
+// Each format has its own source file here, which registers itself in formats.
 package main
 
 import (
@@ -15,7 +16,7 @@ import (
 	"slices"
 )
 
-// An answer is what Go makes of one sample: a value, or an error.
+// An answer is Go's result for one sample: a value or an error.
 type answer struct {
 	Sample string `json:"sample"`
 	Value  any    `json:"value,omitempty"`
@@ -46,7 +47,7 @@ func main() {
 	}
 }
 
-// write puts each answer on a line of its own, so that a change shows as the lines that it is about.
+// write puts each answer on its own line, to keep diffs small.
 func write(name string, answers []answer) error {
 	text := []byte("[\n")
 	for i, each := range answers {

@@ -46,7 +46,7 @@ var phases = []phase{
 	{phaseVerify, (*trial).verify},
 }
 
-// found waits until every member of the new cluster has acknowledged a write.
+// found waits for cluster bootstrap: until every member has acknowledged a write.
 func (t *trial) found(ctx context.Context) error {
 	if _, _, err := t.roles(ctx); err != nil {
 		return err

@@ -1,5 +1,5 @@
-// Package load generates the load: with etcd's own `benchmark` where that has a command for it, and otherwise with small clients of our
-// own.
+// Package load holds the load generators: etcd's own `benchmark` where it has a suitable command,
+// and small custom clients otherwise.
 package load
 
 import (

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// The certificates let the client in that was made with them, also when it gets them as flags, and nobody else.
+// The server accepts only the client generated with its certificates, also when they are passed as
+// flags.
 func TestCertificates(t *testing.T) {
 	dir := t.TempDir()
 	shown, flags, err := MakeCertificates(dir)

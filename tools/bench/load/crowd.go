@@ -14,8 +14,9 @@ const (
 	crowdPause   = 100 * time.Millisecond
 )
 
-// Arrive lets this many clients come at once. Each connects, logs in if it has a user, and makes a linearizable get. They leave together when
-// the last one is done. Who is turned away, because a server gives no handshake more than so many seconds, comes again.
+// Arrive simulates a connection storm of this many clients. Each connects, authenticates if it has
+// a user, and makes a linearizable get. All disconnect when the last one is done. A client that
+// hits the server's handshake timeout retries.
 func Arrive(ctx context.Context, who Credentials, endpoint string, clients int) error {
 	ctx, cancel := context.WithTimeout(ctx, crowdTimeout)
 	defer cancel()

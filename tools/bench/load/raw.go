@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Raw is a gRPC client that does as little as possible with the answers: it reads frames, finds the borders of messages and counts fields,
+// Raw is a gRPC client that does as little as possible with responses: it reads frames, finds the borders of messages and counts fields,
 // but decodes and keeps nothing. The server shares two cores with its load, so every microsecond of the client is missing for the server,
 // and a client that decodes a million events would measure itself.
 type Raw struct {
@@ -140,7 +140,7 @@ func (r *Raw) Open(path string, field func(number int, value uint64, length int)
 	return s, r.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: s.id, BlockFragment: block.Bytes(), EndHeaders: true})
 }
 
-// Call makes a call with a single answer, which is decoded.
+// Call makes a unary RPC and decodes the response.
 func (r *Raw) Call(path string, request, answer proto.Message) error {
 	message, err := proto.Marshal(request)
 	if err != nil {
@@ -169,7 +169,7 @@ func (s *RawStream) Nested(yes bool) {
 }
 
 // Send writes messages; last says that there will be no more. It doesn't watch the server's window, because our requests are small. But
-// their sum must stay below 64 KiB between two window updates, so the caller waits for answers.
+// their sum must stay below 64 KiB between two window updates, so the caller waits for responses.
 func (s *RawStream) Send(last bool, messages ...[]byte) error {
 	var data []byte
 	for _, m := range messages {

@@ -112,7 +112,7 @@ func (s *watchStream) field(number int, value uint64, _ int) {
 	}
 }
 
-// end is called at the end of a message, and adds what it said to the counters.
+// end is called at the end of a message, and adds its contents to the counters.
 func (s *watchStream) end() {
 	w := s.owner
 	if s.created {

@@ -31,7 +31,7 @@ type Process struct {
 
 const tailMax = 40
 
-// The kernel kills a child (PDEATHSIG) when the *thread* that started it ends. So all children are started by one thread that never ends.
+// The kernel kills a child (PDEATHSIG) when the *thread* that started it exits. So all children are started by one thread that never exits.
 var spawner = sync.OnceValue(func() chan<- func() {
 	work := make(chan func())
 	go func() {
@@ -124,7 +124,7 @@ func (p *Process) Signal(signal syscall.Signal) error {
 	return nil
 }
 
-// Gone says whether the process has ended.
+// Gone reports whether the process has exited.
 func (p *Process) Gone() bool {
 	select {
 	case <-p.gone:

@@ -132,7 +132,7 @@ func (s *session) firstPage() (page, error) {
 	return page{list.GetContinue(), int64(versionOf(list))}, nil
 }
 
-// afterCompaction continues an old list after the apiserver has compacted its revision. It must be told that the list has expired, and get
+// afterCompaction continues an old list after the apiserver has compacted its revision. It must get the error that the list has expired, and get
 // a token with which it can continue with the current pods.
 func (s *session) afterCompaction(old page) error {
 	client, err := dial(s.members[0])

@@ -1,11 +1,12 @@
-// Command k8swalk uses a Kubernetes apiserver for scripts/k8s-test.sh, and judges the storage behind it.
+// Command k8swalk drives a Kubernetes apiserver for scripts/k8s-test.sh, and checks the storage
+// behind it.
 //
 //	k8swalk ports N                          prints N free ports
 //	k8swalk prepare DIR PORT                 writes keys, a token and a kubeconfig for an apiserver on PORT
-//	k8swalk leader URL,URL,..                prints the number (from 1) of the member that leads
+//	k8swalk leader URL,URL,..                prints the number (from 1) of the leader
 //	k8swalk walk  -kubeconfig F -members U   bulk writes, lists, races, expiry; every watch event is checked
 //	k8swalk storm -kubeconfig F -members U   writes while members are killed; no acknowledged write may be lost
-//	k8swalk judge -apiserver-metrics ...     checks that the apiserver uses the calls that it should use
+//	k8swalk judge -apiserver-metrics ...     checks that the apiserver uses the expected RPCs
 //
 // Each result is one line, "  ok   ..." or "  FAIL ...", which the script counts.
 package main
@@ -133,7 +134,7 @@ func open(ctx context.Context, command string, arguments []string) (*session, er
 	return s, err
 }
 
-// eventually repeats a question until the answer is true or the time is over.
+// eventually polls a condition until it holds or the timeout expires.
 func eventually(ctx context.Context, limit time.Duration, so func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

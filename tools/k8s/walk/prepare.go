@@ -120,7 +120,7 @@ func dial(url string) (*clientv3.Client, error) {
 	})
 }
 
-// leader returns the number of the member that says it leads; 0 if there is none.
+// leader returns the number of the member that reports itself as leader, or 0 if none does.
 func leader(ctx context.Context, members []string) int {
 	for i, url := range members {
 		client, err := dial(url)

@@ -25,7 +25,7 @@ type fate struct {
 	exists  bool
 	counter int
 	version uint64
-	// Whether a write to the object had no answer. The object is then left alone. It may be as before, or as the write wanted it.
+	// Whether a write to the object got no response. The object is then left alone. It may be as before, or as the write wanted it.
 	open bool
 	// The state that this write wanted.
 	openExists  bool
@@ -92,7 +92,7 @@ func first(texts []string) string {
 	return fmt.Sprintf("(%d: %s)", len(texts), texts[0])
 }
 
-// blow writes until it is told to stop.
+// blow writes until it is stopped.
 func (st *storm) blow() {
 	var group sync.WaitGroup
 	for i := range 4 {
