@@ -17,7 +17,7 @@ use rusd_storage::command::{ApplyResult, Proposal, Put, Range};
 use rusd_storage::engine::LogEntry;
 use rusd_storage::raft::log_store::encode;
 use rusd_storage::raft::types::{Command, Entry, Payload, log_id};
-use rusd_storage::raft::{Opened, Options, ResultSink, open};
+use rusd_storage::raft::{OpenedStore, Options, ResultSink, open};
 use rusd_storage::{LogPosition, StorageError};
 use std::hint::black_box;
 use std::sync::{Arc, mpsc};
@@ -26,9 +26,9 @@ use std::time::{Duration, Instant};
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 256;
 
-struct Nobody;
+struct NullSink;
 
-impl ResultSink for Nobody {
+impl ResultSink for NullSink {
     fn applied(&self, _: u64, _: u64, _: LogPosition, result: ApplyResult) {
         black_box(result).expect("puts are never refused");
     }
@@ -37,7 +37,7 @@ impl ResultSink for Nobody {
 
 /// A store without consensus: entries are logged and applied as openraft would.
 struct Member {
-    opened: Opened,
+    opened: OpenedStore,
     next: u64,
     runtime: tokio::runtime::Runtime,
     _directory: tempfile::TempDir,
@@ -48,7 +48,7 @@ impl Member {
         // The directory is below target/, because /tmp may not be on a disk.
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let options = Options { memory_bytes: 1 << 30, ..Options::default() };
-        let opened = open(directory.path(), options, Arc::new(Nobody)).expect("the store opens");
+        let opened = open(directory.path(), options, Arc::new(NullSink)).expect("the store opens");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let mut member = Self { opened, next: 0, runtime, _directory: directory };
         // A log starts with two entries that change no key: the bootstrap membership and the

@@ -7,30 +7,30 @@
 use std::path::{Path, PathBuf};
 
 /// Assumed if the system reports nothing.
-const UNKNOWN_BYTES: u64 = 2 << 30;
+const FALLBACK_BYTES: u64 = 2 << 30;
 
 /// The limit files of each cgroup version. A process above `memory.high` isn't killed, but
 /// throttled to a standstill.
-const LIMITS: [(&str, &[&str]); 2] = [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
+const LIMIT_FILES: [(&str, &[&str]); 2] = [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
 
 /// Returns the memory limit in bytes: the smallest cgroup limit, or the host's RAM.
 /// `RUSD_TEST_MEMORY=BYTES` overrides both, so that tests can simulate a small host.
 pub fn memory_bytes() -> u64 {
     let told = std::env::var("RUSD_TEST_MEMORY").ok().and_then(|bytes| bytes.parse().ok());
-    told.unwrap_or_else(|| memory_below(Path::new("/")))
+    told.unwrap_or_else(|| memory_under_root(Path::new("/")))
 }
 
 /// The same for a file system tree rooted at `root`.
-fn memory_below(root: &Path) -> u64 {
-    let machine = machine_bytes(&read(root, "/proc/meminfo"));
-    machine.into_iter().chain(limits(root)).min().unwrap_or(UNKNOWN_BYTES)
+fn memory_under_root(root: &Path) -> u64 {
+    let machine = total_ram_bytes(&read(root, "/proc/meminfo"));
+    machine.into_iter().chain(limits(root)).min().unwrap_or(FALLBACK_BYTES)
 }
 
 fn read(root: &Path, path: &str) -> String {
     std::fs::read_to_string(root.join(path.trim_start_matches('/'))).unwrap_or_default()
 }
 
-fn machine_bytes(meminfo: &str) -> Option<u64> {
+fn total_ram_bytes(meminfo: &str) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = total.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
     Some(kib.saturating_mul(1024))
@@ -40,7 +40,7 @@ fn machine_bytes(meminfo: &str) -> Option<u64> {
 fn limits(root: &Path) -> Vec<u64> {
     let (groups, mounts) = (read(root, "/proc/self/cgroup"), read(root, "/proc/self/mountinfo"));
     let mut found = Vec::new();
-    for mount in mounts.lines().filter_map(Mount::of) {
+    for mount in mounts.lines().filter_map(CgroupMount::of) {
         let Some(group) = groups.lines().find_map(|line| mount.group(line)) else { continue };
         for directory in mount.directories(group) {
             let told = mount.files.iter().map(|file| read(root, &directory.join(file).to_string_lossy()));
@@ -52,25 +52,25 @@ fn limits(root: &Path) -> Vec<u64> {
 }
 
 /// A mounted cgroup hierarchy that can limit memory.
-struct Mount<'a> {
+struct CgroupMount<'a> {
     /// The cgroup mounted at `point`.
-    top: &'a str,
+    root_group: &'a str,
     point: &'a str,
-    second: bool,
+    is_v2: bool,
     files: &'static [&'static str],
 }
 
-impl<'a> Mount<'a> {
+impl<'a> CgroupMount<'a> {
     /// Parses a line of `mountinfo`: three numbers, root, mount point and options; then, after a
     /// dash, the file system's type, source and options.
     fn of(line: &'a str) -> Option<Self> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
         let mut kind = kind.split(' ');
-        let (name, files) = LIMITS.into_iter().find(|(name, _)| kind.clone().next() == Some(name))?;
+        let (name, files) = LIMIT_FILES.into_iter().find(|(name, _)| kind.clone().next() == Some(name))?;
         let second = name == "cgroup2";
         let of_memory = second || kind.nth(2)?.split(',').any(|controller| controller == "memory");
-        Some(Self { top: place.next()?, point: place.next()?, second, files }).filter(|_| of_memory)
+        Some(Self { root_group: place.next()?, point: place.next()?, is_v2: second, files }).filter(|_| of_memory)
     }
 
     /// Returns the process's cgroup if this line of `/proc/self/cgroup` (ID, controllers, path) is
@@ -78,14 +78,14 @@ impl<'a> Mount<'a> {
     fn group<'l>(&self, line: &'l str) -> Option<&'l str> {
         let (_, rest) = line.split_once(':')?;
         let (controllers, group) = rest.split_once(':')?;
-        let ours = if self.second { controllers.is_empty() } else { controllers.split(',').any(|name| name == "memory") };
+        let ours = if self.is_v2 { controllers.is_empty() } else { controllers.split(',').any(|name| name == "memory") };
         ours.then_some(group)
     }
 
     /// Returns the directories of the cgroup and its visible ancestors. A container may see only
     /// its own cgroup, at the root.
     fn directories(&self, group: &str) -> Vec<PathBuf> {
-        let below = Path::new(group).strip_prefix(self.top).ok().filter(|below| !below.starts_with(".."));
+        let below = Path::new(group).strip_prefix(self.root_group).ok().filter(|below| !below.starts_with(".."));
         let point = Path::new(self.point);
         let own = point.join(below.unwrap_or(Path::new("")));
         own.ancestors().take_while(|directory| directory.starts_with(point)).map(Path::to_path_buf).collect()
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     const MEMINFO: (&str, &str) = ("proc/meminfo", "MemTotal:        8000 kB\nMemFree:          100 kB\n");
-    const SECOND: (&str, &str) = (
+    const CGROUP_V2: (&str, &str) = (
         "proc/self/mountinfo",
         "21 1 0:5 / /proc rw - proc proc rw\n42 32 0:39 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n",
     );
@@ -109,7 +109,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().expect("a directory")).expect("it is made");
             std::fs::write(path, text).expect("it is written");
         }
-        memory_below(root.path())
+        memory_under_root(root.path())
     }
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
                 ("sys/fs/cgroup/elsewhere/memory.max", "1\n"),
             ]
         };
-        let told = |limits: [(&'static str, &'static str); 4]| memory(&[&[MEMINFO, SECOND, own], &limits[..]].concat());
+        let told = |limits: [(&'static str, &'static str); 4]| memory(&[&[MEMINFO, CGROUP_V2, own], &limits[..]].concat());
         assert_eq!(told(limits("3000000\n", "max\n", "max\n")), 3_000_000);
         assert_eq!(told(limits("3000000\n", "2000000\n", "max\n")), 2_000_000);
         assert_eq!(told(limits("3000000\n", "max\n", "1000000\n")), 1_000_000);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_version_is_understood_beside_the_second() {
+    fn cgroup_v1_works_next_to_v2() {
         let mounts = "33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
                       42 32 0:39 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
         let groups = "8:cpu:/\n4:memory:/a/b\n0::/\n";
@@ -151,7 +151,7 @@ mod tests {
     fn a_container_finds_its_own_limit() {
         let limit = ("sys/fs/cgroup/memory.max", "4000000\n");
         for group in ["0::/\n", "0::/../other\n", "0::/docker/4711\n"] {
-            assert_eq!(memory(&[MEMINFO, SECOND, ("proc/self/cgroup", group), limit]), 4_000_000, "{group}");
+            assert_eq!(memory(&[MEMINFO, CGROUP_V2, ("proc/self/cgroup", group), limit]), 4_000_000, "{group}");
         }
         let mounts = "36 32 0:33 /docker/4711 /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
         let groups = ("proc/self/cgroup", "4:memory:/docker/4711\n");
@@ -160,8 +160,8 @@ mod tests {
     }
 
     #[test]
-    fn without_a_word_of_the_system_a_small_machine_is_assumed() {
-        assert_eq!(memory(&[]), UNKNOWN_BYTES);
+    fn an_unknown_limit_falls_back_to_the_default() {
+        assert_eq!(memory(&[]), FALLBACK_BYTES);
         assert!(memory_bytes() > 0);
     }
 }

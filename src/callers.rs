@@ -12,8 +12,8 @@ mod asks;
 mod refused;
 mod slow;
 
-pub use asks::{Ask, Asks};
-pub use refused::{Exceeded, Refusals, kind_name};
+pub use asks::{RequestGroup, RequestSamples};
+pub use refused::{LimitExceeded, RejectionCounts, kind_name};
 pub use slow::{SlowCall, SlowCalls};
 
 use http::HeaderValue;
@@ -28,15 +28,15 @@ use std::sync::{Arc, OnceLock};
 /// Label for the sum of all clients without their own series.
 pub const OTHER: &str = "other";
 /// Maximum number of clients with their own series, per counter.
-pub const LISTED_MAX: usize = 20;
+pub const MAX_LISTED: usize = 20;
 /// Maximum number of clients tracked individually.
-const KNOWN_MAX: usize = 1000;
+const MAX_TRACKED: usize = 1000;
 /// User names are truncated to this length, since a certificate issuer can choose any name.
-const USER_CHARS_MAX: usize = 64;
+const MAX_USER_CHARS: usize = 64;
 
 /// The counters kept per client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cost {
+pub enum ClientCounter {
     /// Requests that may write.
     Writes,
     /// Bytes in those requests.
@@ -51,7 +51,7 @@ pub enum Cost {
     Refused,
 }
 
-const COSTS: usize = 6;
+const COUNTER_COUNT: usize = 6;
 
 /// A host and a user.
 #[derive(Debug, Default)]
@@ -61,53 +61,53 @@ pub struct Client {
     /// Empty if unauthenticated.
     pub user: String,
     /// A sample of its requests.
-    pub asks: Asks,
-    costs: [Counter; COSTS],
+    pub samples: RequestSamples,
+    counters: [Counter; COUNTER_COUNT],
 }
 
 impl Client {
     /// Increments a counter.
-    pub fn add(&self, cost: Cost, more: u64) {
-        self.costs[cost as usize].add(more);
+    pub fn add(&self, cost: ClientCounter, more: u64) {
+        self.counters[cost as usize].add(more);
     }
 
     /// Reads a counter.
-    pub fn cost(&self, cost: Cost) -> u64 {
-        self.costs[cost as usize].get()
+    pub fn counter(&self, cost: ClientCounter) -> u64 {
+        self.counters[cost as usize].get()
     }
 }
 
 /// One connection of a client.
 #[derive(Debug)]
-pub struct Caller {
+pub struct ClientConn {
     /// Its address with the port.
     pub remote: Arc<str>,
     /// Its address without the port; empty for a Unix socket.
     pub address: Arc<str>,
-    callers: Arc<Callers>,
+    stats: Arc<ClientStats>,
     /// The client as identified when the connection was opened.
     first: Arc<Client>,
     /// The client as identified by a later authentication.
     user: OnceLock<Arc<Client>>,
     /// The most recent auth token, and this connection attributed to its user.
-    by_token: RwLock<Option<(HeaderValue, Arc<Caller>)>>,
+    by_token: RwLock<Option<(HeaderValue, Arc<ClientConn>)>>,
 }
 
-impl Caller {
+impl ClientConn {
     /// The client that this connection's requests are attributed to.
     pub fn client(&self) -> &Arc<Client> {
         self.user.get().unwrap_or(&self.first)
     }
 
     /// Records a slow request.
-    pub fn was_slow(&self, call: SlowCall) {
-        self.callers.slow.add(call);
+    pub fn record_slow(&self, call: SlowCall) {
+        self.stats.slow.add(call);
     }
 
     /// Returns this connection attributed to the user of a request's auth token. Tokens may have
     /// been issued on other connections or members, and several users may share a connection.
     /// `user` is called only when the token changes.
-    pub fn showing(self: &Arc<Self>, token: &HeaderValue, user: impl FnOnce() -> Option<String>) -> Arc<Self> {
+    pub fn with_token(self: &Arc<Self>, token: &HeaderValue, user: impl FnOnce() -> Option<String>) -> Arc<Self> {
         if let Some((_, known)) = self.by_token.read().as_ref().filter(|(shown, _)| shown == token) {
             return known.clone();
         }
@@ -115,7 +115,7 @@ impl Caller {
         // that it is never logged.
         let (Some(user), Ok(mut token)) = (user(), HeaderValue::from_bytes(token.as_bytes())) else { return self.clone() };
         token.set_sensitive(true);
-        let named = self.callers.caller(self.remote.clone(), self.address.clone(), &self.first.host, &user);
+        let named = self.stats.connection(self.remote.clone(), self.address.clone(), &self.first.host, &user);
         *self.by_token.write() = Some((token, named.clone()));
         named
     }
@@ -124,39 +124,39 @@ impl Caller {
     /// user takes precedence.
     pub fn logged_in(&self, user: &str) {
         if self.client().user.is_empty() && !user.is_empty() {
-            let _ = self.user.set(self.callers.client(&self.first.host, user));
+            let _ = self.user.set(self.stats.client(&self.first.host, user));
         }
     }
 }
 
 /// Statistics of all clients that this process has seen, up to a cap.
 #[derive(Debug, Default)]
-pub struct Callers {
-    table: Mutex<Table>,
+pub struct ClientStats {
+    table: Mutex<ClientTable>,
     /// Recent slow requests.
     pub slow: SlowCalls,
     /// Rejections per limit.
-    pub refusals: Refusals,
+    pub refusals: RejectionCounts,
 }
 
 #[derive(Debug, Default)]
-struct Table {
-    known: HashMap<(String, String), Known>,
+struct ClientTable {
+    known: HashMap<(String, String), TrackedClient>,
     /// Shared by all clients that don't fit in the table.
-    rest: Arc<Client>,
+    overflow: Arc<Client>,
     /// Counts that clients accumulated while unlisted.
-    unlisted: [u64; COSTS],
+    unlisted: [u64; COUNTER_COUNT],
 }
 
 #[derive(Debug)]
-struct Known {
+struct TrackedClient {
     client: Arc<Client>,
-    shares: [Share; COSTS],
+    shares: [CounterRank; COUNTER_COUNT],
 }
 
 /// A client's ranking state for one counter.
 #[derive(Clone, Copy, Debug, Default)]
-struct Share {
+struct CounterRank {
     /// The counter's value at the last ranking.
     seen: u64,
     /// Exponentially decayed sum of its increments.
@@ -164,9 +164,9 @@ struct Share {
     is_listed: bool,
 }
 
-impl Callers {
+impl ClientStats {
     /// Registers a connection from `remote`, with the user named by its certificate.
-    pub fn connected(self: &Arc<Self>, address: Address, remote: Arc<str>, user: &str) -> Arc<Caller> {
+    pub fn connected(self: &Arc<Self>, address: Address, remote: Arc<str>, user: &str) -> Arc<ClientConn> {
         let (host, address) = match address {
             Address::Tcp(address) => {
                 let host = address.ip().to_canonical().to_string();
@@ -174,62 +174,62 @@ impl Callers {
             }
             Address::Unix => (remote.to_string(), Arc::default()),
         };
-        self.caller(remote, address, &host, user)
+        self.connection(remote, address, &host, user)
     }
 
-    fn caller(self: &Arc<Self>, remote: Arc<str>, address: Arc<str>, host: &str, user: &str) -> Arc<Caller> {
+    fn connection(self: &Arc<Self>, remote: Arc<str>, address: Arc<str>, host: &str, user: &str) -> Arc<ClientConn> {
         let first = self.client(host, user);
-        Arc::new(Caller { remote, address, callers: self.clone(), first, user: OnceLock::new(), by_token: RwLock::default() })
+        Arc::new(ClientConn { remote, address, stats: self.clone(), first, user: OnceLock::new(), by_token: RwLock::default() })
     }
 
     fn client(&self, host: &str, user: &str) -> Arc<Client> {
-        let (host, user) = (host.to_owned(), user.chars().take(USER_CHARS_MAX).collect::<String>());
+        let (host, user) = (host.to_owned(), user.chars().take(MAX_USER_CHARS).collect::<String>());
         let mut table = self.table.lock();
         let key = (host.clone(), user.clone());
         if let Some(known) = table.known.get(&key) {
             return known.client.clone();
         }
-        if table.known.len() >= KNOWN_MAX {
-            table.forget_absent();
+        if table.known.len() >= MAX_TRACKED {
+            table.evict_idle();
         }
-        if table.known.len() >= KNOWN_MAX {
-            return table.rest.clone();
+        if table.known.len() >= MAX_TRACKED {
+            return table.overflow.clone();
         }
         let client = Arc::new(Client { host, user, ..Client::default() });
-        table.known.insert(key, Known { client: client.clone(), shares: Default::default() });
+        table.known.insert(key, TrackedClient { client: client.clone(), shares: Default::default() });
         client
     }
 
     /// Returns all tracked clients, plus one without a host for the overflow.
     pub fn all(&self) -> Vec<Arc<Client>> {
         let table = self.table.lock();
-        table.known.values().map(|known| known.client.clone()).chain([table.rest.clone()]).collect()
+        table.known.values().map(|known| known.client.clone()).chain([table.overflow.clone()]).collect()
     }
 
     /// Returns the top clients by a counter, and the sum of all others. Every returned value is
     /// monotonic.
-    pub fn most(&self, cost: Cost) -> (Vec<(Arc<Client>, u64)>, u64) {
+    pub fn top_clients(&self, cost: ClientCounter) -> (Vec<(Arc<Client>, u64)>, u64) {
         self.ranked(cost, |client| (client.host.clone(), client.user.clone()))
     }
 
     /// The same per host, with users merged; one client represents each host. Use only one of the
     /// two methods on a table, since both store which clients they listed.
-    pub fn most_hosts(&self, cost: Cost) -> (Vec<(Arc<Client>, u64)>, u64) {
+    pub fn top_hosts(&self, cost: ClientCounter) -> (Vec<(Arc<Client>, u64)>, u64) {
         self.ranked(cost, |client| client.host.clone())
     }
 
     /// Ranks clients, merging those with the same `name`.
-    fn ranked<N: Eq + Hash>(&self, cost: Cost, name: impl Fn(&Client) -> N) -> (Vec<(Arc<Client>, u64)>, u64) {
+    fn ranked<N: Eq + Hash>(&self, cost: ClientCounter, name: impl Fn(&Client) -> N) -> (Vec<(Arc<Client>, u64)>, u64) {
         let (mut table, at) = (self.table.lock(), cost as usize);
-        let Table { known, rest, unlisted } = &mut *table;
+        let ClientTable { known, overflow: rest, unlisted } = &mut *table;
         let mut groups: HashMap<N, Group<'_>> = HashMap::new();
         for known in known.values_mut() {
-            let (now, share) = (known.client.costs[at].get(), &mut known.shares[at]);
+            let (now, share) = (known.client.counters[at].get(), &mut known.shares[at]);
             let more = now - share.seen;
             (share.seen, share.weight) = (now, (share.weight / 2).saturating_add(more));
             if now > 0 {
                 let group = groups.entry(name(&known.client)).or_default();
-                (group.now, group.more) = (group.now + now, group.more + more);
+                (group.now, group.delta) = (group.now + now, group.delta + more);
                 group.weight = group.weight.saturating_add(share.weight);
                 group.is_listed |= share.is_listed;
                 group.clients.push(known);
@@ -239,24 +239,24 @@ impl Callers {
         ranked.sort_by_key(|group| Reverse(group.rank()));
         let mut rows = Vec::new();
         for (place, mut group) in ranked.into_iter().enumerate() {
-            let is_listed = place < LISTED_MAX;
+            let is_listed = place < MAX_LISTED;
             group.clients.iter_mut().for_each(|known| known.shares[at].is_listed = is_listed);
             match group.clients.first() {
                 Some(known) if is_listed => rows.push((known.client.clone(), group.now)),
-                _ => unlisted[at] += group.more,
+                _ => unlisted[at] += group.delta,
             }
         }
-        (rows, unlisted[at] + rest.costs[at].get())
+        (rows, unlisted[at] + rest.counters[at].get())
     }
 }
 
 /// Clients that are listed as one row.
 #[derive(Default)]
 struct Group<'a> {
-    clients: Vec<&'a mut Known>,
+    clients: Vec<&'a mut TrackedClient>,
     /// Their total, and its increase since the last ranking.
     now: u64,
-    more: u64,
+    delta: u64,
     weight: u64,
     is_listed: bool,
 }
@@ -268,14 +268,14 @@ impl Group<'_> {
     }
 }
 
-impl Table {
+impl ClientTable {
     /// Evicts clients that have no connection and aren't listed.
-    fn forget_absent(&mut self) {
+    fn evict_idle(&mut self) {
         let unlisted = &mut self.unlisted;
         self.known.retain(|_, known| {
             let stays = Arc::strong_count(&known.client) > 1 || known.shares.iter().any(|share| share.is_listed);
             if !stays {
-                let costs = known.client.costs.iter().zip(&known.shares).map(|(cost, share)| cost.get() - share.seen);
+                let costs = known.client.counters.iter().zip(&known.shares).map(|(cost, share)| cost.get() - share.seen);
                 unlisted.iter_mut().zip(costs).for_each(|(unlisted, more)| *unlisted += more);
             }
             stays
@@ -287,35 +287,35 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn connected(callers: &Arc<Callers>, host: u32, user: &str) -> Arc<Caller> {
+    fn connected(callers: &Arc<ClientStats>, host: u32, user: &str) -> Arc<ClientConn> {
         let address = std::net::SocketAddr::from((std::net::Ipv4Addr::from(host), 7));
         callers.connected(Address::Tcp(address), address.to_string().into(), user)
     }
 
     /// The listed clients for a counter, by host and user, and the sum of the others.
-    fn listed(callers: &Callers, cost: Cost) -> (Vec<(String, String, u64)>, u64) {
-        let (rows, others) = callers.most(cost);
+    fn listed(callers: &ClientStats, cost: ClientCounter) -> (Vec<(String, String, u64)>, u64) {
+        let (rows, others) = callers.top_clients(cost);
         (rows.into_iter().map(|(client, count)| (client.host.clone(), client.user.clone(), count)).collect(), others)
     }
 
     #[test]
     fn connections_of_a_host_and_user_count_together() {
-        let callers = Arc::new(Callers::default());
+        let callers = Arc::new(ClientStats::default());
         let (first, second) = (connected(&callers, 1, ""), connected(&callers, 1, ""));
-        first.client().add(Cost::Writes, 2);
-        second.client().add(Cost::Writes, 3);
+        first.client().add(ClientCounter::Writes, 2);
+        second.client().add(ClientCounter::Writes, 3);
         let row = |user: &str, count: u64| ("0.0.0.1".to_owned(), user.to_owned(), count);
-        assert_eq!(listed(&callers, Cost::Writes), (vec![row("", 5)], 0));
+        assert_eq!(listed(&callers, ClientCounter::Writes), (vec![row("", 5)], 0));
         second.logged_in("ann");
         second.logged_in("bob");
-        second.client().add(Cost::Writes, 7);
-        let mut both = listed(&callers, Cost::Writes).0;
+        second.client().add(ClientCounter::Writes, 7);
+        let mut both = listed(&callers, ClientCounter::Writes).0;
         both.sort();
         assert_eq!(both, [row("", 5), row("ann", 7)]);
         let named = connected(&callers, 1, "certificate");
         named.logged_in("ann");
         assert_eq!(named.client().user, "certificate");
-        assert_eq!(listed(&callers, Cost::LateEvents), (Vec::new(), 0));
+        assert_eq!(listed(&callers, ClientCounter::LateEvents), (Vec::new(), 0));
     }
 
     #[test]
@@ -323,53 +323,53 @@ mod tests {
         let shared = connected(&Arc::default(), 1, "");
         shared.logged_in("ann");
         let user =
-            |token, user: Option<&str>| shared.showing(&HeaderValue::from_static(token), || user.map(str::to_owned)).client().user.clone();
+            |token, user: Option<&str>| shared.with_token(&HeaderValue::from_static(token), || user.map(str::to_owned)).client().user.clone();
         assert_eq!([user("b", Some("bob")), user("b", None), user("c", Some("cat")), user("bad", None)], ["bob", "bob", "cat", "ann"]);
     }
 
     #[test]
-    fn users_of_a_host_count_together_if_nobody_may_know_them() {
-        let callers = Arc::new(Callers::default());
+    fn users_of_a_host_are_merged_when_names_are_hidden() {
+        let callers = Arc::new(ClientStats::default());
         for (host, user, count) in [(1, "ann", 2), (1, "bob", 3), (2, "ann", 7)] {
-            connected(&callers, host, user).client().add(Cost::Writes, count);
+            connected(&callers, host, user).client().add(ClientCounter::Writes, count);
         }
-        let (rows, others) = callers.most_hosts(Cost::Writes);
+        let (rows, others) = callers.top_hosts(ClientCounter::Writes);
         let rows: Vec<_> = rows.iter().map(|(client, count)| (client.host.as_str(), *count)).collect();
         assert_eq!((rows, others), (vec![("0.0.0.2", 7), ("0.0.0.1", 5)], 0));
     }
 
     #[test]
-    fn whoever_writes_most_now_is_told_and_no_number_gets_smaller() {
-        let callers = Arc::new(Callers::default());
-        let clients: Vec<_> = (0..2 * LISTED_MAX as u32).map(|host| connected(&callers, host, "")).collect();
+    fn recent_top_writers_are_listed_and_counters_are_monotonic() {
+        let callers = Arc::new(ClientStats::default());
+        let clients: Vec<_> = (0..2 * MAX_LISTED as u32).map(|host| connected(&callers, host, "")).collect();
         let (mut seen, mut others) = (HashMap::new(), 0);
         for round in 0..8 {
             // First one half of the clients is busy, then the other.
-            let busy = if round < 3 { &clients[..LISTED_MAX] } else { &clients[LISTED_MAX..] };
-            busy.iter().for_each(|caller| caller.client().add(Cost::Writes, 100));
-            clients.iter().for_each(|caller| caller.client().add(Cost::Writes, 1));
-            let (rows, rest) = listed(&callers, Cost::Writes);
-            assert_eq!(rows.len(), LISTED_MAX);
+            let busy = if round < 3 { &clients[..MAX_LISTED] } else { &clients[MAX_LISTED..] };
+            busy.iter().for_each(|caller| caller.client().add(ClientCounter::Writes, 100));
+            clients.iter().for_each(|caller| caller.client().add(ClientCounter::Writes, 1));
+            let (rows, rest) = listed(&callers, ClientCounter::Writes);
+            assert_eq!(rows.len(), MAX_LISTED);
             assert!(rest >= others);
             others = rest;
             for (host, _, count) in rows {
                 assert!(seen.insert(host, count).is_none_or(|before| before <= count));
             }
         }
-        let last: Vec<String> = listed(&callers, Cost::Writes).0.into_iter().map(|(host, ..)| host).collect();
-        assert!(clients[LISTED_MAX..].iter().all(|caller| last.contains(&caller.client().host)), "{last:?}");
+        let last: Vec<String> = listed(&callers, ClientCounter::Writes).0.into_iter().map(|(host, ..)| host).collect();
+        assert!(clients[MAX_LISTED..].iter().all(|caller| last.contains(&caller.client().host)), "{last:?}");
     }
 
     #[test]
-    fn nobody_makes_the_table_grow_without_end() {
-        let callers = Arc::new(Callers::default());
-        for host in 0..2 * KNOWN_MAX as u32 {
-            connected(&callers, host, "").client().add(Cost::WrittenBytes, 1);
+    fn the_table_is_bounded() {
+        let callers = Arc::new(ClientStats::default());
+        for host in 0..2 * MAX_TRACKED as u32 {
+            connected(&callers, host, "").client().add(ClientCounter::WrittenBytes, 1);
         }
-        let (rows, others) = listed(&callers, Cost::WrittenBytes);
-        assert_eq!(rows.len() as u64 + others, 2 * KNOWN_MAX as u64);
-        let all: Vec<_> = (0..2 * KNOWN_MAX as u32).map(|host| connected(&callers, host, &"x".repeat(10_000))).collect();
-        assert!(callers.table.lock().known.len() <= KNOWN_MAX);
-        assert!(all.iter().all(|caller| caller.client().user.len() <= USER_CHARS_MAX));
+        let (rows, others) = listed(&callers, ClientCounter::WrittenBytes);
+        assert_eq!(rows.len() as u64 + others, 2 * MAX_TRACKED as u64);
+        let all: Vec<_> = (0..2 * MAX_TRACKED as u32).map(|host| connected(&callers, host, &"x".repeat(10_000))).collect();
+        assert!(callers.table.lock().known.len() <= MAX_TRACKED);
+        assert!(all.iter().all(|caller| caller.client().user.len() <= MAX_USER_CHARS));
     }
 }

@@ -15,16 +15,16 @@ mod members;
 mod repeats;
 mod sinks;
 
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use rusd_gocompat::quote;
 use crate::config::{Flags, Rotation, RotationError, flags};
-use crate::names::{FOR_PEOPLE, FOR_PROGRAMS};
+use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use journal::NoJournal;
 use line::Line;
-pub use members::know_members;
+pub use members::register_members;
 use parking_lot::Mutex;
-use repeats::Repeats;
-use rusd_network::log_targets::{PARTING, REPETITIVE};
+use repeats::LogRateLimiter;
+use rusd_network::log_targets::{NOISY_AT_SHUTDOWN, REPETITIVE};
 use sinks::{JOURNAL, Sink};
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -52,7 +52,7 @@ pub enum LoggingError {
     Format(String),
     #[error("multi logoutput for \"default\" is not supported yet")]
     SeveralWithDefault,
-    #[error("open sink {output:?}: open {path}: {}", system_text(.error))]
+    #[error("open sink {output:?}: open {path}: {}", os_error_text(.error))]
     Open { output: String, path: String, error: io::Error },
     #[error("open sink {output:?}: {why}")]
     NoSink { output: String, why: String },
@@ -66,7 +66,7 @@ pub enum LoggingError {
         "running with systemd/journal but other '--log-outputs' values ([{0}]) are configured with 'default'; override 'default' value with \
          something else"
     )]
-    BesideJournal(String),
+    JournalWithOthers(String),
 }
 
 /// The logging configuration, from the flags.
@@ -75,14 +75,14 @@ pub struct Logging {
     only_fatal: bool,
     json: bool,
     /// The member's name, unless it is the default.
-    whose: Option<String>,
+    member_name: Option<String>,
     sinks: Vec<Sink>,
 }
 
 impl Logging {
     /// Returns the configuration used before the flags are parsed, or if they are invalid.
     pub fn early() -> Self {
-        Self { level: LevelFilter::INFO, only_fatal: false, json: true, whose: None, sinks: vec![Sink::Stderr] }
+        Self { level: LevelFilter::INFO, only_fatal: false, json: true, member_name: None, sinks: vec![Sink::Stderr] }
     }
 
     /// Checks the flags and opens the files.
@@ -95,12 +95,12 @@ impl Logging {
         let outputs = outputs(flags.text("log-outputs"))?;
         let rotation = if flags.boolean("enable-log-rotation") { Some(rotation(&outputs, flags)?) } else { None };
         if outputs.len() > 1 && outputs.contains(&JOURNAL) {
-            return Err(LoggingError::BesideJournal(outputs.iter().map(|output| quote(output)).collect::<Vec<_>>().join(" ")));
+            return Err(LoggingError::JournalWithOthers(outputs.iter().map(|output| quote(output)).collect::<Vec<_>>().join(" ")));
         }
         let (level, only_fatal) = level(flags.text("log-level"))?;
         let json = match flags.text("log-format") {
             "json" | "" => {
-                flags.is_set("log-format") || !goes_to_people(flags.text("log-outputs"), terminal_size_of(io::stderr()).is_some())
+                flags.is_set("log-format") || !is_interactive(flags.text("log-outputs"), terminal_size_of(io::stderr()).is_some())
             }
             "console" => false,
             other => return Err(LoggingError::Format(other.into())),
@@ -108,7 +108,7 @@ impl Logging {
         let sinks = outputs.into_iter().map(|output| Sink::open(output, rotation)).collect::<Result<_, _>>()?;
         let name = flags.text("name");
         let whose = (Some(name) != flags::find("name").map(|flag| flag.default)).then(|| name.to_owned());
-        Ok(Self { level, only_fatal, json, whose, sinks })
+        Ok(Self { level, only_fatal, json, member_name: whose, sinks })
     }
 
     /// Installs it as the global subscriber. Only the first call has an effect.
@@ -118,30 +118,30 @@ impl Logging {
         let noisy = NOISY.iter().map(|target| (*target, noise));
         // At debug level, openraft's repetitive lines are logged too.
         let repetitive = REPETITIVE.iter().map(|target| (*target, if debug { noise } else { LevelFilter::ERROR }));
-        let parting = PARTING.iter().map(|target| (*target, LevelFilter::OFF));
-        let left_out = if self.json { Some(FOR_PEOPLE) } else { Some(FOR_PROGRAMS).filter(|_| !debug) };
+        let parting = NOISY_AT_SHUTDOWN.iter().map(|target| (*target, LevelFilter::OFF));
+        let left_out = if self.json { Some(HUMAN_LOG_TARGET) } else { Some(STRUCTURED_LOG_TARGET).filter(|_| !debug) };
         let left_out = left_out.map(|target| (target, LevelFilter::OFF));
         let noise = noisy.chain(repetitive).chain(parting).chain(left_out);
         let filter = Targets::new().with_default(self.level).with_targets(noise);
         let output = self.output();
-        let subscriber = tracing_subscriber::registry().with(filter).with(Lines(output.clone()));
+        let subscriber = tracing_subscriber::registry().with(filter).with(OutputLayer(output.clone()));
         if tracing::subscriber::set_global_default(subscriber).is_ok() {
             let _ = OUTPUT.set(output);
         }
     }
 
     fn output(self) -> Arc<Output> {
-        let Self { level, only_fatal, json, whose, sinks } = self;
+        let Self { level, only_fatal, json, member_name: whose, sinks } = self;
         // No rate limiting at debug level.
         let repeats = (level < LevelFilter::DEBUG).then(Mutex::default);
-        Arc::new(Output { json, only_fatal, whose, sinks, repeats })
+        Arc::new(Output { json, only_fatal, member_name: whose, sinks, repeats })
     }
 }
 
 /// Whether the output is an interactive terminal. One without a width doesn't count: programs that
 /// start members on a pseudo terminal, including etcd's own tests, set no width and parse the lines
 /// as JSON.
-fn goes_to_people(outputs: &str, has_width: bool) -> bool {
+fn is_interactive(outputs: &str, has_width: bool) -> bool {
     has_width && matches!(outputs, "default" | "stderr")
 }
 
@@ -182,40 +182,40 @@ struct Output {
     json: bool,
     only_fatal: bool,
     /// The member's name, unless it is the default.
-    whose: Option<String>,
+    member_name: Option<String>,
     sinks: Vec<Sink>,
     /// The rate limiter; `None` if every line is written.
-    repeats: Option<Mutex<Repeats>>,
+    repeats: Option<Mutex<LogRateLimiter>>,
 }
 
 /// The process-wide output, once installed.
 static OUTPUT: OnceLock<Arc<Output>> = OnceLock::new();
 
 /// Writes the summaries of suppressed lines. Call before exit; a fatal line does it automatically.
-pub fn end() {
+pub fn flush() {
     if let Some(output) = OUTPUT.get() {
-        output.write_rest();
+        output.flush_suppressed();
     }
 }
 
 impl Output {
     fn write(&self, line: &Line) {
-        let mut text = if self.json { line.for_programs() } else { line.for_people(self.whose.as_deref()) };
+        let mut text = if self.json { line.to_json() } else { line.to_console(self.member_name.as_deref()) };
         text.push('\n');
         self.sinks.iter().for_each(|sink| sink.write(text.as_bytes()));
     }
 
     /// Writes a line, or suppresses it.
-    fn take(self: &Arc<Self>, line: Line) {
+    fn submit(self: &Arc<Self>, line: Line) {
         let Some(repeats) = self.repeats.as_ref().filter(|_| !line.is_fatal()) else {
             // The fatal line must come last.
-            self.write_rest();
+            self.flush_suppressed();
             return self.write(&line);
         };
         let digest = repeats::digest(&line);
         let mut known = repeats.lock();
-        let passed = known.pass(digest, line, Instant::now());
-        let is_unwatched = passed.is_none() && !std::mem::replace(&mut known.is_watched, true);
+        let passed = known.admit(digest, line, Instant::now());
+        let is_unwatched = passed.is_none() && !std::mem::replace(&mut known.has_flusher, true);
         drop(known);
         if let Some(line) = passed {
             self.write(&line);
@@ -223,19 +223,19 @@ impl Output {
         if is_unwatched {
             let output = self.clone();
             // If the spawn fails, the next suppressed line retries.
-            let watched = std::thread::Builder::new().name("log".into()).spawn(move || output.write_what_is_due());
-            repeats.lock().is_watched &= watched.is_ok();
+            let watched = std::thread::Builder::new().name("log".into()).spawn(move || output.write_due_summaries());
+            repeats.lock().has_flusher &= watched.is_ok();
         }
     }
 
     /// Writes summaries as they fall due, until none is pending: a flood may end without another
     /// line.
-    fn write_what_is_due(&self) {
+    fn write_due_summaries(&self) {
         let Some(repeats) = &self.repeats else { return };
         loop {
             let mut known = repeats.lock();
             let (lines, next) = known.due(Instant::now());
-            known.is_watched = next.is_some();
+            known.has_flusher = next.is_some();
             drop(known);
             lines.iter().for_each(|line| self.write(line));
             let Some(pause) = next else { return };
@@ -243,20 +243,20 @@ impl Output {
         }
     }
 
-    fn write_rest(&self) {
+    fn flush_suppressed(&self) {
         let lines = self.repeats.as_ref().map(|repeats| repeats.lock().all()).unwrap_or_default();
         lines.iter().for_each(|line| self.write(line));
     }
 }
 
 /// The tracing layer that passes events to the output.
-struct Lines(Arc<Output>);
+struct OutputLayer(Arc<Output>);
 
-impl<S: Subscriber> Layer<S> for Lines {
+impl<S: Subscriber> Layer<S> for OutputLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = Line::of(event);
         if !self.0.only_fatal || line.is_fatal() {
-            self.0.take(line);
+            self.0.submit(line);
         }
     }
 }
@@ -269,19 +269,19 @@ mod tests {
 
     fn logging(level: LevelFilter, path: &Path) -> Logging {
         let sinks = vec![Sink::open(path.to_str().expect("UTF-8"), None).expect("it opens")];
-        Logging { level, only_fatal: false, json: true, whose: None, sinks }
+        Logging { level, only_fatal: false, json: true, member_name: None, sinks }
     }
 
     #[test]
     fn levels_are_read_as_zap_does() {
-        crate::config::rules::check_taken("levels", |text| level(text).is_ok());
+        crate::config::rules::check_accepted("levels", |text| level(text).is_ok());
         assert_eq!(level("Warning").ok(), Some((LevelFilter::WARN, false)));
     }
 
     #[test]
     fn a_line_is_json_with_etcds_keys_first() {
         let path = tempfile::NamedTempFile::new().expect("a file");
-        let subscriber = tracing_subscriber::registry().with(Lines(logging(LevelFilter::INFO, path.path()).output()));
+        let subscriber = tracing_subscriber::registry().with(OutputLayer(logging(LevelFilter::INFO, path.path()).output()));
         tracing::subscriber::with_default(subscriber, || {
             tracing::error!(fatal = true, data_dir = "a\n\"b\"", size = 3, level = 1, "it broke");
         });
@@ -296,11 +296,11 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_held_back_and_counted_before_the_end() {
+    fn a_flood_is_suppressed_and_counted_before_exit() {
         for (level, written) in [(LevelFilter::INFO, 12), (LevelFilter::DEBUG, 1001)] {
             let path = tempfile::NamedTempFile::new().expect("a file");
             let output = logging(level, path.path()).output();
-            let subscriber = tracing_subscriber::registry().with(Lines(output));
+            let subscriber = tracing_subscriber::registry().with(OutputLayer(output));
             tracing::subscriber::with_default(subscriber, || {
                 (0..1000).for_each(|number| tracing::warn!(number, "rejected connection"));
                 tracing::error!(fatal = true, "it broke");
@@ -314,15 +314,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_terminal_with_a_width_gets_lines_for_people() {
+    fn only_a_terminal_with_a_width_gets_console_format() {
         assert_eq!(
-            [goes_to_people("default", true), goes_to_people("default", false), goes_to_people("stdout", true)],
+            [is_interactive("default", true), is_interactive("default", false), is_interactive("stdout", true)],
             [true, false, false]
         );
     }
 
     #[test]
-    fn wrong_flags_are_refused_in_etcds_words() {
+    fn invalid_flags_are_rejected_with_etcds_messages() {
         let refusal = |argument: &str| {
             let flags = Flags::read(&[argument.to_owned()], &[]).expect("they parse");
             Logging::new(&flags).map(|_| ()).expect_err("refused").to_string()

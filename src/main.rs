@@ -8,12 +8,12 @@ mod memcpy;
 
 fn main() -> std::process::ExitCode {
     let (hash, date, is_changed) = rusd_build_info::commit!();
-    rusd::names::Commit::tell(hash, date, is_changed);
-    match rusd_ctl::words(std::env::args_os()) {
+    rusd::names::Commit::set(hash, date, is_changed);
+    match rusd_ctl::args(std::env::args_os()) {
         Some(words) => rusd_ctl::main(words, std::env::vars_os()),
         None => {
             let code = rusd::cli::main();
-            rusd::logging::end();
+            rusd::logging::flush();
             code
         }
     }

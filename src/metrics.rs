@@ -20,18 +20,18 @@ mod requests;
 mod runtime;
 mod state;
 
-pub use allocator::Memory;
-pub use calls::{CallKind, Method, Underway};
+pub use allocator::AllocatorStats;
+pub use calls::{CallKind, Method, InFlightRpc};
 
-use crate::callers::Callers;
+use crate::callers::ClientStats;
 use crate::server::Server;
 use crate::server::leases::Leases;
 use crate::watch::Hub;
 use health::Health;
 use page::Page;
 use parking_lot::Mutex;
-use recent::Recent;
-use requests::Clients;
+use recent::RecentSamples;
+use requests::ClientVersions;
 use rusd_storage::measure::{Counter, Inflight};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -50,11 +50,11 @@ pub struct Metrics {
     /// Outcomes of health checks.
     pub health: Health,
     /// Requests by client version.
-    pub clients: Clients,
+    pub clients: ClientVersions,
     /// Per-client statistics.
-    pub callers: Arc<Callers>,
+    pub callers: Arc<ClientStats>,
     /// Samples of the last hour.
-    pub recent: Recent,
+    pub recent: RecentSamples,
     scrapes: Scrapes,
     runtimes: Vec<Handle>,
 }
@@ -98,9 +98,9 @@ impl Metrics {
             sent_bytes: Counter::default(),
             stream_failures: Mutex::default(),
             health: Health::default(),
-            clients: Clients::default(),
+            clients: ClientVersions::default(),
             callers: Arc::default(),
-            recent: Recent::default(),
+            recent: RecentSamples::default(),
             scrapes: Scrapes::default(),
             runtimes,
         }
@@ -120,7 +120,7 @@ impl Metrics {
 
     /// Counts a stream that failed on an undecodable client message. `api` is etcd's name for the
     /// stream's API.
-    pub fn unreadable_stream(&self, api: &'static str) {
+    pub fn count_stream_failure(&self, api: &'static str) {
         *self.stream_failures.lock().entry(api).or_default() += 1;
     }
 
@@ -138,7 +138,7 @@ impl Metrics {
     }
 
     /// Returns the text of a scrape for a proxy, which is not a member.
-    pub fn render_alone(&self) -> Vec<u8> {
+    pub fn render_proxy(&self) -> Vec<u8> {
         self.write(process::read)
     }
 
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(metrics.method("/etcdserverpb.Watch/Watch").expect("it is etcd's").kind, CallKind::BidiStream);
         let put = metrics.method("/etcdserverpb.KV/Put").expect("it is etcd's");
         put.refused(tonic::Code::Cancelled);
-        let text = String::from_utf8(metrics.render_alone()).expect("text");
+        let text = String::from_utf8(metrics.render_proxy()).expect("text");
         let want =
             r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
         assert!(text.contains(want), "{text}");

@@ -14,7 +14,7 @@ pub struct Commit {
     /// Commit time in UTC; empty if unknown.
     pub date: &'static str,
     /// Whether the working tree had uncommitted changes.
-    pub is_changed: bool,
+    pub is_dirty: bool,
 }
 
 static COMMIT: OnceLock<Commit> = OnceLock::new();
@@ -22,12 +22,12 @@ static COMMIT: OnceLock<Commit> = OnceLock::new();
 impl Commit {
     /// Sets the commit. Only `main.rs` knows it, so that a new commit doesn't recompile anything
     /// else.
-    pub fn tell(hash: &'static str, date: &'static str, is_changed: bool) {
-        let _ = COMMIT.set(Self { hash, date, is_changed });
+    pub fn set(hash: &'static str, date: &'static str, is_changed: bool) {
+        let _ = COMMIT.set(Self { hash, date, is_dirty: is_changed });
     }
 
     /// Returns the commit of this binary.
-    pub fn of_program() -> Self {
+    pub fn current() -> Self {
         COMMIT.get().copied().unwrap_or_default()
     }
 
@@ -42,7 +42,7 @@ impl Commit {
     /// The commit date, with a note if there were uncommitted changes.
     pub fn dated(&self) -> String {
         let date = if self.date.is_empty() { "Not provided" } else { self.date };
-        format!("{date}{}", if self.is_changed { ", with uncommitted changes" } else { "" })
+        format!("{date}{}", if self.is_dirty { ", with uncommitted changes" } else { "" })
     }
 }
 
@@ -63,7 +63,7 @@ pub fn alarm_name(number: i32) -> &'static str {
 }
 
 /// Target of log lines meant only for human-readable output: a sentence instead of fields.
-pub const FOR_PEOPLE: &str = "rusd::for_people";
+pub const HUMAN_LOG_TARGET: &str = "rusd::for_people";
 /// Target of log lines with long field lists, meant only for structured output and
 /// `--log-level=debug`.
-pub const FOR_PROGRAMS: &str = "rusd::for_programs";
+pub const STRUCTURED_LOG_TARGET: &str = "rusd::for_programs";

@@ -10,7 +10,7 @@
 //! Sampling is parent-based: a client's decision is honored, and other requests are sampled at the
 //! configured rate.
 
-use crate::config::Tracing;
+use crate::config::TracingConfig;
 use http::HeaderMap;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{Span as _, SpanBuilder, SpanKind, TraceContextExt, Tracer, TracerProvider};
@@ -28,10 +28,10 @@ use std::time::Duration;
 /// The instrumentation scope of etcd's spans.
 const SCOPE: &str = "go.etcd.io/etcd";
 /// How long shutdown waits to flush the last spans.
-const PARTING: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keys in attributes are truncated to this length. Two thousand spans may be queued for the
 /// collector, and a key may be as large as a request.
-const TEXT_BYTES_MAX: usize = 1 << 10;
+const MAX_KEY_BYTES: usize = 1 << 10;
 
 /// Creates spans and exports them in the background.
 #[derive(Debug)]
@@ -46,10 +46,10 @@ impl Spans {
     ///
     /// # Errors
     /// The collector's address is invalid.
-    pub fn new(config: &Tracing) -> Result<Self, ExporterBuildError> {
+    pub fn new(config: &TracingConfig) -> Result<Self, ExporterBuildError> {
         let exporter =
             opentelemetry_otlp::SpanExporter::builder().with_tonic().with_endpoint(format!("http://{}", config.address)).build()?;
-        let collector = Collector { exporter, address: config.address.clone(), failing: AtomicBool::new(false) };
+        let collector = LoggingExporter { exporter, address: config.address.clone(), failing: AtomicBool::new(false) };
         let id = Some(&config.instance_id).filter(|id| !id.is_empty());
         let resource = Resource::builder_empty()
             .with_detector(Box::new(EnvResourceDetector::new()))
@@ -58,7 +58,7 @@ impl Spans {
         let provider = SdkTracerProvider::builder()
             .with_span_processor(BatchSpanProcessor::builder(collector).build())
             .with_resource(resource.build())
-            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.sampled))))
+            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.sampling_ratio))))
             .build();
         Ok(Self { tracer: provider.tracer(SCOPE), provider })
     }
@@ -71,13 +71,13 @@ impl Spans {
     }
 
     /// Returns a handle for creating children of `span`.
-    pub fn branch(&self, span: &Span) -> Branch {
-        Branch { tracer: self.tracer.clone(), parent: Context::new().with_remote_span_context(span.span_context().clone()) }
+    pub fn parent_handle(&self, span: &Span) -> ParentSpan {
+        ParentSpan { tracer: self.tracer.clone(), parent: Context::new().with_remote_span_context(span.span_context().clone()) }
     }
 
     /// Flushes the remaining spans and stops exporting. Blocks the thread for at most 2 s.
     pub fn close(&self) {
-        if let Err(error) = self.provider.shutdown_with_timeout(PARTING) {
+        if let Err(error) = self.provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT) {
             tracing::warn!(%error, "failed to flush spans at shutdown; the last ones may be lost");
         }
     }
@@ -85,12 +85,12 @@ impl Spans {
 
 /// An RPC's span, as the parent of its steps.
 #[derive(Clone, Debug)]
-pub struct Branch {
+pub struct ParentSpan {
     tracer: SdkTracer,
     parent: Context,
 }
 
-impl Branch {
+impl ParentSpan {
     /// Starts a child span, which ends when it is dropped.
     pub fn begin(&self, name: &'static str, attributes: Vec<KeyValue>) -> Span {
         self.tracer.build_with_context(SpanBuilder::from_name(name).with_attributes(attributes), &self.parent)
@@ -99,7 +99,7 @@ impl Branch {
 
 /// Converts a key to an attribute value.
 pub fn text(key: &[u8]) -> Value {
-    String::from_utf8_lossy(&key[..key.len().min(TEXT_BYTES_MAX)]).into_owned().into()
+    String::from_utf8_lossy(&key[..key.len().min(MAX_KEY_BYTES)]).into_owned().into()
 }
 
 struct Headers<'a>(&'a HeaderMap);
@@ -115,13 +115,13 @@ impl Extractor for Headers<'_> {
 
 /// Wraps the OTLP exporter to log when exports start failing and when they recover.
 #[derive(Debug)]
-struct Collector {
+struct LoggingExporter {
     exporter: opentelemetry_otlp::SpanExporter,
     address: String,
     failing: AtomicBool,
 }
 
-impl SpanExporter for Collector {
+impl SpanExporter for LoggingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
         let sent = self.exporter.export(batch).await;
@@ -152,18 +152,18 @@ mod tests {
 
     fn traced(sampled: f64, traceparent: Option<&'static str>) -> Option<Span> {
         let (address, service_name, instance_id) = ("127.0.0.1:1".into(), "etcd".into(), String::new());
-        let spans = Spans::new(&Tracing { address, service_name, instance_id, sampled }).expect("an address");
+        let spans = Spans::new(&TracingConfig { address, service_name, instance_id, sampling_ratio: sampled }).expect("an address");
         let headers = traceparent.map(|parent| ("traceparent".parse().expect("a name"), parent.parse().expect("a value")));
         let span = spans.begin("a call", &headers.into_iter().collect());
         if let Some(span) = &span {
-            let step = spans.branch(span).begin("a step", Vec::new());
+            let step = spans.parent_handle(span).begin("a step", Vec::new());
             assert_eq!(step.span_context().trace_id(), span.span_context().trace_id());
         }
         span
     }
 
     #[tokio::test]
-    async fn clients_decide_and_else_the_rate() {
+    async fn the_clients_decision_overrides_the_sampling_rate() {
         const SAMPLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         const NOT_SAMPLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00";
         let span = traced(0.0, Some(SAMPLED)).expect("the client wants it");

@@ -11,22 +11,22 @@ pub const BAD_VALUE: u8 = 4;
 /// Interrupted by the server or by a signal.
 pub const INTERRUPTED: u8 = 5;
 /// Invalid arguments, or conflicting flags.
-pub const BAD_WORDS: u8 = 128;
+pub const BAD_ARGS: u8 = 128;
 
 /// Why a command failed.
 #[derive(Debug)]
 pub enum Exit {
     /// Print this message and exit with this code.
-    Because(u8, String),
+    Error(u8, String),
     /// Exit with this code. The error has already been written to stderr.
-    Told(u8),
+    Reported(u8),
     /// A usage error: print this message and the usage.
-    Misused(String),
+    Usage(String),
 }
 
 pub type Outcome<T = ()> = Result<T, Exit>;
 
 /// Fails a command with an exit code and a message.
-pub fn refuse<T>(code: u8, sentence: impl ToString) -> Outcome<T> {
-    Err(Exit::Because(code, sentence.to_string()))
+pub fn fail<T>(code: u8, sentence: impl ToString) -> Outcome<T> {
+    Err(Exit::Error(code, sentence.to_string()))
 }

@@ -52,31 +52,31 @@ pub mod utl;
 
 use exit::{Exit, Outcome};
 use futures::future::LocalBoxFuture;
-use line::{Command, Flags, Path, Word};
-pub use own::Listed;
-use print::tell;
+use line::{Command, Flags, CommandPath, Arg};
+pub use own::FlagInfo;
+use print::stderr_line;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 /// A command's handler.
-type Run = fn(Call) -> LocalBoxFuture<'static, Outcome>;
+type Run = fn(Invocation) -> LocalBoxFuture<'static, Outcome>;
 
 /// One invocation of a command: its flags, arguments and environment.
 #[derive(Clone, Debug)]
-struct Call {
-    path: Path,
+struct Invocation {
+    path: CommandPath,
     flags: Flags,
     /// The positional arguments.
-    words: Vec<Word>,
+    args: Vec<Arg>,
     /// All arguments after the binary name, unparsed.
-    typed: Vec<Word>,
-    environment: Vec<(Word, Word)>,
+    raw_args: Vec<Arg>,
+    environment: Vec<(Arg, Arg)>,
 }
 
 /// Returns etcdctl's arguments if the binary was invoked as `etcdctl` (through a link) or as `rusd
 /// ctl`.
-pub fn words(mut arguments: impl Iterator<Item = OsString>) -> Option<impl Iterator<Item = OsString>> {
+pub fn args(mut arguments: impl Iterator<Item = OsString>) -> Option<impl Iterator<Item = OsString>> {
     let name = arguments.next().unwrap_or_default();
     let is_named = std::path::Path::new(&name).file_name().is_some_and(|name| name == tree::PROGRAM.name());
     let mut arguments = arguments.peekable();
@@ -96,7 +96,7 @@ fn start(
     arguments: impl Iterator<Item = OsString>,
     environment: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
-    let typed: Vec<Word> = arguments.map(OsStringExt::into_vec).collect();
+    let typed: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
     let environment = environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
     if let Some((b"__complete", words)) = typed.split_first().map(|(first, words)| (&first[..], words)) {
         print::stdout(line::complete(program, words).as_bytes());
@@ -105,30 +105,30 @@ fn start(
     let (path, words) = match line::find(program, &typed) {
         Ok(found) => found,
         Err(sentence) => {
-            tell(format_args!("Error: {sentence}\nRun '{} --help' for usage.", program.name()));
-            again(program, &sentence);
+            stderr_line(format_args!("Error: {sentence}\nRun '{} --help' for usage.", program.name()));
+            repeat_error(program, &sentence);
             return ExitCode::from(exit::FAILED);
         }
     };
     let mut flags = path.flags();
     let words = match flags.parse(&words) {
         Ok(words) => words,
-        Err(sentence) => return misused(&path, &sentence),
+        Err(sentence) => return usage_error(&path, &sentence),
     };
     let Some(run) = path.command().run.filter(|_| !flags.bool("help")) else {
         print::stdout(line::help(&path).as_bytes());
         return ExitCode::SUCCESS;
     };
-    perform(Call { path, flags, words, typed, environment }, run)
+    execute(Invocation { path, flags, args: words, raw_args: typed, environment }, run)
 }
 
 /// Runs a command on a new runtime, reports its error if any, and returns the exit code.
-fn perform(call: Call, run: impl FnOnce(Call) -> LocalBoxFuture<'static, Outcome>) -> ExitCode {
+fn execute(call: Invocation, run: impl FnOnce(Invocation) -> LocalBoxFuture<'static, Outcome>) -> ExitCode {
     let path = call.path.clone();
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {
-            tell(format_args!("Error: cannot start the async runtime: {error}"));
+            stderr_line(format_args!("Error: cannot start the async runtime: {error}"));
             return ExitCode::from(exit::FAILED);
         }
     };
@@ -137,31 +137,31 @@ fn perform(call: Call, run: impl FnOnce(Call) -> LocalBoxFuture<'static, Outcome
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Exit::Misused(sentence)) => misused(&path, &sentence),
-        Err(Exit::Told(code)) => ExitCode::from(code),
-        Err(Exit::Because(code, sentence)) => {
-            tell(format_args!("Error: {sentence}"));
+        Err(Exit::Usage(sentence)) => usage_error(&path, &sentence),
+        Err(Exit::Reported(code)) => ExitCode::from(code),
+        Err(Exit::Error(code, sentence)) => {
+            stderr_line(format_args!("Error: {sentence}"));
             ExitCode::from(code)
         }
     }
 }
 
-fn misused(path: &Path, sentence: &str) -> ExitCode {
-    tell(format_args!("Error: {sentence}\n{}", line::usage(path)));
-    again(path.0[0], sentence);
+fn usage_error(path: &CommandPath, sentence: &str) -> ExitCode {
+    stderr_line(format_args!("Error: {sentence}\n{}", line::usage(path)));
+    repeat_error(path.0[0], sentence);
     ExitCode::from(exit::FAILED)
 }
 
 /// etcdutl repeats the error below its usage; etcdctl does not.
-fn again(program: &Command, sentence: &str) {
+fn repeat_error(program: &Command, sentence: &str) {
     if program.name() == utl::NAME {
-        tell(format_args!("Error: {sentence}"));
+        stderr_line(format_args!("Error: {sentence}"));
     }
 }
 
 #[test]
-fn the_program_is_called_by_its_name_or_by_a_word() {
-    let called = |typed: &[&str]| words(typed.iter().map(OsString::from)).map(|words| words.collect::<Vec<_>>());
+fn ctl_is_selected_by_binary_name_or_subcommand() {
+    let called = |typed: &[&str]| args(typed.iter().map(OsString::from)).map(|words| words.collect::<Vec<_>>());
     assert_eq!(called(&["/usr/bin/etcdctl", "ctl"]), Some(vec!["ctl".into()]));
     assert_eq!(called(&["rusd", "ctl", "get"]), Some(vec!["get".into()]));
     assert_eq!((called(&["rusd", "get"]), called(&[])), (None, None));

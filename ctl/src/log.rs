@@ -1,6 +1,6 @@
 //! etcdctl's diagnostic log: JSON lines on stderr.
 
-use crate::print::tell;
+use crate::print::stderr_line;
 use serde_json::Value;
 use std::fmt::Write as _;
 
@@ -10,9 +10,9 @@ pub type Logger = Option<&'static str>;
 /// The client of most commands.
 pub const CLIENT: Logger = Some("etcd-client");
 /// The client of commands that query a single member.
-pub const ONE: Logger = Some("client");
+pub const ENDPOINT_CLIENT: Logger = Some("client");
 /// Logs nothing, for commands that report failures themselves.
-pub const NOBODY: Logger = Some("");
+pub const SILENT: Logger = Some("");
 
 pub fn info(logger: Logger, message: &str, fields: &[(&str, Value)]) {
     write("info", logger, message, fields);
@@ -27,7 +27,7 @@ pub fn fatal(logger: Logger, message: &str, fields: &[(&str, Value)]) {
 }
 
 fn write(level: &str, logger: Logger, message: &str, fields: &[(&str, Value)]) {
-    if logger == NOBODY {
+    if logger == SILENT {
         return;
     }
     let now = chrono::Local::now();
@@ -37,5 +37,5 @@ fn write(level: &str, logger: Logger, message: &str, fields: &[(&str, Value)]) {
     for (name, value) in named.chain(fields.iter().map(|(name, value)| (*name, value.clone()))) {
         let _ = write!(line, ",\"{name}\":{value}");
     }
-    tell(format_args!("{line}}}"));
+    stderr_line(format_args!("{line}}}"));
 }

@@ -2,45 +2,45 @@
 //! flags and variables, and export their flags for rusd's help and completion.
 
 use crate::exit::Outcome;
-use crate::line::{BLANK, Command, FlagKind, Path, Word};
-use crate::print::tell;
+use crate::line::{DEFAULT_COMMAND, Command, FlagKind, CommandPath, Arg};
+use crate::print::stderr_line;
 use crate::settings::RUSD;
 use crate::tree::GLOBAL;
-use crate::{Call, perform};
+use crate::{Invocation, execute};
 use futures::future::LocalBoxFuture;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 /// Exit code for a usage error, as in rusd's other commands.
-pub const MISUSED: u8 = 2;
+pub const USAGE_ERROR: u8 = 2;
 
 /// The root command above them.
-pub static PROGRAM: Command = Command { usage: RUSD, shared: GLOBAL, ..BLANK };
+pub static PROGRAM: Command = Command { usage: RUSD, persistent_flags: GLOBAL, ..DEFAULT_COMMAND };
 
 /// Environment variables, as names and values.
 pub type Environment = Vec<(OsString, OsString)>;
 
 /// A flag's description, for help that is rendered outside this crate.
 #[derive(Clone, Copy, Debug)]
-pub struct Listed {
+pub struct FlagInfo {
     /// The long name, without `--`.
     pub name: &'static str,
     /// The short name, without `-`.
-    pub letter: Option<char>,
+    pub shorthand: Option<char>,
     /// Placeholder for its value; `None` for a switch.
-    pub takes: Option<&'static str>,
+    pub value_name: Option<&'static str>,
     /// The default value.
     pub default: &'static str,
     /// One-line description.
     pub help: &'static str,
     /// Whether it is one of etcdctl's global flags.
-    pub is_common: bool,
+    pub is_global: bool,
 }
 
 /// The flags of a command, followed by the global ones.
-pub fn listed(command: &'static Command) -> impl Iterator<Item = Listed> {
-    command.flags.iter().map(|flag| (flag, false)).chain(PROGRAM.shared.iter().map(|flag| (flag, true))).map(|(flag, is_common)| {
+pub fn flag_infos(command: &'static Command) -> impl Iterator<Item = FlagInfo> {
+    command.flags.iter().map(|flag| (flag, false)).chain(PROGRAM.persistent_flags.iter().map(|flag| (flag, true))).map(|(flag, is_common)| {
         let takes = match flag.kind {
             FlagKind::Bool => None,
             FlagKind::Int | FlagKind::Uint => Some("N"),
@@ -49,7 +49,7 @@ pub fn listed(command: &'static Command) -> impl Iterator<Item = Listed> {
             FlagKind::List => Some("URL,..."),
         };
         let default = if matches!(flag.default, "0" | "0s" | "false") { "" } else { flag.default };
-        Listed { name: flag.name, letter: flag.letter, takes, default, help: flag.help, is_common }
+        FlagInfo { name: flag.name, shorthand: flag.shorthand, value_name: takes, default, help: flag.help, is_global: is_common }
     })
 }
 
@@ -58,25 +58,25 @@ pub fn start(
     command: &'static Command,
     arguments: Vec<OsString>,
     environment: Environment,
-    run: impl FnOnce(Call) -> LocalBoxFuture<'static, Outcome>,
+    run: impl FnOnce(Invocation) -> LocalBoxFuture<'static, Outcome>,
 ) -> ExitCode {
-    let path = Path(vec![&PROGRAM, command]);
-    let typed: Vec<Word> = arguments.into_iter().map(OsStringExt::into_vec).collect();
+    let path = CommandPath(vec![&PROGRAM, command]);
+    let typed: Vec<Arg> = arguments.into_iter().map(OsStringExt::into_vec).collect();
     let mut flags = path.flags();
     match flags.parse(&typed) {
         Ok(words) => {
             let environment = environment.into_iter().map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-            perform(Call { path, flags, words, typed, environment }, run)
+            execute(Invocation { path, flags, args: words, raw_args: typed, environment }, run)
         }
         Err(sentence) => {
-            tell(format_args!("Error: {}", with_spelling(&sentence)));
-            ExitCode::from(MISUSED)
+            stderr_line(format_args!("Error: {}", with_duration_hint(&sentence)));
+            ExitCode::from(USAGE_ERROR)
         }
     }
 }
 
 /// Appends a syntax hint to Go's error for an invalid duration.
-pub fn with_spelling(sentence: &str) -> String {
+pub fn with_duration_hint(sentence: &str) -> String {
     let spelling = if sentence.contains(" flag: time: ") { ". Use a duration such as 90s, 5m or 24h; hours are the largest unit" } else { "" };
     format!("{sentence}{spelling}")
 }

@@ -1,10 +1,10 @@
 //! Client configuration from the global flags and `ETCDCTL_*` environment variables: endpoints,
 //! TLS, timeouts and credentials.
 
-use crate::exit::{self, BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
+use crate::exit::{self, BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
 use crate::line::text;
-use crate::print::{Format, Printer, tell};
-use crate::{Call, log};
+use crate::print::{Format, Printer, stderr_line};
+use crate::{Invocation, log};
 use rusd_transport::dns;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::io::{IsTerminal, Read, Write};
@@ -15,7 +15,7 @@ pub const RUSD: &str = "rusd";
 
 const PREFIX: &str = "ETCDCTL_";
 /// Variables of `watch` that have no corresponding flag.
-const OF_WATCH: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 /// Connection and output settings.
 #[derive(Clone, Debug)]
@@ -26,34 +26,34 @@ pub struct Settings {
     /// Keepalive interval and timeout.
     pub keep_alive: (Duration, Duration),
     /// Maximum request and response size in bytes.
-    pub sizes_max: (usize, usize),
-    pub secure: Secure,
+    pub max_message_bytes: (usize, usize),
+    pub secure: TlsSettings,
     pub user: User,
     pub printer: Printer,
 }
 
 /// The TLS flags.
 #[derive(Clone, Debug, Default)]
-pub struct Secure {
+pub struct TlsSettings {
     pub certificate: String,
     pub key: String,
-    pub authority: String,
+    pub ca_file: String,
     /// Name to verify server certificates against, overriding the endpoint's host.
     pub server_name: String,
-    pub is_plain: bool,
-    pub trusts_anybody: bool,
+    pub is_plaintext: bool,
+    pub skips_verification: bool,
 }
 
 /// The client's credentials.
 #[derive(Clone, Debug, Default)]
 pub enum User {
     #[default]
-    Nobody,
+    Anonymous,
     Token(String),
     Password(String, String),
 }
 
-impl Call {
+impl Invocation {
     /// Merges the environment into the global flags and parses them. Setting both a flag and its
     /// variable is an error.
     pub async fn settings(&mut self) -> Outcome<Settings> {
@@ -62,7 +62,7 @@ impl Call {
             let mut names: Vec<&str> = self.flags.inherited().into_iter().map(|(name, _)| name).collect();
             names.sort_unstable();
             for name in names {
-                tell(format_args!("{}={}", variable(name), self.flags.shown(name)));
+                stderr_line(format_args!("{}={}", variable(name), self.flags.shown(name)));
             }
         }
         let flags = &self.flags;
@@ -72,7 +72,7 @@ impl Call {
             && request > answer
         {
             let sentence = format!("gRPC message recv limit ({answer} bytes) must be greater than send limit ({request} bytes)");
-            return refuse(exit::NO_CONNECTION, sentence);
+            return fail(exit::NO_CONNECTION, sentence);
         }
         let endpoints = self.endpoints().await?;
         let secure = self.secure()?;
@@ -80,7 +80,7 @@ impl Call {
         let Some(format) = Format::named(&self.flags.text("write-out")) else {
             // etcdctl's message has no hint, and scripts may match on it.
             let is_own = self.path.0[0].name() == RUSD;
-            return refuse(BAD_VALUE, format!("unsupported output format{}", if is_own { ": use -w simple or -w json" } else { "" }));
+            return fail(BAD_VALUE, format!("unsupported output format{}", if is_own { ": use -w simple or -w json" } else { "" }));
         };
         let flags = &self.flags;
         Ok(Settings {
@@ -88,7 +88,7 @@ impl Call {
             dial_timeout: flags.duration("dial-timeout"),
             command_timeout: flags.duration("command-timeout"),
             keep_alive: (flags.duration("keepalive-time"), flags.duration("keepalive-timeout")),
-            sizes_max: (sizes.0.unwrap_or(2 << 20), sizes.1.unwrap_or(i32::MAX as usize)),
+            max_message_bytes: (sizes.0.unwrap_or(2 << 20), sizes.1.unwrap_or(i32::MAX as usize)),
             secure,
             user,
             printer: Printer { format, hex: flags.bool("hex"), value_only: false },
@@ -100,7 +100,7 @@ impl Call {
             self.flags.inherited().into_iter().map(|(name, is_set)| (variable(name), name, is_set)).collect();
         for (name, value) in &self.environment {
             let name = text(name);
-            if !name.starts_with(PREFIX) || (self.path.command().name() == "watch" && OF_WATCH.contains(&&name[..]) && !value.is_empty()) {
+            if !name.starts_with(PREFIX) || (self.path.command().name() == "watch" && WATCH_VARIABLES.contains(&&name[..]) && !value.is_empty()) {
                 continue;
             }
             match names.iter().find(|(variable, ..)| *variable == name) {
@@ -108,9 +108,9 @@ impl Call {
                     let message = "conflicting environment variable is shadowed by corresponding command-line flag \
                                    (either unset environment variable or disable flag))";
                     log::fatal(None, message, &[("environment-variable", name.into())]);
-                    return Err(Exit::Told(FAILED));
+                    return Err(Exit::Reported(FAILED));
                 }
-                Some((_, flag, false)) if !value.is_empty() => self.flags.take(flag, value),
+                Some((_, flag, false)) if !value.is_empty() => self.flags.set_from_env(flag, value),
                 _ => {
                     let whole = format!("{name}={}", text(value));
                     log::warn(None, "unrecognized environment variable", &[("environment-variable", whole.into())]);
@@ -139,7 +139,7 @@ impl Call {
             dns::servers(&format!("etcd-client{suffix}"), &domain).await,
         );
         if let (Err(secure), Err(plain)) = (&secure, &plain) {
-            return refuse(FAILED, format!("dns lookup errors: {secure} and {plain}"));
+            return fail(FAILED, format!("dns lookup errors: {secure} and {plain}"));
         }
         let mut found: Vec<String> = Vec::new();
         for (scheme, servers) in [("https", secure), ("http", plain)] {
@@ -149,7 +149,7 @@ impl Call {
             found.retain(|endpoint| {
                 let is_kept = !endpoint.starts_with("http://");
                 if !is_kept {
-                    tell(format_args!("ignoring discovered insecure endpoint {}", rusd_gocompat::quote(endpoint.as_bytes())));
+                    stderr_line(format_args!("ignoring discovered insecure endpoint {}", rusd_gocompat::quote(endpoint.as_bytes())));
                 }
                 is_kept
             });
@@ -157,18 +157,18 @@ impl Call {
         Ok(if found.is_empty() { named } else { found })
     }
 
-    fn secure(&self) -> Outcome<Secure> {
+    fn secure(&self) -> Outcome<TlsSettings> {
         let file = |name: &str| match self.flags.text(name) {
-            empty if empty.is_empty() && self.flags.is_set(name) => refuse(BAD_WORDS, format!("empty string is passed to --{name} option")),
+            empty if empty.is_empty() && self.flags.is_set(name) => fail(BAD_ARGS, format!("empty string is passed to --{name} option")),
             path => Ok(path),
         };
-        Ok(Secure {
+        Ok(TlsSettings {
             certificate: file("cert")?,
             key: file("key")?,
-            authority: file("cacert")?,
+            ca_file: file("cacert")?,
             server_name: if self.flags.bool("insecure-discovery") { String::new() } else { self.flags.text("discovery-srv") },
-            is_plain: self.flags.bool("insecure-transport"),
-            trusts_anybody: self.flags.bool("insecure-skip-tls-verify"),
+            is_plaintext: self.flags.bool("insecure-transport"),
+            skips_verification: self.flags.bool("insecure-skip-tls-verify"),
         })
     }
 
@@ -184,10 +184,10 @@ impl User {
     /// Parses `user` or `user:password`. Prompts if no password is given.
     pub fn read(user: &str, password: String, prompt: &str) -> Outcome<Self> {
         Ok(match (user, user.split_once(':')) {
-            ("", _) => Self::Nobody,
+            ("", _) => Self::Anonymous,
             _ if !password.is_empty() => Self::Password(user.to_owned(), password),
             (_, Some((user, password))) => Self::Password(user.to_owned(), password.to_owned()),
-            _ => Self::Password(user.to_owned(), ask(prompt).or_else(|error| refuse(FAILED, error))?),
+            _ => Self::Password(user.to_owned(), prompt_password(prompt).or_else(|error| fail(FAILED, error))?),
         })
     }
 }
@@ -200,7 +200,7 @@ fn variable(flag: &str) -> String {
 const INTERRUPT: u8 = 3;
 
 /// Prompts for a password, with terminal echo disabled.
-pub fn ask(prompt: &str) -> std::io::Result<String> {
+pub fn prompt_password(prompt: &str) -> std::io::Result<String> {
     let (stdin, mut stdout) = (std::io::stdin(), std::io::stdout());
     write!(stdout, "{prompt}")?;
     stdout.flush()?;

@@ -4,7 +4,7 @@
 mod users;
 
 use crate::commands::{about, access, check, cluster, elect, endpoint, keys, lease, lock, member, mirror, snapshot, txn, watch};
-use crate::line::{ACCESS, BLANK, CLUSTER, CONCURRENCY, Command, Flag, FlagKind, KEYS, UTILITY};
+use crate::line::{ACCESS, DEFAULT_COMMAND, CLUSTER, CONCURRENCY, Command, Flag, FlagKind, KEYS, UTILITY};
 use users::{ROLE, USER};
 
 const fn string(name: &'static str, help: &'static str) -> Flag {
@@ -19,8 +19,8 @@ const fn int(name: &'static str, help: &'static str) -> Flag {
 pub static PROGRAM: Command = Command {
     usage: "etcdctl",
     about: "Command line client for etcd and rusd.",
-    shared: GLOBAL,
-    below: &[
+    persistent_flags: GLOBAL,
+    subcommands: &[
         GET,
         PUT,
         DEL,
@@ -31,7 +31,7 @@ pub static PROGRAM: Command = Command {
             group: KEYS,
             flags: &[Flag::bool("interactive", "Prompt for each part of the transaction").short('i')],
             run: Some(|call| Box::pin(txn::txn(call, &OPERATIONS))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "compaction [options] <revision>",
@@ -40,54 +40,54 @@ pub static PROGRAM: Command = Command {
             group: KEYS,
             flags: &[Flag::bool("physical", "Wait until the old revisions are removed from disk")],
             run: Some(|call| Box::pin(keys::compaction(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "alarm <subcommand>",
             about: "List or disarm alarms",
             group: CLUSTER,
-            below: &[
-                Command { usage: "disarm", about: "Disarm all alarms", run: Some(|call| Box::pin(cluster::disarm(call))), ..BLANK },
-                Command { usage: "list", about: "List all alarms", run: Some(|call| Box::pin(cluster::alarms(call))), ..BLANK },
+            subcommands: &[
+                Command { usage: "disarm", about: "Disarm all alarms", run: Some(|call| Box::pin(cluster::disarm(call))), ..DEFAULT_COMMAND },
+                Command { usage: "list", about: "List all alarms", run: Some(|call| Box::pin(cluster::alarms(call))), ..DEFAULT_COMMAND },
             ],
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "defrag",
             about: "Defragment members to release unused disk space",
             group: CLUSTER,
-            shared: &[ALL_MEMBERS],
+            persistent_flags: &[ALL_MEMBERS],
             run: Some(|call| Box::pin(endpoint::defrag(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "endpoint <subcommand>",
             about: "Query individual endpoints",
             group: CLUSTER,
-            shared: &[ALL_MEMBERS],
-            below: &[
+            persistent_flags: &[ALL_MEMBERS],
+            subcommands: &[
                 Command {
                     usage: "health",
                     about: "Check the health of each endpoint with a linearizable read",
                     run: Some(|call| Box::pin(endpoint::health(call))),
-                    ..BLANK
+                    ..DEFAULT_COMMAND
                 },
                 Command {
                     usage: "status",
                     about: "Print the version, database size, leader and Raft indexes of each endpoint",
                     details: "Prints a line for each endpoint: endpoint, ID, version, storage version, database size, size in use, percentage not in use, quota, is leader, is learner, Raft term, Raft index, applied index, errors, downgrade target version, downgrade enabled.\n",
                     run: Some(|call| Box::pin(endpoint::status(call))),
-                    ..BLANK
+                    ..DEFAULT_COMMAND
                 },
                 Command {
                     usage: "hashkv",
                     about: "Print the KV history hash of each endpoint",
-                    shared: &[int("rev", "Highest revision to hash (default: the latest)")],
+                    persistent_flags: &[int("rev", "Highest revision to hash (default: the latest)")],
                     run: Some(|call| Box::pin(endpoint::hash_kv(call))),
-                    ..BLANK
+                    ..DEFAULT_COMMAND
                 },
             ],
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "move-leader <transferee-member-id>",
@@ -95,7 +95,7 @@ pub static PROGRAM: Command = Command {
             details: "Transfers leadership to the member with this ID or name. The current leader must be among the endpoints.\n",
             group: CLUSTER,
             run: Some(|call| Box::pin(cluster::move_leader(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
@@ -109,9 +109,9 @@ pub static PROGRAM: Command = Command {
                 Flag::bool("progress-notify", "Request periodic progress notifications"),
             ],
             run: Some(|call| Box::pin(watch::watch(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
-        Command { usage: "version", about: "Print the version", group: UTILITY, run: Some(|call| Box::pin(about::version(call))), ..BLANK },
+        Command { usage: "version", about: "Print the version", group: UTILITY, run: Some(|call| Box::pin(about::version(call))), ..DEFAULT_COMMAND },
         LEASE,
         MEMBER,
         Command {
@@ -119,14 +119,14 @@ pub static PROGRAM: Command = Command {
             about: "Save snapshots of a member",
             examples: SNAPSHOT,
             group: CLUSTER,
-            below: &[Command {
+            subcommands: &[Command {
                 usage: "save <filename>",
                 about: "Save a snapshot of the endpoint to a file",
                 examples: SNAPSHOT,
                 run: Some(|call| Box::pin(snapshot::save(call))),
-                ..BLANK
+                ..DEFAULT_COMMAND
             }],
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "make-mirror [options] <destination>",
@@ -134,7 +134,7 @@ pub static PROGRAM: Command = Command {
             group: UTILITY,
             flags: MIRROR,
             run: Some(|call| Box::pin(mirror::mirror(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "lock <lockname> [exec-command arg1 arg2 ...]",
@@ -142,7 +142,7 @@ pub static PROGRAM: Command = Command {
             group: CONCURRENCY,
             flags: &[Flag::new("ttl", FlagKind::Int, "10", "Session TTL in seconds: the lock is released this long after its holder dies")],
             run: Some(|call| Box::pin(lock::lock(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "elect <election-name> [proposal]",
@@ -150,18 +150,18 @@ pub static PROGRAM: Command = Command {
             group: CONCURRENCY,
             flags: &[Flag::bool("listen", "Only observe the election").short('l')],
             run: Some(|call| Box::pin(elect::elect(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "auth <enable or disable>",
             about: "Enable or disable authentication",
             group: ACCESS,
-            below: &[
-                Command { usage: "enable", about: "Enable authentication", run: Some(|call| Box::pin(access::enable(call))), ..BLANK },
-                Command { usage: "disable", about: "Disable authentication", run: Some(|call| Box::pin(access::disable(call))), ..BLANK },
-                Command { usage: "status", about: "Print whether authentication is enabled", run: Some(|call| Box::pin(access::status(call))), ..BLANK },
+            subcommands: &[
+                Command { usage: "enable", about: "Enable authentication", run: Some(|call| Box::pin(access::enable(call))), ..DEFAULT_COMMAND },
+                Command { usage: "disable", about: "Disable authentication", run: Some(|call| Box::pin(access::disable(call))), ..DEFAULT_COMMAND },
+                Command { usage: "status", about: "Print whether authentication is enabled", run: Some(|call| Box::pin(access::status(call))), ..DEFAULT_COMMAND },
             ],
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         USER,
         ROLE,
@@ -169,23 +169,23 @@ pub static PROGRAM: Command = Command {
             usage: "check <subcommand>",
             about: "Run load tests against a cluster",
             group: UTILITY,
-            below: &[
+            subcommands: &[
                 Command {
                     usage: "perf [options]",
                     about: "Write for 60 s and check throughput and latency",
                     flags: &[LOAD, Flag::new("prefix", FlagKind::Text, "/etcdctl-check-perf/", PREFIX), COMPACT, DEFRAG],
                     run: Some(|call| Box::pin(check::perf(call))),
-                    ..BLANK
+                    ..DEFAULT_COMMAND
                 },
                 Command {
                     usage: "datascale [options]",
                     about: "Write many keys and report the memory usage of the first endpoint",
                     flags: &[LOAD, Flag::new("prefix", FlagKind::Text, "/etcdctl-check-datascale/", PREFIX), COMPACT, DEFRAG],
                     run: Some(|call| Box::pin(check::datascale(call))),
-                    ..BLANK
+                    ..DEFAULT_COMMAND
                 },
             ],
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "completion [bash|zsh|fish|powershell]",
@@ -193,7 +193,7 @@ pub static PROGRAM: Command = Command {
             details: COMPLETION,
             group: UTILITY,
             run: Some(|call| Box::pin(about::completion(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         DOWNGRADE,
         Command {
@@ -201,7 +201,7 @@ pub static PROGRAM: Command = Command {
             about: "List the global flags",
             group: UTILITY,
             run: Some(|call| Box::pin(about::options(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "help [command]",
@@ -209,14 +209,14 @@ pub static PROGRAM: Command = Command {
             details: "Shows help for a command or subcommand, as in `etcdctl help endpoint health`.",
             group: UTILITY,
             run: Some(|call| Box::pin(about::help(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 /// The commands allowed as operations of a txn.
-static OPERATIONS: Command = Command { below: &[PUT, GET, DEL], ..BLANK };
+static OPERATIONS: Command = Command { subcommands: &[PUT, GET, DEL], ..DEFAULT_COMMAND };
 
 const ALL_MEMBERS: Flag = Flag::bool("cluster", "Use all endpoints from the cluster's member list");
 const CONSISTENCY: Flag = Flag::new("consistency", FlagKind::Text, "l", "Read consistency: linearizable (l), or serializable (s), which may be stale");
@@ -268,7 +268,7 @@ const GET: Command = Command {
         Flag::bool("stream", "Stream the response in chunks"),
     ],
     run: Some(|call| Box::pin(keys::get(call))),
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 const PUT: Command = Command {
@@ -283,7 +283,7 @@ const PUT: Command = Command {
         Flag::bool("ignore-lease", "Keep the key's current lease"),
     ],
     run: Some(|call| Box::pin(keys::put(call))),
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 const DEL: Command = Command {
@@ -297,33 +297,33 @@ const DEL: Command = Command {
         Flag::bool("range", "Delete a range without the warning delay"),
     ],
     run: Some(|call| Box::pin(keys::del(call))),
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 const LEASE: Command = Command {
     usage: "lease <subcommand>",
     about: "Grant, renew and revoke leases",
     group: KEYS,
-    below: &[
-        Command { usage: "grant <ttl>", about: "Grant a lease with a TTL in seconds", run: Some(|call| Box::pin(lease::grant(call))), ..BLANK },
-        Command { usage: "revoke <leaseID>", about: "Revoke a lease and delete its keys", run: Some(|call| Box::pin(lease::revoke(call))), ..BLANK },
+    subcommands: &[
+        Command { usage: "grant <ttl>", about: "Grant a lease with a TTL in seconds", run: Some(|call| Box::pin(lease::grant(call))), ..DEFAULT_COMMAND },
+        Command { usage: "revoke <leaseID>", about: "Revoke a lease and delete its keys", run: Some(|call| Box::pin(lease::revoke(call))), ..DEFAULT_COMMAND },
         Command {
             usage: "timetolive <leaseID> [options]",
             about: "Print the remaining TTL of a lease",
             flags: &[Flag::bool("keys", "Also print the attached keys")],
             run: Some(|call| Box::pin(lease::time_to_live(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
-        Command { usage: "list", about: "List all leases", run: Some(|call| Box::pin(lease::list(call))), ..BLANK },
+        Command { usage: "list", about: "List all leases", run: Some(|call| Box::pin(lease::list(call))), ..DEFAULT_COMMAND },
         Command {
             usage: "keep-alive [options] <leaseID>",
             about: "Keep a lease alive",
             flags: &[Flag::bool("once", "Renew the lease once and exit")],
             run: Some(|call| Box::pin(lease::keep(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 const MEMBER: Command = Command {
@@ -331,7 +331,7 @@ const MEMBER: Command = Command {
     about: "Manage cluster membership",
     details: "Lists, adds, removes and updates members. A member's name or one of its peer URLs may be given instead of its ID.\n",
     group: CLUSTER,
-    below: &[
+    subcommands: &[
         Command {
             usage: "add <memberName> [options]",
             about: "Add a member",
@@ -340,20 +340,20 @@ const MEMBER: Command = Command {
                 Flag::bool("learner", "Add it as a non-voting learner"),
             ],
             run: Some(|call| Box::pin(member::add(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "remove <memberID>",
             about: "Remove a member permanently",
             run: Some(|call| Box::pin(member::remove(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "update <memberID> [options]",
             about: "Update a member's peer URLs",
             flags: &[string("peer-urls", "Comma-separated new peer URLs")],
             run: Some(|call| Box::pin(member::update(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "list",
@@ -361,38 +361,38 @@ const MEMBER: Command = Command {
             details: "Prints a line for each member: ID, status, name, peer URLs, client URLs, is learner.\n",
             flags: &[CONSISTENCY],
             run: Some(|call| Box::pin(member::list(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
-        Command { usage: "promote <memberID>", about: "Promote a learner to voter", run: Some(|call| Box::pin(member::promote(call))), ..BLANK },
+        Command { usage: "promote <memberID>", about: "Promote a learner to voter", run: Some(|call| Box::pin(member::promote(call))), ..DEFAULT_COMMAND },
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 const DOWNGRADE: Command = Command {
     usage: "downgrade <TARGET_VERSION>",
     about: "Downgrade the cluster version",
     group: CLUSTER,
-    below: &[
+    subcommands: &[
         Command {
             usage: "validate <TARGET_VERSION>",
             about: "Check whether the cluster can be downgraded to a version",
             run: Some(|call| Box::pin(cluster::validate_downgrade(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "enable <TARGET_VERSION>",
             about: "Start a downgrade",
             run: Some(|call| Box::pin(cluster::enable_downgrade(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "cancel",
             about: "Cancel the downgrade in progress",
             run: Some(|call| Box::pin(cluster::cancel_downgrade(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 const MIRROR: &[Flag] = &[

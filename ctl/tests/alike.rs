@@ -18,7 +18,7 @@ mod alike {
     mod utl;
 }
 
-use alike::equal::Equal;
+use alike::equal::Normalized;
 use alike::side::{Side, rusd, tool};
 use std::fmt::Write as _;
 
@@ -26,7 +26,7 @@ use std::fmt::Write as _;
 const ONLY: &str = "ONLY";
 
 #[test]
-fn both_programs_say_the_same() {
+fn output_matches_upstream_etcdctl() {
     let (Some(etcdctl), Some(server)) = (tool("etcdctl"), rusd()) else {
         return skipped::skipped("etcdctl beside the real one", "tools/bin/etcdctl or rusd isn't built");
     };
@@ -41,7 +41,7 @@ fn both_programs_say_the_same() {
             let found = ours.run(line);
             (expected.join().expect("it runs"), found)
         });
-        let (found, expected) = (Equal::new(line, &ours, &found), Equal::new(line, &real, &expected));
+        let (found, expected) = (Normalized::new(line, &ours, &found), Normalized::new(line, &real, &expected));
         count += 1;
         if found != expected && line.contains(&only) {
             different += 1;

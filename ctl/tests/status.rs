@@ -15,17 +15,17 @@ use status::cluster::{Cluster, rusd, tool};
 use std::path::Path;
 
 #[test]
-fn a_cluster_of_rusds_is_seen_as_it_is() {
+fn reports_faults_of_a_rusd_cluster() {
     match rusd() {
-        Some(server) => story(&server, "rusd"),
+        Some(server) => scenario(&server, "rusd"),
         None => skipped::skipped("rusd status", "rusd isn't built"),
     }
 }
 
 #[test]
-fn a_cluster_of_etcds_is_seen_as_it_is() {
+fn reports_faults_of_an_etcd_cluster() {
     match (rusd(), tool("etcd")) {
-        (Some(_), Some(server)) => story(&server, "etcd"),
+        (Some(_), Some(server)) => scenario(&server, "etcd"),
         _ => skipped::skipped("rusd status beside a real etcd", "tools/bin/etcd or rusd isn't built"),
     }
 }
@@ -39,7 +39,7 @@ fn member<'a>(answer: &'a Value, name: &str) -> &'a Value {
     members.iter().find(|member| member["name"] == name).unwrap_or_else(|| panic!("{name} isn't there: {answer}"))
 }
 
-fn story(server: &Path, program: &str) {
+fn scenario(server: &Path, program: &str) {
     let mut cluster = Cluster::start(server);
     // etcd may serve before all members have published their names.
     let is_named = |answer: &Value| {
@@ -56,14 +56,14 @@ fn story(server: &Path, program: &str) {
         assert!(member["hash"]["hash"].is_u64() && member["quota_bytes"].is_u64(), "{member}");
         assert_eq!(member["disk_free_bytes"].is_u64(), program == "rusd", "{member}");
     }
-    cluster.says(&[], 0, "All is well.");
+    cluster.expect_output(&[], 0, "All is well.");
 
     // Run the suggested command verbatim.
     cluster.ctl(&["member", "add", "d", "--peer-urls=http://127.0.0.1:1", "--learner"]);
     let added = cluster.until("a member that never ran", |answer| names(answer) == ["member_unstarted"]);
     let next = added["findings"][0]["next"][0]["command"].as_str().expect("a command").to_owned();
     assert!(next.starts_with("rusd ctl --endpoints=") && next.contains(" member remove "), "{next}");
-    cluster.follow(&next);
+    cluster.run_suggested(&next);
     cluster.until("recovery after the suggested command", |answer| answer["is_well"] == true);
 
     cluster.kill("c");
@@ -74,29 +74,29 @@ fn story(server: &Path, program: &str) {
     cluster.stop("b");
     let lost = cluster.until("quorum loss", |answer| names(answer) == ["no_majority", "member_down", "member_down"]);
     assert!(member(&lost, "b")["error"].as_str().is_some_and(|why| why.contains("no response within")), "{lost}");
-    let text = cluster.says(&[], 1, "Quorum lost: 1 of 3 voters reachable, 2 needed");
+    let text = cluster.expect_output(&[], 1, "Quorum lost: 1 of 3 voters reachable, 2 needed");
     assert!(text.lines().filter(|line| !line.starts_with("    ")).all(|line| line.chars().count() <= 80), "{text}");
 }
 
 #[test]
-fn users_are_asked_for() {
+fn authentication_is_required() {
     let Some(server) = rusd() else { return skipped::skipped("rusd status with authentication", "rusd isn't built") };
     let cluster = Cluster::start(&server);
     cluster.until("a healthy cluster", |answer| answer["is_well"] == true);
     for words in ["user add root:secret", "user grant-role root root", "user add app:other", "auth enable"] {
         cluster.ctl(&words.split(' ').collect::<Vec<_>>());
     }
-    cluster.says(&[], 2, "user name is empty; set --user=NAME");
-    cluster.says(&["--user=root:wrong"], 2, "authentication failed");
-    let text = cluster.says(&["--user=root:secret"], 0, "All is well.");
+    cluster.expect_output(&[], 2, "user name is empty; set --user=NAME");
+    cluster.expect_output(&["--user=root:wrong"], 2, "authentication failed");
+    let text = cluster.expect_output(&["--user=root:secret"], 0, "All is well.");
     assert!(!text.contains("Note:"), "{text}");
     // Only root may compare KV hashes; other users get a note.
     let note = "Note: KV hashes not compared on all members: etcdserver: permission denied.";
-    cluster.says(&["--user=app:other"], 0, note);
+    cluster.expect_output(&["--user=app:other"], 0, note);
 }
 
 #[test]
-fn wrong_words_are_explained() {
+fn usage_errors_are_explained() {
     let Some(server) = rusd() else { return skipped::skipped("rusd status with bad arguments", "rusd isn't built") };
     let run = |words: &[&str]| status::cluster::run(&server, words);
     for (words, code, expected) in [

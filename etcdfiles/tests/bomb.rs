@@ -63,7 +63,7 @@ fn leaves(count: usize) -> common::Elements {
 
 /// Restores `count` leaves, deletes their keys from the front, the back or all over, and compacts
 /// after each round.
-fn live_through(count: usize, tools: [&Path; 4]) {
+fn check_survives(count: usize, tools: [&Path; 4]) {
     let [etcd_tool, etcdctl, etcdutl, bbolt] = tools;
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
@@ -100,22 +100,22 @@ fn live_through(count: usize, tools: [&Path; 4]) {
     assert_eq!(run(bbolt, &["check", &stored]).trim(), "OK");
 }
 
-fn live_through_all(counts: impl IntoIterator<Item = usize>) {
+fn check_survives_all(counts: impl IntoIterator<Item = usize>) {
     let tools = ["etcd", "etcdctl", "etcdutl", "bbolt"].map(tool);
     let [Some(etcd), Some(etcdctl), Some(etcdutl), Some(bbolt)] = &tools else { return };
     for count in counts {
         println!("{count} leaves");
-        live_through(count, [etcd, etcdctl, etcdutl, bbolt]);
+        check_survives(count, [etcd, etcdctl, etcdutl, bbolt]);
     }
 }
 
 #[test]
-fn etcd_lives_through_compactions() {
-    live_through_all([2, 125]);
+fn etcd_survives_compactions() {
+    check_survives_all([2, 125]);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn etcd_lives_through_compactions_at_every_edge() {
-    live_through_all([1, 3, 4, 121, 122, 123, 124, 126, 127, 245, 246, 247, 248, 122 * 122 - 1, 122 * 122 + 1, 124 * 124]);
+fn etcd_survives_compactions_at_every_edge() {
+    check_survives_all([1, 3, 4, 121, 122, 123, 124, 126, 127, 245, 246, 247, 248, 122 * 122 - 1, 122 * 122 + 1, 124 * 124]);
 }

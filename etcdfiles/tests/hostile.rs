@@ -15,13 +15,13 @@ use rand::{RngExt, SeedableRng};
 use rusd_etcdfiles::wal::Log;
 
 /// Duration of one test.
-fn long() -> Duration {
+fn fuzz_duration() -> Duration {
     let seconds = std::env::var("FUZZ_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     seconds.map_or(Duration::from_secs(2), Duration::from_secs)
 }
 
 /// Mutates some bytes: flips a bit, writes a boundary value, or copies a piece of the same file.
-fn spoil(bytes: &mut [u8], rng: &mut StdRng) {
+fn mutate(bytes: &mut [u8], rng: &mut StdRng) {
     for _ in 0..rng.random_range(1..4) {
         let at = rng.random_range(0..bytes.len());
         match rng.random_range(0..3) {
@@ -47,11 +47,11 @@ fn no_database_harms_its_reader() {
     let mut rng = StdRng::seed_from_u64(seed);
     let records: Elements = (2..400).map(|main| (revision(main, 0, main % 7 == 0), vec![b'v'; main as usize * 3])).collect();
     let good = database(&etcd(records));
-    let (until, mut whole) = (Instant::now() + long(), 0);
+    let (until, mut whole) = (Instant::now() + fuzz_duration(), 0);
     while Instant::now() < until {
         let mut bad = good.clone();
         // Skip the meta pages: a checksum failure there would mask all other corruption.
-        spoil(&mut bad[8192..], &mut rng);
+        mutate(&mut bad[8192..], &mut rng);
         if rng.random_range(0..8) == 0 {
             bad.truncate(rng.random_range(0..good.len()));
         }
@@ -122,7 +122,7 @@ fn no_log_harms_its_reader() {
     let folder = tempfile::tempdir().expect("a folder");
     let good = records(100);
     assert_eq!(read(folder.path(), &log(&good)), Some(151), "all, and from the fiftieth on");
-    let until = Instant::now() + long();
+    let until = Instant::now() + fuzz_duration();
     while Instant::now() < until {
         let mut bad = good.clone();
         let mut file = if rng.random() {
@@ -131,12 +131,12 @@ fn no_log_harms_its_reader() {
             if rng.random_range(0..4) == 0 {
                 bad[at].0 = rng.random_range(0..8)
             } else {
-                spoil(&mut bad[at].1, &mut rng)
+                mutate(&mut bad[at].1, &mut rng)
             }
             log(&bad)
         } else {
             let mut file = log(&bad);
-            spoil(&mut file, &mut rng);
+            mutate(&mut file, &mut rng);
             file
         };
         if rng.random_range(0..8) == 0 {

@@ -33,7 +33,7 @@ fn records(sizes: impl Iterator<Item = usize>) -> Elements {
 }
 
 /// Checks a database with bbolt and etcdutl, if they are built.
-fn let_etcd_check(written: &[u8], keys: usize) {
+fn check_with_etcd_tools(written: &[u8], keys: usize) {
     let (Some(bbolt), Some(etcdutl)) = (tool("bbolt"), tool("etcdutl")) else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("db");
@@ -45,18 +45,18 @@ fn let_etcd_check(written: &[u8], keys: usize) {
 }
 
 #[test]
-fn records_of_all_sizes_come_back() {
+fn records_of_all_sizes_round_trip() {
     let sizes = [0, 1, 4000, 4095, 4096, 4097, 65_535, 1_500_000, 0, 10 << 20, 3, 2000, 2000, 2000, 2000, 2000];
     for records in [Vec::new(), records([5].into_iter()), records(sizes.into_iter()), records((0..20_000).map(|index| index % 600))] {
         let (count, buckets) = (records.len(), etcd(records));
         let written = database(&buckets);
         assert!(read(&open(&written).expect("opened")).expect("read") == buckets, "{count} records differ");
-        let_etcd_check(&written, count);
+        check_with_etcd_tools(&written, count);
     }
 }
 
 #[test]
-fn random_buckets_come_back() {
+fn random_buckets_round_trip() {
     let mut random = StdRng::seed_from_u64(seed());
     for _ in 0..30 {
         let mut buckets: Buckets = Vec::new();
@@ -112,17 +112,17 @@ fn a_second_pass_that_differs_is_refused() {
 }
 
 #[test]
-fn a_database_in_use_says_by_whom() {
+fn a_locked_database_reports_the_lock_holder() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("db");
     std::fs::write(&path, database(&example())).expect("written");
     let reader = Database::open(&path, Lock::Shared).expect("not locked");
     assert!(Database::open(&path, Lock::Shared).is_ok());
-    assert!(matches!(Database::open(&path, Lock::Exclusive), Err(ReadError::IsRead)));
+    assert!(matches!(Database::open(&path, Lock::Exclusive), Err(ReadError::LockedByReader)));
     drop(reader);
     let _etcd = Database::open(&path, Lock::Exclusive).expect("not locked");
     for lock in [Lock::Shared, Lock::Exclusive] {
-        assert!(matches!(Database::open(&path, lock), Err(ReadError::EtcdRuns)));
+        assert!(matches!(Database::open(&path, lock), Err(ReadError::LockedByEtcd)));
     }
 }
 

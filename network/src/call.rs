@@ -1,6 +1,6 @@
 //! Unary peer RPCs with an optional timeout, and the classification of their errors.
 
-use crate::channel::{Client, Links, Purpose, Unknown};
+use crate::channel::{Client, PeerLinks, TrafficClass, UnknownPeer};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
@@ -9,13 +9,13 @@ use tonic::{Request, Response, Status};
 pub enum CallError {
     /// No address of the member is known.
     #[error(transparent)]
-    Unknown(#[from] Unknown),
+    UnknownPeer(#[from] UnknownPeer),
     /// The member returned an error, or the connection failed.
     #[error("{0}")]
     Failed(Box<Status>),
     /// The RPC timed out.
     #[error("no response within {0:?}")]
-    Late(Duration),
+    Timeout(Duration),
 }
 
 impl CallError {
@@ -23,14 +23,14 @@ impl CallError {
     /// it.
     pub fn had_no_effect(&self) -> bool {
         match self {
-            Self::Unknown(_) => true,
-            Self::Failed(status) => never_sent(status) || crate::roster::refused(status).is_some(),
-            Self::Late(_) => false,
+            Self::UnknownPeer(_) => true,
+            Self::Failed(status) => never_sent(status) || crate::roster::parse_rejection(status).is_some(),
+            Self::Timeout(_) => false,
         }
     }
 }
 
-impl Links {
+impl PeerLinks {
     /// Calls a member over the channel for `purpose`, waiting at most `timeout`. Records it if the
     /// peer rejects this member.
     ///
@@ -39,7 +39,7 @@ impl Links {
     pub async fn call<Q, A, F>(
         &self,
         id: u64,
-        purpose: Purpose,
+        purpose: TrafficClass,
         limit: Option<Duration>,
         question: Q,
         call: impl FnOnce(Client, Request<Q>) -> F,
@@ -49,11 +49,11 @@ impl Links {
     {
         let asked = call(self.client(id, purpose)?, self.request(id, question));
         let answer = match limit {
-            Some(limit) => tokio::time::timeout(limit, asked).await.map_err(|_| CallError::Late(limit))?,
+            Some(limit) => tokio::time::timeout(limit, asked).await.map_err(|_| CallError::Timeout(limit))?,
             None => asked.await,
         };
         answer.map(Response::into_inner).map_err(|status| {
-            self.note_failure(id, &status);
+            self.record_failure(id, &status);
             CallError::Failed(Box::new(status))
         })
     }
@@ -78,7 +78,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_refused_connection_has_sent_nothing() {
-        let mut client = channel::to_nobody();
+        let mut client = channel::to_closed_port();
         let status = client.ping(pb::PingRequest {}).await.expect_err("the port is closed");
         assert!(never_sent(&status), "{status:?}");
         assert!(!never_sent(&Status::unavailable("the stream broke")));

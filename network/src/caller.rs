@@ -43,15 +43,15 @@ pub struct Caller {
     /// Number of voters in its cluster if that has a leader, else 0.
     pub serving_voters: u64,
     /// The data dir ids that it has on record for the members.
-    pub bindings: Bindings,
+    pub bindings: DataDirBindings,
 }
 
 /// The published data dir ids of the first members. Each number packs the low halves of a member id
 /// and of its data dir id; 0 is unused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Bindings([u64; 7]);
+pub struct DataDirBindings([u64; 7]);
 
-impl Bindings {
+impl DataDirBindings {
     /// The bindings of `members`. Seven is the largest cluster size that etcd recommends.
     pub fn of(members: &[MemberRecord]) -> Self {
         let mut bound =
@@ -106,7 +106,7 @@ impl Caller {
         let (target_data_dir_id, oldest_version) = (next()?, u32::try_from(next()?).ok()?);
         let origin = next().map_or(Origin::NONE, Origin::from_number);
         let (incarnation, serving_voters) = (next().unwrap_or(0), next().unwrap_or(0));
-        let bindings = Bindings(std::array::from_fn(|_| next().unwrap_or(0)));
+        let bindings = DataDirBindings(std::array::from_fn(|_| next().unwrap_or(0)));
         let membership = known.then_some(position);
         Some(Self {
             cluster_id,
@@ -125,7 +125,7 @@ impl Caller {
     }
 
     /// Whether the two have a protocol version in common.
-    pub fn understands(&self, other: &Self) -> bool {
+    pub fn is_compatible_with(&self, other: &Self) -> bool {
         self.oldest_version.max(other.oldest_version) <= self.version.min(other.version)
     }
 
@@ -145,7 +145,7 @@ impl Caller {
             origin,
             incarnation: 0,
             serving_voters: 0,
-            bindings: Bindings::default(),
+            bindings: DataDirBindings::default(),
         }
     }
 }
@@ -162,7 +162,7 @@ mod tests {
                 origin: Origin::of_snapshot(u64::MAX),
                 incarnation: 5,
                 serving_voters: 3,
-                bindings: Bindings([9, 8, 0, 0, 0, 0, 0]),
+                bindings: DataDirBindings([9, 8, 0, 0, 0, 0, 0]),
                 ..told
             };
             let mut metadata = MetadataMap::new();
@@ -180,8 +180,8 @@ mod tests {
     #[test]
     fn versions_overlap_or_not() {
         let speaks = |oldest_version, version| Caller { oldest_version, version, ..Caller::new(1, 2, 3) };
-        assert!(speaks(1, 1).understands(&speaks(1, 2)) && speaks(1, 2).understands(&speaks(2, 3)));
-        assert!(!speaks(1, 1).understands(&speaks(2, 3)) && !speaks(2, 3).understands(&speaks(1, 1)));
+        assert!(speaks(1, 1).is_compatible_with(&speaks(1, 2)) && speaks(1, 2).is_compatible_with(&speaks(2, 3)));
+        assert!(!speaks(1, 1).is_compatible_with(&speaks(2, 3)) && !speaks(2, 3).is_compatible_with(&speaks(1, 1)));
     }
 
     #[test]

@@ -8,13 +8,13 @@ use tonic::Status;
 /// Returns the error of the OS, TLS or the peer. The layers in between add only generic messages.
 pub fn cause(error: &CallError) -> String {
     match error {
-        CallError::Unknown(_) | CallError::Late(_) => error.to_string(),
+        CallError::UnknownPeer(_) | CallError::Timeout(_) => error.to_string(),
         CallError::Failed(status) => of_status(status),
     }
 }
 
 fn of_status(status: &Status) -> String {
-    if roster::refused(status).is_some() {
+    if roster::parse_rejection(status).is_some() {
         return format!("it rejects this member: {}", status.message());
     }
     status.source().map_or_else(|| status.message().to_owned(), innermost)
@@ -41,11 +41,11 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn the_first_cause_is_told() {
-        let mut client = channel::to_nobody();
+    async fn the_root_cause_is_reported() {
+        let mut client = channel::to_closed_port();
         let status = client.ping(pb::PingRequest {}).await.expect_err("the port is closed");
         assert_eq!(cause(&CallError::Failed(Box::new(status))), "connection refused");
-        assert_eq!(cause(&CallError::Late(Duration::from_secs(1))), "no response within 1s");
+        assert_eq!(cause(&CallError::Timeout(Duration::from_secs(1))), "no response within 1s");
         assert_eq!(cause(&CallError::Failed(Box::new(Status::internal("it broke")))), "it broke");
     }
 }

@@ -3,22 +3,22 @@
 
 use crate::codec::{self, Malformed};
 use crate::common_log::CommonLog;
-use crate::contact::Contact;
+use crate::contact::ElectionContact;
 use crate::disconnect::Closable;
-use crate::membership::{Acknowledged, Expulsion, Record, Rejection, Rejections};
-use crate::roster::{self, Expelled};
-use crate::timeouts::{BACKLOG, Timeouts};
-use crate::traffic::Outward;
-use crate::transfer::Interrupted;
-use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, Roster, caller, pb};
+use crate::membership::{Acknowledged, FencingReason, MemberBinding, Rejection, Rejections};
+use crate::roster::{self, Fenced};
+use crate::timeouts::{BACKLOG_TIMEOUT, Timeouts};
+use crate::traffic::OutboundMeter;
+use crate::transfer::InterruptedSends;
+use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, MembershipView, caller, pb};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
 use pb::raft_internal_client::RaftInternalClient;
-use rusd_storage::headway::Headway;
+use rusd_storage::headway::ProgressTracker;
 use rusd_storage::measure::Counter;
 use rusd_storage::raft::VoteCell;
 use rusd_storage::raft::types::Vote;
-use rusd_transport::limits::{ANSWER_HEADER_BYTES_MAX, CONNECTION_WINDOW_BYTES, ERRORS_MAX, PEER_STREAM_WINDOW_BYTES};
+use rusd_transport::limits::{MAX_RESPONSE_HEADER_BYTES, CONNECTION_WINDOW_BYTES, MAX_ERROR_RESETS, PEER_STREAM_WINDOW_BYTES};
 use rusd_transport::{Cork, Dialer};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Endpoint, Uri};
 
 /// A client of one peer.
-pub type Client = RaftInternalClient<Outward>;
+pub type Client = RaftInternalClient<OutboundMeter>;
 
 /// Each class of traffic has its own TCP connection, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Purpose {
+pub enum TrafficClass {
     /// Appends.
     Append,
     /// Heartbeats, pings and votes.
@@ -49,19 +49,19 @@ pub enum Purpose {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Peers {
+struct PeerUrls {
     urls: HashMap<u64, Vec<String>>,
     /// Each member's URLs before their last update. An operator updates the URLs first and then
     /// moves the member, so it may still be at the old ones. Every RPC names its target, so any
     /// other member at that address rejects it.
-    before: HashMap<u64, Vec<String>>,
+    previous: HashMap<u64, Vec<String>>,
 }
 
 /// The peer URLs of all members, shared by all connections. An update closes the connections that
 /// it affects.
 #[derive(Debug)]
 pub struct PeerTable {
-    peers: RwLock<Peers>,
+    peers: RwLock<PeerUrls>,
     changed: watch::Sender<u64>,
 }
 
@@ -81,11 +81,11 @@ impl PeerTable {
         for (id, new) in members {
             let old = urls.insert(id, new.clone());
             if let Some(old) = old.filter(|old| *old != new) {
-                peers.before.insert(id, old);
+                peers.previous.insert(id, old);
             }
         }
         if peers.urls != urls {
-            peers.before.retain(|id, _| urls.contains_key(id));
+            peers.previous.retain(|id, _| urls.contains_key(id));
             peers.urls = urls;
             drop(peers);
             self.changed.send_modify(|generation| *generation += 1);
@@ -111,7 +111,7 @@ impl PeerTable {
         // one.
         let is_safe = urls.iter().all(|url| !url.starts_with("https:"));
         if !urls.is_empty() {
-            let before = peers.before.get(&id).into_iter().flatten();
+            let before = peers.previous.get(&id).into_iter().flatten();
             urls.extend(before.filter(|url| is_safe || url.starts_with("https:")).cloned());
         }
         urls
@@ -131,26 +131,26 @@ type OpenClient = (Vec<String>, Client);
 /// Closes the connections to a member that were opened since the token was last replaced.
 pub(crate) type Closer = Arc<Mutex<CancellationToken>>;
 /// The encoded [`Caller`] and its cache key: the roster's generation and this member's identity.
-type Header = ((u64, Caller), MetadataValue<Ascii>);
+type CachedHeader = ((u64, Caller), MetadataValue<Ascii>);
 
 /// State shared by all peer connections of this member.
-pub struct Links {
+pub struct PeerLinks {
     /// The URLs of the members.
     pub table: Arc<PeerTable>,
     /// Opens connections.
     pub dialer: Dialer,
     /// This member's identity, and the membership for peer admission.
-    pub roster: Arc<dyn Roster>,
+    pub roster: Arc<dyn MembershipView>,
     /// The peers that reject this member.
     pub rejections: watch::Sender<Rejections>,
     /// Number of voters in the cluster while this member has a leader, else 0.
     pub serving_voters: AtomicU64,
     /// Set when this member is fenced.
-    pub expelled: Expelled,
+    pub fenced: Fenced,
     /// The timeouts for peer traffic.
     pub timeouts: Timeouts,
     /// Recent contact with leaders and candidates.
-    pub contact: Contact,
+    pub contact: ElectionContact,
     /// The newest vote that this member has started to persist.
     vote: Arc<VoteCell>,
     /// Heartbeats that were so late that this member must have been overloaded.
@@ -158,30 +158,30 @@ pub struct Links {
     /// Number of snapshots that are being sent or may soon be resumed. No new one should be built
     /// meanwhile, because that purges the log that the receiver needs next.
     pub snapshots_in_flight: Arc<AtomicUsize>,
-    pub(crate) interrupted: Interrupted,
+    pub(crate) interrupted: InterruptedSends,
     /// Progress of the snapshot that this member is receiving.
-    pub receiving: Headway,
+    pub receiving: ProgressTracker,
     /// Counts closed inbound append streams. A leader's stream closes when it steps down or its
     /// process exits.
     pub appends_ended: watch::Sender<u64>,
     /// The runtime that serves clients. Connections for reads run there.
-    front: Handle,
-    open: Mutex<HashMap<(u64, Purpose), OpenClient>>,
+    client_runtime: Handle,
+    open: Mutex<HashMap<(u64, TrafficClass), OpenClient>>,
     closers: Mutex<HashMap<u64, Closer>>,
-    headers: Mutex<HashMap<u64, Header>>,
+    headers: Mutex<HashMap<u64, CachedHeader>>,
     metrics: RwLock<HashMap<u64, Arc<PeerMetrics>>>,
     acknowledged: Mutex<HashMap<u64, Arc<Mutex<Acknowledged>>>>,
     /// How much of this member's log each voter had when this member last campaigned.
     pub(crate) common_logs: Mutex<HashMap<u64, CommonLog>>,
-    complaints: roster::RateLimit,
+    log_limiter: roster::LogRateLimiter,
 }
 
-impl Links {
+impl PeerLinks {
     /// Creates the pool. Connections are opened lazily.
     pub fn new(
         table: Arc<PeerTable>,
         dialer: Dialer,
-        roster: Arc<dyn Roster>,
+        roster: Arc<dyn MembershipView>,
         timeouts: Timeouts,
         vote: Arc<VoteCell>,
         front: Handle,
@@ -192,36 +192,36 @@ impl Links {
             roster,
             rejections: watch::Sender::default(),
             serving_voters: AtomicU64::new(0),
-            expelled: Expelled::default(),
+            fenced: Fenced::default(),
             timeouts,
-            contact: Contact::default(),
+            contact: ElectionContact::default(),
             vote,
             late_heartbeats: Counter::default(),
             snapshots_in_flight: Arc::default(),
-            interrupted: Interrupted::default(),
-            receiving: Headway::default(),
+            interrupted: InterruptedSends::default(),
+            receiving: ProgressTracker::default(),
             appends_ended: watch::Sender::new(0),
-            front,
+            client_runtime: front,
             open: Mutex::default(),
             closers: Mutex::default(),
             headers: Mutex::default(),
             metrics: RwLock::default(),
             acknowledged: Mutex::default(),
             common_logs: Mutex::default(),
-            complaints: roster::RateLimit::default(),
+            log_limiter: roster::LogRateLimiter::default(),
         })
     }
 
     /// Returns a client for the member and traffic class. Channels reconnect automatically; a
     /// channel to outdated URLs is replaced. Fails if no URL is known.
-    pub fn client(&self, id: u64, purpose: Purpose) -> Result<Client, Unknown> {
+    pub fn client(&self, id: u64, purpose: TrafficClass) -> Result<Client, UnknownPeer> {
         // Look up the URLs under this lock, so that `drop_outdated` also finds a channel that was
         // just created with the old ones.
         let mut open = self.open.lock();
         let urls = self.table.to_dial(id);
         if urls.is_empty() {
             open.remove(&(id, purpose));
-            return Err(Unknown(id));
+            return Err(UnknownPeer(id));
         }
         if let Some((known, client)) = open.get(&(id, purpose))
             && *known == urls
@@ -229,7 +229,7 @@ impl Links {
             return Ok(client.clone());
         }
         // A connection's tasks run on the runtime that created it.
-        let _entered = (purpose == Purpose::Read).then(|| self.front.enter());
+        let _entered = (purpose == TrafficClass::Read).then(|| self.client_runtime.enter());
         let closer = self.closers.lock().entry(id).or_default().clone();
         let client = connect(self.dialer.clone(), urls.clone(), purpose, self.timeouts, closer, self.metrics(id))
             .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
@@ -276,7 +276,7 @@ impl Links {
         match headers.get(&target) {
             Some((known, value)) if *known == made_of => value.clone(),
             _ => {
-                let target_data_dir_id = if let Record::Member(bound) = self.roster.record(target) { bound } else { 0 };
+                let target_data_dir_id = if let MemberBinding::Member(bound) = self.roster.record(target) { bound } else { 0 };
                 let value = Caller { target_id: target, target_data_dir_id, ..me }.to_value();
                 headers.insert(target, (made_of, value.clone()));
                 value
@@ -315,29 +315,29 @@ impl Links {
     ///
     /// # Errors
     /// The vote is implausible, or this member was rolled back.
-    pub(crate) fn look_at(&self, vote: &Vote) -> Result<(), Malformed> {
+    pub(crate) fn check_vote(&self, vote: &Vote) -> Result<(), Malformed> {
         let own = self.vote.get();
-        codec::near(vote, own)?;
+        codec::check_term_jump(vote, own)?;
         let (term, me) = (vote.leader_id.term, self.roster.caller().member_id);
         // A member without any vote is new.
         let Some(own) = own.filter(|own| vote.leader_id.voted_for == me && *own < *vote) else { return Ok(()) };
         let known = if own.leader_id.term < term { "was a candidate" } else { "was elected" };
-        self.expelled.set(Expulsion::SetBack(format!("its peers report that it {known} in term {term}, but it has no record of that")));
+        self.fenced.set(FencingReason::RolledBack(format!("its peers report that it {known} in term {term}, but it has no record of that")));
         Err(Malformed("vote that this member has lost"))
     }
 
     /// Handles a failed RPC. A rejection is logged and recorded.
-    pub fn note_failure(&self, peer: u64, status: &tonic::Status) {
-        let Some(word) = roster::refused(status) else {
+    pub fn record_failure(&self, peer: u64, status: &tonic::Status) {
+        let Some(word) = roster::parse_rejection(status) else {
             // A rejection expires when its peer becomes unreachable.
             self.set_rejection(peer, None);
-            if let Some(error) = tls_failure(status).filter(|_| self.complaints.allow(peer, "tls")) {
+            if let Some(error) = tls_failure(status).filter(|_| self.log_limiter.allow(peer, "tls")) {
                 tracing::warn!(peer = format!("{peer:x}"), error, "peer connection failed");
             }
             return;
         };
         self.set_rejection(peer, Some(word));
-        if self.complaints.allow(peer, roster::texts(word.verdict).0) {
+        if self.log_limiter.allow(peer, roster::name_and_message(word.verdict).0) {
             tracing::warn!(peer = format!("{peer:x}"), verdict = ?word.verdict, "peer rejects this member: {}", status.message());
         }
     }
@@ -360,33 +360,33 @@ fn tls_failure(status: &tonic::Status) -> Option<String> {
 /// No URL is known for this member.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("no peer URL known for member {0:x}")]
-pub struct Unknown(pub u64);
+pub struct UnknownPeer(pub u64);
 
 /// Returns a client that connects lazily. At every (re)connect it tries the member's URLs in order.
 pub(crate) fn connect(
     dialer: Dialer,
     urls: Vec<String>,
-    purpose: Purpose,
+    purpose: TrafficClass,
     timeouts: Timeouts,
     closer: Closer,
     metrics: Arc<PeerMetrics>,
 ) -> Client {
     let ping_timeout = match purpose {
-        Purpose::Heartbeat | Purpose::Read => timeouts.stall,
-        Purpose::Append | Purpose::Snapshot | Purpose::Forward => timeouts.stall.max(BACKLOG),
+        TrafficClass::Heartbeat | TrafficClass::Read => timeouts.stall,
+        TrafficClass::Append | TrafficClass::Snapshot | TrafficClass::Forward => timeouts.stall.max(BACKLOG_TIMEOUT),
     };
     let endpoint = Endpoint::from_static("http://peer")
         .tcp_nodelay(true)
         .initial_stream_window_size(PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_max_header_list_size(ANSWER_HEADER_BYTES_MAX)
-        .http2_max_local_error_reset_streams(ERRORS_MAX)
+        .http2_max_header_list_size(MAX_RESPONSE_HEADER_BYTES)
+        .http2_max_local_error_reset_streams(MAX_ERROR_RESETS)
         .http2_keep_alive_interval(timeouts.round_trip)
         .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true)
         // This timeout covers all URLs together.
         .connect_timeout(timeouts.stall.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX)));
-    let (dialer, urls): (_, Arc<[String]>) = (dialer.with_patience(timeouts.round_trip), urls.into());
+    let (dialer, urls): (_, Arc<[String]>) = (dialer.with_connect_timeout(timeouts.round_trip), urls.into());
     let connector = tower::service_fn(move |_: Uri| {
         let (dialer, urls, closer) = (dialer.clone(), urls.clone(), closer.clone());
         async move {
@@ -396,13 +396,13 @@ pub(crate) fn connect(
             Ok::<_, std::io::Error>(TokioIo::new(Cork::new(Closable::new(stream, close))))
         }
     });
-    Client::new(Outward::new(endpoint.connect_with_connector_lazy(connector), metrics))
+    Client::new(OutboundMeter::new(endpoint.connect_with_connector_lazy(connector), metrics))
 }
 
 /// A client of a closed port.
 #[cfg(test)]
-pub(crate) fn to_nobody() -> Client {
-    connect(Dialer::default(), vec!["http://127.0.0.1:1".into()], Purpose::Heartbeat, Timeouts::default(), Arc::default(), Arc::default())
+pub(crate) fn to_closed_port() -> Client {
+    connect(Dialer::default(), vec!["http://127.0.0.1:1".into()], TrafficClass::Heartbeat, Timeouts::default(), Arc::default(), Arc::default())
 }
 
 #[cfg(test)]
@@ -410,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_moves_is_looked_for_where_it_was() {
+    fn previous_urls_are_dialed_after_a_url_change() {
         let table = PeerTable::default();
         let url = |text: &str| vec![text.to_string()];
         table.update([(1, url("http://a:1")), (2, url("http://b:1"))], |_| false);

@@ -8,7 +8,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rusd_storage::command::state;
-use rusd_storage::raft::of_one_log;
+use rusd_storage::raft::can_share_log;
 use rusd_storage::raft::types::{
     Command, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id, membership_from_state, membership_to_state,
     position,
@@ -41,11 +41,11 @@ pub fn log_id_to(id: &LogId) -> state::LogPosition {
 
 /// Larger terms and indexes are rejected. openraft adopts any number it receives and counts on from
 /// there.
-const NUMBER_MAX: u64 = 1 << 62;
+const MAX_TERM_OR_INDEX: u64 = 1 << 62;
 
 /// Decodes a log id.
 pub fn log_id_from(message: state::LogPosition) -> Result<LogId, Malformed> {
-    if message.term > NUMBER_MAX || message.index > NUMBER_MAX {
+    if message.term > MAX_TERM_OR_INDEX || message.index > MAX_TERM_OR_INDEX {
         return Err(Malformed("log position out of range"));
     }
     Ok(log_id(LogPosition { term: message.term, index: message.index }))
@@ -59,7 +59,7 @@ pub fn vote_to(vote: &Vote) -> pb::Vote {
 /// Decodes a vote.
 pub fn vote_from(message: Option<pb::Vote>) -> Result<Vote, Malformed> {
     let message = message.ok_or(Malformed("no vote"))?;
-    if message.term > NUMBER_MAX {
+    if message.term > MAX_TERM_OR_INDEX {
         return Err(Malformed("term out of range"));
     }
     let new = if message.committed { Vote::new_committed } else { Vote::new };
@@ -68,9 +68,9 @@ pub fn vote_from(message: Option<pb::Vote>) -> Result<Vote, Malformed> {
 
 /// Rejects a vote whose term is billions ahead of this member's. An adopted term is permanent, and
 /// every later one must be greater.
-pub fn near(vote: &Vote, own: Option<Vote>) -> Result<(), Malformed> {
-    const NEAR: u64 = 1 << 32;
-    match vote.leader_id.term > own.map_or(0, |own| own.leader_id.term).saturating_add(NEAR) {
+pub fn check_term_jump(vote: &Vote, own: Option<Vote>) -> Result<(), Malformed> {
+    const MAX_TERM_JUMP: u64 = 1 << 32;
+    match vote.leader_id.term > own.map_or(0, |own| own.leader_id.term).saturating_add(MAX_TERM_JUMP) {
         true => Err(Malformed("term out of range")),
         false => Ok(()),
     }
@@ -125,7 +125,7 @@ pub fn append_from(message: pb::AppendRequest) -> Result<AppendEntriesRequest<Ty
         last = Some(entry.log_id);
     }
     if let (Some(committed), Some(last)) = (&leader_commit, &last)
-        && !of_one_log(committed, last)
+        && !can_share_log(committed, last)
     {
         return Err(Malformed("commit position is inconsistent with the entries"));
     }
@@ -142,7 +142,7 @@ fn entry_from(message: pb::Entry) -> Result<Entry, Malformed> {
 }
 
 /// Encodes a response of the append stream.
-pub fn stream_answer_to(answer: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub fn stream_response_to(answer: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let (outcome, position, vote) = match answer {
         Ok(last) => (Outcome::Success, last.as_ref().map(log_id_to), None),
@@ -153,7 +153,7 @@ pub fn stream_answer_to(answer: StreamAppendResult<TypeConfig>) -> pb::AppendRes
 }
 
 /// Decodes a response of the append stream.
-pub fn stream_answer_from(message: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
+pub fn stream_response_from(message: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
         Outcome::Success | Outcome::Partial => Ok(message.position.map(log_id_from).transpose()?),
@@ -166,7 +166,7 @@ pub fn stream_answer_from(message: pb::AppendResponse) -> Result<StreamAppendRes
 }
 
 /// Encodes the response to a unary append.
-pub fn append_answer_to(answer: AppendEntriesResponse<TypeConfig>) -> pb::AppendResponse {
+pub fn append_response_to(answer: AppendEntriesResponse<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let (outcome, position, vote) = match answer {
         AppendEntriesResponse::Success => (Outcome::Success, None, None),
@@ -178,7 +178,7 @@ pub fn append_answer_to(answer: AppendEntriesResponse<TypeConfig>) -> pb::Append
 }
 
 /// Decodes the response to a unary append.
-pub fn append_answer_from(message: pb::AppendResponse) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+pub fn append_response_from(message: pb::AppendResponse) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
         Outcome::Success => AppendEntriesResponse::Success,
@@ -190,7 +190,7 @@ pub fn append_answer_from(message: pb::AppendResponse) -> Result<AppendEntriesRe
 }
 
 /// Encodes a (pre-)vote request.
-pub fn ask_vote_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
+pub fn vote_request_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     pb::VoteRequest {
         vote: Some(vote_to(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to),
@@ -199,19 +199,19 @@ pub fn ask_vote_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
 }
 
 /// Decodes a (pre-)vote request.
-pub fn ask_vote_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
+pub fn vote_request_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
     let mut request = VoteRequest::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?);
     request.leadership_transfer = message.leadership_transfer;
     Ok(request)
 }
 
 /// Encodes a (pre-)vote response.
-pub fn vote_answer_to(answer: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
+pub fn vote_response_to(answer: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
     pb::VoteResponse { vote: Some(vote_to(&answer.vote)), granted: answer.vote_granted, last: answer.last_log_id.as_ref().map(log_id_to) }
 }
 
 /// Decodes a (pre-)vote response.
-pub fn vote_answer_from(message: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, Malformed> {
+pub fn vote_response_from(message: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, Malformed> {
     Ok(VoteResponse::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?, message.granted))
 }
 
@@ -230,7 +230,7 @@ pub fn transfer_from(message: pb::TransferRequest) -> Result<TransferLeaderReque
 }
 
 /// Encodes a leader transfer response.
-pub fn transfer_answer_to(answer: TransferLeaderResponse<TypeConfig>) -> pb::TransferResponse {
+pub fn transfer_response_to(answer: TransferLeaderResponse<TypeConfig>) -> pb::TransferResponse {
     use pb::transfer_response::Outcome;
     let mut message = pb::TransferResponse { outcome: Outcome::Accepted as i32, ..Default::default() };
     match answer {
@@ -248,7 +248,7 @@ pub fn transfer_answer_to(answer: TransferLeaderResponse<TypeConfig>) -> pb::Tra
 }
 
 /// Decodes a leader transfer response.
-pub fn transfer_answer_from(message: pb::TransferResponse) -> Result<TransferLeaderResponse<TypeConfig>, Malformed> {
+pub fn transfer_response_from(message: pb::TransferResponse) -> Result<TransferLeaderResponse<TypeConfig>, Malformed> {
     use pb::transfer_response::Outcome;
     Ok(match message.outcome() {
         Outcome::Accepted => Ok(()),
@@ -344,11 +344,11 @@ mod tests {
     }
 
     #[test]
-    fn answers_survive_the_wire() {
+    fn responses_survive_the_wire() {
         for answer in
             [Ok(None), Ok(Some(id(1, 2))), Err(StreamAppendError::Conflict(id(1, 2))), Err(StreamAppendError::HigherVote(Vote::new(2, 1)))]
         {
-            assert_eq!(stream_answer_from(stream_answer_to(answer.clone())), Ok(answer));
+            assert_eq!(stream_response_from(stream_response_to(answer.clone())), Ok(answer));
         }
         for answer in [
             AppendEntriesResponse::Success,
@@ -356,17 +356,17 @@ mod tests {
             AppendEntriesResponse::Conflict,
             AppendEntriesResponse::HigherVote(Vote::new_committed(2, 1)),
         ] {
-            assert_eq!(append_answer_from(append_answer_to(answer.clone())), Ok(answer));
+            assert_eq!(append_response_from(append_response_to(answer.clone())), Ok(answer));
         }
         let mut ask = VoteRequest::new(Vote::new(4, 2), Some(id(3, 9)));
         ask.leadership_transfer = true;
-        assert_eq!(ask_vote_from(ask_vote_to(&ask)), Ok(ask));
+        assert_eq!(vote_request_from(vote_request_to(&ask)), Ok(ask));
         let answer = VoteResponse::new(Vote::new(4, 2), Some(id(3, 9)), true);
-        assert_eq!(vote_answer_from(vote_answer_to(&answer)), Ok(answer));
+        assert_eq!(vote_response_from(vote_response_to(&answer)), Ok(answer));
         let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 2, None);
         assert_eq!(transfer_from(transfer_to(&transfer)), Ok(transfer));
         let refused = Err(TransferLeaderError::LogNotFlushed { expected: Some(id(1, 2)), actual: None });
-        assert_eq!(transfer_answer_from(transfer_answer_to(refused.clone())), Ok(refused));
+        assert_eq!(transfer_response_from(transfer_response_to(refused.clone())), Ok(refused));
     }
 
     #[test]
@@ -386,8 +386,8 @@ mod tests {
         assert!(break_it(|message| message.committed = Some(log_id_to(&id(4, 5)))).is_err(), "committed in a later term");
         assert!(break_it(|message| message.committed = Some(log_id_to(&id(1, 8)))).is_err(), "term 1 after entry 7 of term 2");
         assert!(break_it(|message| message.entries[0].membership.as_mut().expect("is there").nodes.clear()).is_err());
-        assert!(stream_answer_from(pb::AppendResponse { outcome: 77, ..Default::default() }).is_err());
-        assert!(transfer_answer_from(pb::TransferResponse { outcome: 2, ..Default::default() }).is_err());
+        assert!(stream_response_from(pb::AppendResponse { outcome: 77, ..Default::default() }).is_err());
+        assert!(transfer_response_from(pb::TransferResponse { outcome: 2, ..Default::default() }).is_err());
         assert!(head_from(pb::SnapshotHead { vote: Some(vote_to(&Vote::new(1, 1))), ..Default::default() }).is_err());
     }
 }

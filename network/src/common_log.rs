@@ -17,7 +17,7 @@ pub enum CommonLog {
     /// This entry is in this member's log, and probably in the follower's.
     Guessed(u64, LogId),
     /// The follower has acknowledged this entry.
-    Tested(u64, LogId),
+    Confirmed(u64, LogId),
 }
 
 impl CommonLog {
@@ -42,7 +42,7 @@ impl CommonLog {
 
     /// Removes the entries that the follower has from `request`. Returns true if it had them all.
     pub fn trim(self, request: &mut AppendEntriesRequest<TypeConfig>) -> bool {
-        let Self::Tested(term, last) = self else { return false };
+        let Self::Confirmed(term, last) = self else { return false };
         let held = request.entries.iter().take_while(|entry| term == request.vote.leader_id.term && entry.log_id <= last).count();
         request.prev_log_id = request.entries.drain(..held).next_back().map(|entry| entry.log_id).or(request.prev_log_id);
         held > 0 && request.entries.is_empty()
@@ -81,7 +81,7 @@ mod tests {
     fn only_what_was_acknowledged_in_this_term_is_left_out() {
         let trimmed =
             |common: CommonLog, mut request| (common.trim(&mut request), request.prev_log_id.map(|id| id.index), request.entries.len());
-        let tested = CommonLog::Tested(3, at(2, 50));
+        let tested = CommonLog::Confirmed(3, at(2, 50));
         assert_eq!(trimmed(tested, append(3, 10, 20)), (true, Some(20), 0));
         assert_eq!(trimmed(tested, append(3, 41, 60)), (false, Some(50), 10));
         assert_eq!(trimmed(tested, append(3, 51, 50)), (false, Some(50), 0), "it carries a commit");

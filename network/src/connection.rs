@@ -2,7 +2,7 @@
 //! Heartbeats are unary and use their own channel, so that they neither queue behind an append nor
 //! pay for opening a stream.
 
-use crate::channel::{Client, Links, Purpose};
+use crate::channel::{Client, PeerLinks, TrafficClass};
 use crate::codec::Malformed;
 use crate::common_log::CommonLog;
 use crate::membership::Acknowledged;
@@ -19,7 +19,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkV2};
 use parking_lot::Mutex;
 use rusd_storage::raft::types::{TypeConfig, Vote, position};
-use rusd_storage::transfer::Transferred;
+use rusd_storage::transfer::SnapshotPayload;
 use rusd_storage::types::LogPosition;
 use std::future::Future;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use tonic::{Request, Response, Status};
 
 /// A connection to one peer for one traffic class.
 pub struct Connection {
-    links: Arc<Links>,
+    links: Arc<PeerLinks>,
     target: u64,
-    purpose: Purpose,
+    purpose: TrafficClass,
     metrics: Arc<PeerMetrics>,
     acknowledged: Arc<Mutex<Acknowledged>>,
 }
@@ -42,7 +42,7 @@ fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
 
 impl Connection {
     /// Creates a connection to `target`. Its URLs are looked up for each RPC.
-    pub fn new(links: Arc<Links>, target: u64, purpose: Purpose) -> Self {
+    pub fn new(links: Arc<PeerLinks>, target: u64, purpose: TrafficClass) -> Self {
         let (metrics, acknowledged) = (links.metrics(target), links.acknowledged(target));
         Self { links, target, purpose, metrics, acknowledged }
     }
@@ -58,17 +58,17 @@ impl Connection {
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let purpose = if limit.is_some() { Purpose::Heartbeat } else { self.purpose };
+        let purpose = if limit.is_some() { TrafficClass::Heartbeat } else { self.purpose };
         let answer = self.links.call(self.target, purpose, limit, question, call).await;
         self.metrics.outcome(answer.is_ok());
         answer.map_err(unreachable)
     }
 
     /// Decodes and checks a vote response. A fenced member must not be elected.
-    fn answered(&self, rpc: &VoteRequest<TypeConfig>, answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = codec::vote_answer_from(answer)?;
-        self.links.look_at(&answer.vote)?;
-        if self.links.expelled.is_set() {
+    fn check_vote_response(&self, rpc: &VoteRequest<TypeConfig>, answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let answer = codec::vote_response_from(answer)?;
+        self.links.check_vote(&answer.vote)?;
+        if self.links.fenced.is_set() {
             return Err(unreachable("this member is leaving"));
         }
         if answer.last_log_id > rpc.last_log_id {
@@ -85,8 +85,8 @@ impl Connection {
         let (term, last) = (test.vote.leader_id.term, test.prev_log_id);
         let known = match (self.append_entries(test, RPCOption::new(self.links.timeouts.stall)).await?, last) {
             (AppendEntriesResponse::Success, Some(last)) => {
-                self.acknowledged.lock().note(term, position(&last));
-                CommonLog::Tested(term, last)
+                self.acknowledged.lock().record(term, position(&last));
+                CommonLog::Confirmed(term, last)
             }
             _ => CommonLog::Unknown,
         };
@@ -95,7 +95,7 @@ impl Connection {
     }
 
     /// Resolves when the peer's URLs differ from `urls`.
-    fn moves(&self, urls: Vec<String>) -> impl Future<Output = ()> + Send + use<> {
+    fn urls_changed(&self, urls: Vec<String>) -> impl Future<Output = ()> + Send + use<> {
         let (table, target) = (self.links.table.clone(), self.target);
         async move {
             let mut changed = table.watch();
@@ -120,7 +120,7 @@ impl Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // This closes the stream even while it is idle.
-        input.take_until(Box::pin(self.moves(urls))).map(move |request| {
+        input.take_until(Box::pin(self.urls_changed(urls))).map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
             sent.fetch_max(last.map_or(0, |last| last.index), Relaxed);
             // Only the first request carries the acknowledged position: the peer can lose that only
@@ -131,7 +131,7 @@ impl Connection {
 }
 
 impl RaftNetworkV2<TypeConfig> for Connection {
-    type SnapshotData = Transferred;
+    type SnapshotData = SnapshotPayload;
 
     async fn append_entries(
         &mut self,
@@ -143,11 +143,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let acknowledged = self.acknowledged.lock().in_term(rpc.vote.leader_id.term);
         let is_first = rpc.prev_log_id.is_none();
         let answer = self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), beat).await?;
-        match codec::append_answer_from(answer)? {
+        match codec::append_response_from(answer)? {
             // openraft assumes that an append from the start of the log never conflicts.
             AppendEntriesResponse::Conflict if is_first => Err(Malformed("conflict without a previous entry").into()),
             AppendEntriesResponse::HigherVote(vote) => {
-                self.links.look_at(&vote)?;
+                self.links.check_vote(&vote)?;
                 Ok(AppendEntriesResponse::HigherVote(vote))
             }
             answer => {
@@ -165,7 +165,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        if self.purpose == Purpose::Heartbeat {
+        if self.purpose == TrafficClass::Heartbeat {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
@@ -188,29 +188,29 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let outgoing = self.outgoing(urls.clone(), acknowledged, sent.clone(), input);
             let answers = tokio::select! {
                 answers = self.call(None, outgoing, open) => answers?,
-                () = self.moves(urls) => return Err(unreachable("the member's peer URLs changed")),
+                () = self.urls_changed(urls) => return Err(unreachable("the member's peer URLs changed")),
             };
             let (links, target, metrics, acknowledged) = (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());
             let answers = answers.map(move |answer| match answer {
                 Ok(message) => {
-                    let answer = codec::stream_answer_from(message)?;
+                    let answer = codec::stream_response_from(message)?;
                     match &answer {
                         // Every acknowledgement counts towards the quorum.
                         Ok(Some(last)) if last.index > sent.load(Relaxed) => {
                             return Err(Malformed("acknowledgement of entries that were not sent").into());
                         }
                         Ok(Some(last)) => {
-                            acknowledged.lock().note(term, position(last));
+                            acknowledged.lock().record(term, position(last));
                             metrics.followed.touch();
                         }
-                        Err(StreamAppendError::HigherVote(vote)) => links.look_at(vote)?,
+                        Err(StreamAppendError::HigherVote(vote)) => links.check_vote(vote)?,
                         _ => {}
                     }
                     Ok(answer)
                 }
                 Err(status) => {
                     metrics.outcome(false);
-                    links.note_failure(target, &status);
+                    links.record_failure(target, &status);
                     Err(unreachable(status))
                 }
             });
@@ -223,7 +223,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let guess =
             |voters| self.links.common_logs.lock().insert(self.target, CommonLog::guess(rpc.vote.leader_id.term, rpc.last_log_id, voters));
         guess(None);
-        let answer = self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)?;
+        let answer = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), ask).await?)?;
         guess(answer.last_log_id);
         Ok(answer)
     }
@@ -234,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let ask = |mut client: Client, request| async move { client.pre_vote(request).await };
-        let answer = self.answered(&rpc, self.call(Some(option.hard_ttl()), codec::ask_vote_to(&rpc), ask).await?)?;
+        let answer = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), ask).await?)?;
         if answer.vote_granted && !answer.vote.committed && answer.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for {
             // The peer has voted for this member, and both responses may have waited for the same
             // sync. Let the vote count first, or an election that is already won would be
@@ -250,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, Transferred>,
+        snapshot: SnapshotOf<TypeConfig, SnapshotPayload>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -263,12 +263,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         };
         match result {
             Ok(vote) => {
-                self.links.look_at(&vote).map_err(|error| unreachable(error.to_string()))?;
+                self.links.check_vote(&vote).map_err(|error| unreachable(error.to_string()))?;
                 tracing::info!(remote_peer_id = format!("{:x}", self.target), "sent database snapshot");
                 Ok(SnapshotResponse::new(vote))
             }
             Err(status) => {
-                self.links.note_failure(self.target, &status);
+                self.links.record_failure(self.target, &status);
                 let remote_peer_id = format!("{:x}", self.target);
                 tracing::warn!(remote_peer_id, error = status.message(), "failed to send database snapshot");
                 Err(unreachable(status.to_string()))
@@ -282,9 +282,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let tell = |mut client: Client, request| async move { client.transfer_leader(request).await };
-        let answer = codec::transfer_answer_from(self.call(Some(option.hard_ttl()), codec::transfer_to(&req), tell).await?)?;
+        let answer = codec::transfer_response_from(self.call(Some(option.hard_ttl()), codec::transfer_to(&req), tell).await?)?;
         if let Err(TransferLeaderError::VoteChanged { actual, .. }) = &answer {
-            self.links.look_at(actual)?;
+            self.links.check_vote(actual)?;
         }
         Ok(answer)
     }

@@ -36,7 +36,7 @@ impl LastSeen {
 
 /// Recent contact with leaders and candidates.
 #[derive(Debug, Default)]
-pub struct Contact {
+pub struct ElectionContact {
     /// The last message from a leader that isn't known to be deposed.
     pub leader: LastSeen,
     /// The last pre-vote that this member granted.

@@ -7,7 +7,7 @@
 //! The queue and the batches are bounded in count and in bytes. A large proposal gets its own
 //! batch, so that every valid proposal gets through, however much else is queued.
 
-use crate::channel::{Links, Purpose};
+use crate::channel::{PeerLinks, TrafficClass};
 use crate::pb;
 use futures::{Stream, StreamExt, stream};
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, mpsc,
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of queued proposals.
-const QUEUE: usize = 8192;
+const MAX_QUEUED_PROPOSALS: usize = 8192;
 /// Maximum total size of the queue. A larger proposal waits until the queue is empty.
-const QUEUE_BYTES: usize = 16 << 20;
+const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// Maximum number of proposals in one message.
-const BATCH: usize = 256;
+const MAX_BATCH_PROPOSALS: usize = 256;
 /// Maximum total size of a batch, unless a single proposal is larger.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Delay between attempts to reach the same leader.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Callbacks for proposals that certainly or possibly were not appended.
-pub trait Refusals: Send + Sync + 'static {
+pub trait ForwardFailures: Send + Sync + 'static {
     /// The leader rejected the proposal.
     fn refused(&self, sequence: u64, refusal: pb::Refusal, leader: u64);
     /// The stream to the leader broke. The outcome of the proposals sent on it is unknown.
@@ -65,11 +65,11 @@ impl Queue {
         // No await from here on, so the future can't be dropped while it holds proposals.
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(Queued { proposal, .. }) =
-            self.next.take_if(|next| batch.is_empty() || bytes + next.proposal.proposal.len() <= BATCH_BYTES)
+            self.next.take_if(|next| batch.is_empty() || bytes + next.proposal.proposal.len() <= MAX_BATCH_BYTES)
         {
             bytes += proposal.proposal.len();
             batch.push(proposal);
-            if batch.len() == BATCH {
+            if batch.len() == MAX_BATCH_PROPOSALS {
                 break;
             }
             self.next = self.queued.try_recv().ok();
@@ -82,13 +82,13 @@ impl Forwarder {
     /// Returns the forwarder and the task that drains its queue. The task keeps a stream open to
     /// `leader` (0 = unknown), and must be cancelled when the member stops.
     pub fn new(
-        links: Arc<Links>,
+        links: Arc<PeerLinks>,
         leader: watch::Receiver<u64>,
-        refusals: Arc<dyn Refusals>,
+        refusals: Arc<dyn ForwardFailures>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (queue, queued) = mpsc::channel(QUEUE);
-        let pump = Pump { links, leader, refusals, queue: Arc::new(Mutex::new(Queue { queued, next: None })) };
-        (Self { queue, space: Arc::new(Semaphore::new(QUEUE_BYTES >> 10)) }, pump.run())
+        let (queue, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
+        let pump = ForwardTask { links, leader, refusals, queue: Arc::new(Mutex::new(Queue { queued, next: None })) };
+        (Self { queue, space: Arc::new(Semaphore::new(MAX_QUEUED_BYTES >> 10)) }, pump.run())
     }
 
     /// Queues a proposal that is valid only in `term`; waits while the queue is full.
@@ -96,7 +96,7 @@ impl Forwarder {
     /// # Errors
     /// The forwarder is closed, because this member is stopping.
     pub async fn send(&self, sequence: u64, term: u64, proposal: bytes::Bytes) -> Result<(), Closed> {
-        let wanted = proposal.len().min(QUEUE_BYTES) >> 10;
+        let wanted = proposal.len().min(MAX_QUEUED_BYTES) >> 10;
         let reserved = Arc::clone(&self.space).acquire_many_owned(wanted as u32).await.expect("never closed");
         self.queue
             .send(Queued { proposal: pb::ForwardedProposal { sequence, proposal, term }, _reserved: reserved })
@@ -110,14 +110,14 @@ impl Forwarder {
 #[error("the forwarder is closed")]
 pub struct Closed;
 
-struct Pump {
-    links: Arc<Links>,
+struct ForwardTask {
+    links: Arc<PeerLinks>,
     leader: watch::Receiver<u64>,
-    refusals: Arc<dyn Refusals>,
+    refusals: Arc<dyn ForwardFailures>,
     queue: Arc<Mutex<Queue>>,
 }
 
-impl Pump {
+impl ForwardTask {
     async fn run(mut self) {
         let me = self.links.roster.caller().member_id;
         loop {
@@ -126,21 +126,21 @@ impl Pump {
                 Err(_) => return,
             };
             if leader == me {
-                self.hand_back(me).await;
+                self.reject_queued(me).await;
             } else if !self.serve(leader).await {
-                let _ = tokio::time::timeout(RETRY, other(&mut self.leader, leader)).await;
+                let _ = tokio::time::timeout(RETRY_DELAY, leader_changed(&mut self.leader, leader)).await;
             }
         }
     }
 
     /// Runs while this member is the leader. Proposals queued for another leader weren't appended
     /// anywhere, so they are rejected and their proposers retry.
-    async fn hand_back(&mut self, me: u64) {
+    async fn reject_queued(&mut self, me: u64) {
         let mut queue = self.queue.lock().await;
         loop {
             let proposals = tokio::select! {
                 proposals = queue.take() => proposals,
-                () = other(&mut self.leader, me) => return,
+                () = leader_changed(&mut self.leader, me) => return,
             };
             if proposals.is_empty() {
                 return;
@@ -155,7 +155,7 @@ impl Pump {
     /// its URLs change.
     async fn serve(&mut self, leader: u64) -> bool {
         let (mut moved, urls) = (self.links.table.watch(), self.links.table.urls(leader));
-        let Ok(mut client) = self.links.client(leader, Purpose::Forward) else { return false };
+        let Ok(mut client) = self.links.client(leader, TrafficClass::Forward) else { return false };
         let end = CancellationToken::new();
         let ending = end.clone().drop_guard();
         let (stands, gate) = oneshot::channel();
@@ -164,12 +164,12 @@ impl Pump {
         let opened = client.forward(request);
         let mut answers = match tokio::select! {
             opened = opened => opened,
-            () = other(&mut self.leader, leader) => return true,
+            () = leader_changed(&mut self.leader, leader) => return true,
             _ = moved.changed() => return true,
         } {
             Ok(response) => response.into_inner(),
             Err(status) => {
-                self.links.note_failure(leader, &status);
+                self.links.record_failure(leader, &status);
                 return false;
             }
         };
@@ -178,7 +178,7 @@ impl Pump {
         loop {
             let answer = tokio::select! {
                 answer = answers.next() => answer,
-                () = other(&mut self.leader, leader) => return true,
+                () = leader_changed(&mut self.leader, leader) => return true,
                 _ = moved.changed() => {
                     // At its old address the leader still handles all that was sent, and then
                     // closes the stream.
@@ -203,7 +203,7 @@ impl Pump {
 }
 
 /// Resolves when the known leader differs from `leader`.
-async fn other(watch: &mut watch::Receiver<u64>, leader: u64) {
+async fn leader_changed(watch: &mut watch::Receiver<u64>, leader: u64) {
     if watch.wait_for(|now| *now != leader).await.is_err() {
         std::future::pending::<()>().await;
     }
@@ -246,7 +246,7 @@ mod tests {
 
     /// The number of proposals in each batch, for proposals of these sizes.
     async fn messages(sizes: &[usize]) -> Vec<usize> {
-        let (sender, queued) = mpsc::channel(QUEUE);
+        let (sender, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
         let (mut queue, space) = (Queue { queued, next: None }, Arc::new(Semaphore::new(0)));
         for (sequence, bytes) in (0..).zip(sizes) {
             let proposal = pb::ForwardedProposal { sequence, proposal: vec![7; *bytes].into(), term: 1 };
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_message_is_larger_than_a_leader_takes() {
+    async fn no_message_exceeds_the_receive_limit() {
         assert_eq!(messages(&[1_400_000; 60]).await, [1; 60]);
         assert_eq!(messages(&[400_000, 400_000, 400_000, 3 << 20, 10, 10]).await, [2, 1, 1, 2]);
         assert_eq!(messages(&[10; 600]).await, [256, 256, 88]);

@@ -1,8 +1,8 @@
 //! Per-peer traffic metrics, server side: counts the bytes of inbound requests and of their
 //! responses.
 
-use crate::channel::Links;
-use crate::traffic::{Answer, Counted};
+use crate::channel::PeerLinks;
+use crate::traffic::{ResponseFuture, CountedBody};
 use crate::{PeerMetrics, caller};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use tower::Service;
 
 /// Middleware around the peer service.
 #[derive(Clone)]
-pub struct Inward<S> {
+pub struct InboundMeter<S> {
     service: S,
-    links: Arc<Links>,
+    links: Arc<PeerLinks>,
 }
 
-impl<S> Inward<S> {
+impl<S> InboundMeter<S> {
     /// Counts each caller's request and response bytes.
-    pub fn new(service: S, links: Arc<Links>) -> Self {
+    pub fn new(service: S, links: Arc<PeerLinks>) -> Self {
         Self { service, links }
     }
 
@@ -31,14 +31,14 @@ impl<S> Inward<S> {
     }
 }
 
-impl<S> Service<Request<tonic::body::Body>> for Inward<S>
+impl<S> Service<Request<tonic::body::Body>> for InboundMeter<S>
 where
-    S: Service<Request<Counted>, Response = Response<tonic::body::Body>, Error = Infallible>,
+    S: Service<Request<CountedBody>, Response = Response<tonic::body::Body>, Error = Infallible>,
     S::Future: Send + 'static,
 {
-    type Response = Response<Counted>;
+    type Response = Response<CountedBody>;
     type Error = Infallible;
-    type Future = Answer<Infallible>;
+    type Future = ResponseFuture<Infallible>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -46,12 +46,12 @@ where
 
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let peer = self.caller(request.headers());
-        let received = |body| Counted { body, peer: peer.clone(), count: PeerMetrics::received };
+        let received = |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::received };
         let answer = self.service.call(request.map(received));
-        Box::pin(async move { Ok(answer.await?.map(|body| Counted { body, peer, count: PeerMetrics::sent })) })
+        Box::pin(async move { Ok(answer.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::sent })) })
     }
 }
 
-impl<S: NamedService> NamedService for Inward<S> {
+impl<S: NamedService> NamedService for InboundMeter<S> {
     const NAME: &'static str = S::NAME;
 }

@@ -31,14 +31,14 @@ mod voting;
 
 pub use call::{CallError, never_sent};
 pub use caller::Caller;
-pub use channel::{Client, Links, PeerTable, Purpose};
-pub use contact::{Contact, LastSeen};
-pub use factory::Factory;
-pub use forward::{Forwarder, Refusals};
+pub use channel::{Client, PeerLinks, PeerTable, TrafficClass};
+pub use contact::{ElectionContact, LastSeen};
+pub use factory::NetworkFactory;
+pub use forward::{Forwarder, ForwardFailures};
 pub use metrics::PeerMetrics;
-pub use presence::{Gone, Presence};
-pub use roster::{Expelled, Roster};
-pub use service::{Local, Service};
+pub use presence::{UnreachablePeer, Liveness};
+pub use roster::{Fenced, MembershipView};
+pub use service::{LocalMember, Service};
 pub use timeouts::Timeouts;
 
 /// Descriptors of `rusd.peer`, for gRPC reflection.
@@ -69,7 +69,7 @@ pub const RECEIVE_LIMIT_BYTES: usize = 64 << 20;
 
 /// Upper bound for the size of a client request: with all overhead it still fits into a message to
 /// any member.
-pub const REQUEST_BYTES_MAX: usize = RECEIVE_LIMIT_BYTES / 2;
+pub const MAX_REQUEST_BYTES: usize = RECEIVE_LIMIT_BYTES / 2;
 
 const _: () =
     assert!(rusd_storage::command::GRANTS_SINCE <= PROTOCOL_VERSION && rusd_storage::command::LEASE_GRANTS_SINCE <= PROTOCOL_VERSION);
@@ -77,7 +77,7 @@ const _: () = assert!(rusd_storage::command::LIMITS_SINCE <= PROTOCOL_VERSION);
 // An entry may carry a membership besides its proposal, and the message adds positions and votes.
 const _: () = assert!(rusd_storage::command::PROPOSAL_BYTES_MAX + (8 << 20) <= RECEIVE_LIMIT_BYTES);
 // A request grows a little when it becomes a proposal.
-const _: () = assert!(REQUEST_BYTES_MAX + (8 << 20) <= rusd_storage::command::PROPOSAL_BYTES_MAX);
+const _: () = assert!(MAX_REQUEST_BYTES + (8 << 20) <= rusd_storage::command::PROPOSAL_BYTES_MAX);
 
 /// openraft with our types.
 pub type Raft = openraft::Raft<rusd_storage::raft::types::TypeConfig, rusd_storage::raft::StateMachine>;

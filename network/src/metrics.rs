@@ -77,7 +77,7 @@ impl TransferMetrics {
 }
 
 /// Maximum number of leadership confirmation RPCs in flight to one peer, which may be unresponsive.
-const CONFIRMATIONS_MAX: u64 = 64;
+const MAX_INFLIGHT_CONFIRMATIONS: u64 = 64;
 
 /// A permit for one confirmation RPC in flight.
 pub struct ConfirmationSlot<'a>(&'a PeerMetrics);
@@ -92,7 +92,7 @@ impl PeerMetrics {
     /// Returns a permit for one more confirmation RPC, unless too many are in flight.
     pub fn confirmation_slot(&self) -> Option<ConfirmationSlot<'_>> {
         let slot = ConfirmationSlot(self);
-        (self.confirmations.fetch_add(1, Relaxed) < CONFIRMATIONS_MAX).then_some(slot)
+        (self.confirmations.fetch_add(1, Relaxed) < MAX_INFLIGHT_CONFIRMATIONS).then_some(slot)
     }
     /// Counts a message sent.
     pub fn sent(&self, bytes: usize) {

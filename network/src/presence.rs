@@ -9,10 +9,10 @@
 
 use crate::call::CallError;
 use crate::cause::cause;
-use crate::channel::{Client, Links, Purpose};
+use crate::channel::{Client, PeerLinks, TrafficClass};
 use crate::pb::{PingRequest, PingResponse};
 use crate::prober::{Probe, Prober};
-use crate::timeouts::{PING_INTERVAL, PING_RETRY};
+use crate::timeouts::{PING_INTERVAL, PING_RETRY_DELAY};
 use parking_lot::Mutex;
 use rusd_storage::cluster::Origin;
 use std::collections::HashMap;
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The result of a member's last successful ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct LivePeer {
     /// Since when all pings have succeeded.
     pub since: Instant,
     /// How long the last one took.
@@ -42,46 +42,46 @@ pub struct Seen {
 
 /// A member that doesn't respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gone {
+pub struct UnreachablePeer {
     /// When the first of the consecutive pings failed.
     pub since: Instant,
     /// Why the last one failed.
-    pub why: String,
+    pub cause: String,
 }
 
 #[derive(Default)]
-struct Peer {
-    seen: Option<Seen>,
-    gone: Option<Gone>,
-    hurry: Arc<Notify>,
+struct PeerState {
+    seen: Option<LivePeer>,
+    gone: Option<UnreachablePeer>,
+    ping_now: Arc<Notify>,
 }
 
 /// Pings the other members and records their responses.
-pub struct Presence {
-    links: Arc<Links>,
-    peers: Mutex<HashMap<u64, Peer>>,
+pub struct Liveness {
+    links: Arc<PeerLinks>,
+    peers: Mutex<HashMap<u64, PeerState>>,
     changed: watch::Sender<u64>,
 }
 
-impl Presence {
+impl Liveness {
     /// Nothing is known before [`Self::run`].
-    pub fn new(links: Arc<Links>) -> Arc<Self> {
+    pub fn new(links: Arc<PeerLinks>) -> Arc<Self> {
         Arc::new(Self { links, peers: Mutex::default(), changed: watch::Sender::new(0) })
     }
 
     /// Returns the result of the last ping; `None` if the member is unreachable.
-    pub fn seen(&self, id: u64) -> Option<Seen> {
+    pub fn seen(&self, id: u64) -> Option<LivePeer> {
         self.peers.lock().get(&id)?.seen
     }
 
     /// Returns since when the member is unreachable, and why; `None` if it is reachable or hasn't
     /// been pinged yet.
-    pub fn gone(&self, id: u64) -> Option<Gone> {
+    pub fn gone(&self, id: u64) -> Option<UnreachablePeer> {
         self.peers.lock().get(&id)?.gone.clone()
     }
 
     /// Pings the member now, for callers that can't rely on the last periodic ping.
-    pub async fn answers(&self, id: u64) -> bool {
+    pub async fn responds(&self, id: u64) -> bool {
         self.ping(id).await.is_ok()
     }
 
@@ -92,11 +92,11 @@ impl Presence {
 
     /// Must be called on an RPC from a member. If it counts as unreachable, it is pinged again at
     /// once.
-    pub fn heard(&self, id: u64) {
+    pub fn record_contact(&self, id: u64) {
         if let Some(peer) = self.peers.lock().get(&id)
             && peer.seen.is_none()
         {
-            peer.hurry.notify_one();
+            peer.ping_now.notify_one();
         }
     }
 
@@ -112,12 +112,12 @@ impl Presence {
             let new: Vec<u64> = {
                 let mut peers = self.peers.lock();
                 peers.retain(|id, _| known.contains(id));
-                peers.values().for_each(|peer| peer.hurry.notify_one());
+                peers.values().for_each(|peer| peer.ping_now.notify_one());
                 known.into_iter().filter(|id| *id != me && !peers.contains_key(id)).collect()
             };
             for id in new {
-                let hurry = self.peers.lock().entry(id).or_default().hurry.clone();
-                tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().keep(id, hurry)));
+                let hurry = self.peers.lock().entry(id).or_default().ping_now.clone();
+                tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().ping_loop(id, hurry)));
             }
             tokio::select! {
                 changed = table.changed() => if changed.is_err() { return },
@@ -126,21 +126,21 @@ impl Presence {
         }
     }
 
-    async fn keep(self: Arc<Self>, id: u64, hurry: Arc<Notify>) {
+    async fn ping_loop(self: Arc<Self>, id: u64, hurry: Arc<Notify>) {
         let mut prober = Prober::default();
         loop {
             let (sent, begin) = (SystemTime::now(), Instant::now());
             let answer = self.ping(id).await;
             let probe = Probe { sent, rtt: begin.elapsed(), answer };
-            if !self.note(id, &hurry, probe.answer.as_ref(), probe.rtt) {
+            if !self.record_ping(id, &hurry, probe.answer.as_ref(), probe.rtt) {
                 return;
             }
-            prober.judge(id, &probe);
+            prober.observe(id, &probe);
             // Usually the second timeout in a row. A single one may be a lost packet.
-            if matches!(probe.answer, Err(CallError::Late(_))) && self.gone(id).is_some_and(|gone| gone.since <= begin) {
+            if matches!(probe.answer, Err(CallError::Timeout(_))) && self.gone(id).is_some_and(|gone| gone.since <= begin) {
                 self.links.disconnect(id);
             }
-            let pause = if probe.answer.is_ok() { PING_INTERVAL } else { PING_RETRY };
+            let pause = if probe.answer.is_ok() { PING_INTERVAL } else { PING_RETRY_DELAY };
             let _ = tokio::time::timeout(pause, hurry.notified()).await;
         }
     }
@@ -149,7 +149,7 @@ impl Presence {
     async fn ping(&self, id: u64) -> Result<PingResponse, CallError> {
         let (metrics, begin) = (self.links.metrics(id), Instant::now());
         let ping = |mut client: Client, request| async move { client.ping(request).await };
-        let answer = self.links.call(id, Purpose::Heartbeat, Some(self.links.timeouts.round_trip), PingRequest {}, ping).await;
+        let answer = self.links.call(id, TrafficClass::Heartbeat, Some(self.links.timeouts.round_trip), PingRequest {}, ping).await;
         metrics.outcome(answer.is_ok());
         let answer = answer?;
         self.links.set_rejection(id, None);
@@ -159,9 +159,9 @@ impl Presence {
 
     /// Records the outcome of a ping. Returns false once the member has left the peer table. It may
     /// have been added again by then, with another task.
-    fn note(&self, id: u64, hurry: &Arc<Notify>, answer: Result<&PingResponse, &CallError>, round_trip: Duration) -> bool {
+    fn record_ping(&self, id: u64, hurry: &Arc<Notify>, answer: Result<&PingResponse, &CallError>, round_trip: Duration) -> bool {
         let mut peers = self.peers.lock();
-        let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.hurry, hurry)) else { return false };
+        let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.ping_now, hurry)) else { return false };
         let before = peer.seen;
         peer.seen = answer.ok().map(|answer| {
             let since = before.map_or_else(Instant::now, |before| before.since);
@@ -169,10 +169,10 @@ impl Presence {
             let etcd_version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
             let (protocol, disk_is_slow, disk_is_low) = (answer.protocol_version, answer.disk_is_slow, answer.disk_is_low);
             let origin = Origin::from_number(answer.origin);
-            Seen { since, round_trip, etcd_version, protocol, disk_is_slow, disk_is_low, origin }
+            LivePeer { since, round_trip, etcd_version, protocol, disk_is_slow, disk_is_low, origin }
         });
         let since = peer.gone.as_ref().map_or_else(Instant::now, |gone| gone.since);
-        peer.gone = answer.err().map(|error| Gone { since, why: cause(error) });
+        peer.gone = answer.err().map(|error| UnreachablePeer { since, cause: cause(error) });
         let moved = before.is_some() != peer.seen.is_some();
         drop(peers);
         if moved {

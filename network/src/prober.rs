@@ -4,13 +4,13 @@
 use crate::call::CallError;
 use crate::cause::cause;
 use crate::pb::PingResponse;
-use rusd_storage::headway::Reminder;
+use rusd_storage::headway::LogBackoff;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The delay before etcd's first probe. A member that merely restarts is back by then.
 const UNHEALTHY_AFTER_SECS: u64 = 5;
 /// Larger clock drift is logged, as in etcd.
-const DRIFT_MAX: Duration = Duration::from_secs(1);
+const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);
 /// What etcd calls the connection that it probes.
 const ROUND_TRIPPER: &str = "ROUND_TRIPPER_RAFT_MESSAGE";
 
@@ -27,20 +27,20 @@ pub struct Probe {
 /// The warning schedules for one member.
 #[derive(Debug, Default)]
 pub struct Prober {
-    unhealthy: Option<Reminder>,
-    drift: Option<Reminder>,
+    unhealthy: Option<LogBackoff>,
+    drift: Option<LogBackoff>,
 }
 
 impl Prober {
     /// Evaluates the next ping, and logs a warning if one is due.
-    pub fn judge(&mut self, id: u64, probe: &Probe) {
+    pub fn observe(&mut self, id: u64, probe: &Probe) {
         match &probe.answer {
             Ok(answer) => {
                 self.unhealthy = None;
                 let drift = drift(probe, answer.clock_millis);
-                if drift < DRIFT_MAX / 2 {
+                if drift < MAX_CLOCK_DRIFT / 2 {
                     self.drift = None;
-                } else if drift > DRIFT_MAX && self.drift.get_or_insert_with(|| Reminder::after(0)).is_due() {
+                } else if drift > MAX_CLOCK_DRIFT && self.drift.get_or_insert_with(|| LogBackoff::after(0)).is_due() {
                     tracing::warn!(
                         round_tripper_name = ROUND_TRIPPER,
                         remote_peer_id = format!("{id:x}"),
@@ -51,7 +51,7 @@ impl Prober {
                 }
             }
             Err(error) => {
-                let reminder = self.unhealthy.get_or_insert_with(|| Reminder::after(UNHEALTHY_AFTER_SECS));
+                let reminder = self.unhealthy.get_or_insert_with(|| LogBackoff::after(UNHEALTHY_AFTER_SECS));
                 if reminder.is_due() {
                     tracing::warn!(
                         round_tripper_name = ROUND_TRIPPER,
@@ -89,11 +89,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_slow_answer_cannot_explain_counts_as_drift() {
+    fn drift_excludes_the_round_trip_time() {
         let at = |secs| UNIX_EPOCH + Duration::from_secs(secs);
-        let probe = |rtt| Probe { sent: at(100), rtt: Duration::from_secs(rtt), answer: Err(CallError::Late(Duration::ZERO)) };
+        let probe = |rtt| Probe { sent: at(100), rtt: Duration::from_secs(rtt), answer: Err(CallError::Timeout(Duration::ZERO)) };
         let secs = |rtt, there: u64| drift(&probe(rtt), there * 1000).as_secs();
         assert_eq!([secs(0, 100), secs(5, 103), secs(5, 105), secs(5, 107), secs(5, 90), secs(0, 0)], [0, 0, 0, 2, 10, 0]);
-        assert!(drift(&probe(0), u64::MAX) > DRIFT_MAX, "any value from a peer is handled");
+        assert!(drift(&probe(0), u64::MAX) > MAX_CLOCK_DRIFT, "any value from a peer is handled");
     }
 }

@@ -2,7 +2,7 @@
 //! as gRPC statuses.
 
 use crate::Caller;
-use crate::membership::{Expulsion, Record, Rejection, Verdict};
+use crate::membership::{FencingReason, MemberBinding, Rejection, Verdict};
 use rusd_storage::cluster::Origin;
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
@@ -24,13 +24,13 @@ const REJECTIONS: [(Verdict, &str, &str); 9] = [
 ];
 
 /// Returns the name and the message of a rejection.
-pub(crate) fn texts(verdict: Verdict) -> (&'static str, &'static str) {
+pub(crate) fn name_and_message(verdict: Verdict) -> (&'static str, &'static str) {
     let (_, name, message) = REJECTIONS.into_iter().find(|(known, ..)| *known == verdict).expect("`Welcome` is not a rejection");
     (name, message)
 }
 
 /// The view of the membership that peer admission uses.
-pub trait Roster: Send + Sync + 'static {
+pub trait MembershipView: Send + Sync + 'static {
     /// Returns this member's identity, with its current membership position. Sent with every RPC.
     fn caller(&self) -> Caller;
     /// Changes whenever a verdict may change. Must be cheap: it is called for each message of a
@@ -39,30 +39,30 @@ pub trait Roster: Send + Sync + 'static {
     /// The origin of the state that this member waits for, while it has none.
     fn follows(&self) -> Origin;
     /// The status of a member id in the applied state.
-    fn record(&self, id: u64) -> Record;
+    fn record(&self, id: u64) -> MemberBinding;
 }
 
 /// Metadata key that distinguishes a rejection from other failures.
-const REFUSAL_KEY: &str = "rusd-refusal";
+const REJECTION_KEY: &str = "rusd-refusal";
 /// Metadata key of the other fields of a [`Rejection`], hexadecimal and joined by `-`.
-const REFUSER_KEY: &str = "rusd-refuser";
+const REJECTING_PEER_KEY: &str = "rusd-refuser";
 
 /// The status that a rejected caller gets.
-pub fn refusal(rejection: &Rejection) -> Status {
+pub fn rejection_status(rejection: &Rejection) -> Status {
     let Rejection { verdict, data_dir_id, membership: LogPosition { term, index }, origin, incarnation, serving_voters } = *rejection;
-    let (name, message) = texts(verdict);
+    let (name, message) = name_and_message(verdict);
     let mut status = Status::new(Code::FailedPrecondition, message);
-    status.metadata_mut().insert(REFUSAL_KEY, name.parse().expect("a name is ASCII"));
+    status.metadata_mut().insert(REJECTION_KEY, name.parse().expect("a name is ASCII"));
     let refuser = format!("{data_dir_id:x}-{term:x}-{index:x}-{:x}-{incarnation:x}-{serving_voters:x}", origin.number());
-    status.metadata_mut().insert(REFUSER_KEY, refuser.parse().expect("hexadecimal digits are ASCII"));
+    status.metadata_mut().insert(REJECTING_PEER_KEY, refuser.parse().expect("hexadecimal digits are ASCII"));
     status
 }
 
 /// Decodes the rejection in a status, if there is one.
-pub fn refused(status: &Status) -> Option<Rejection> {
-    let name = status.metadata().get(REFUSAL_KEY)?.to_str().ok()?;
+pub fn parse_rejection(status: &Status) -> Option<Rejection> {
+    let name = status.metadata().get(REJECTION_KEY)?.to_str().ok()?;
     let (verdict, ..) = REJECTIONS.into_iter().find(|(_, known, _)| *known == name)?;
-    let refuser = status.metadata().get(REFUSER_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let refuser = status.metadata().get(REJECTING_PEER_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let mut fields = refuser.split('-').map(|field| u64::from_str_radix(field, 16).unwrap_or(0));
     let mut next = || fields.next().unwrap_or(0);
     let (data_dir_id, membership) = (next(), LogPosition { term: next(), index: next() });
@@ -72,21 +72,21 @@ pub fn refused(status: &Status) -> Option<Rejection> {
 /// Set once this member is fenced: it certainly doesn't belong to the cluster. The first reason
 /// wins.
 #[derive(Clone, Debug)]
-pub struct Expelled(watch::Sender<Option<Expulsion>>);
+pub struct Fenced(watch::Sender<Option<FencingReason>>);
 
-impl Default for Expelled {
+impl Default for Fenced {
     fn default() -> Self {
         Self(watch::Sender::new(None))
     }
 }
 
-impl Expelled {
+impl Fenced {
     /// Sets the reason, unless there is one already.
-    pub fn set(&self, why: Expulsion) {
+    pub fn set(&self, why: FencingReason) {
         self.0.send_if_modified(|known| known.is_none() && known.replace(why).is_none());
     }
     /// Returns a watch for the code that stops the process.
-    pub fn watch(&self) -> watch::Receiver<Option<Expulsion>> {
+    pub fn watch(&self) -> watch::Receiver<Option<FencingReason>> {
         self.0.subscribe()
     }
     /// Whether there is a reason.
@@ -97,17 +97,17 @@ impl Expelled {
 
 /// Allows one log line per peer and reason every ten seconds.
 #[derive(Debug, Default)]
-pub struct RateLimit(parking_lot::Mutex<HashMap<(u64, &'static str), Instant>>);
+pub struct LogRateLimiter(parking_lot::Mutex<HashMap<(u64, &'static str), Instant>>);
 
-impl RateLimit {
+impl LogRateLimiter {
     /// Whether to log this topic for this caller now. The table is cleared when it grows large,
     /// because a caller can claim any id.
     pub fn allow(&self, id: u64, what: &'static str) -> bool {
         const PERIOD: Duration = Duration::from_secs(10);
-        const MOST_IDS: usize = 1024;
+        const MAX_KEYS: usize = 1024;
         let now = Instant::now();
         let mut last = self.0.lock();
-        if last.len() >= MOST_IDS {
+        if last.len() >= MAX_KEYS {
             last.clear();
         }
         match last.get(&(id, what)) {
@@ -127,15 +127,15 @@ mod tests {
     #[test]
     fn rejections_survive_the_wire() {
         let membership = Some(LogPosition { term: 1, index: 5 });
-        let me = Caller { membership, origin: Origin::FOUNDED, incarnation: 7, serving_voters: 3, ..Caller::new(1, 10, 100) };
+        let me = Caller { membership, origin: Origin::BOOTSTRAPPED, incarnation: 7, serving_voters: 3, ..Caller::new(1, 10, 100) };
         for (verdict, ..) in REJECTIONS {
             let rejection = Rejection::by(&me, verdict);
-            assert_eq!(refused(&refusal(&rejection)), Some(rejection));
+            assert_eq!(parse_rejection(&rejection_status(&rejection)), Some(rejection));
         }
-        let mut status = refusal(&Rejection::by(&me, Verdict::Removed));
-        status.metadata_mut().remove(REFUSER_KEY);
+        let mut status = rejection_status(&Rejection::by(&me, Verdict::Removed));
+        status.metadata_mut().remove(REJECTING_PEER_KEY);
         assert_eq!(
-            refused(&status),
+            parse_rejection(&status),
             Some(Rejection::by(&Caller::new(1, 10, 0), Verdict::Removed)),
             "an older release doesn't identify itself"
         );

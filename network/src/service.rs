@@ -1,13 +1,13 @@
 //! The gRPC peer service. Each handler admits the caller, decodes the request, passes it to
 //! openraft or to the member, and encodes the response.
 
-use crate::channel::Links;
-use crate::inward::Inward;
-use crate::membership::{self, Acknowledged, Expulsion, Rejection, Verdict};
+use crate::channel::PeerLinks;
+use crate::inward::InboundMeter;
+use crate::membership::{self, Acknowledged, FencingReason, Rejection, Verdict};
 use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
-use crate::roster::{self, RateLimit};
-use crate::timeouts::BACKLOG;
-use crate::transfer::{self, Partial, Taking};
+use crate::roster::{self, LogRateLimiter};
+use crate::timeouts::BACKLOG_TIMEOUT;
+use crate::transfer::{self, PartialSnapshot, ReceiveContext};
 use crate::{Caller, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
 use futures::{Stream, StreamExt, future};
 use openraft::async_runtime::WatchReceiver;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rusd_storage::command::state;
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::types::{TypeConfig, Vote};
-use rusd_storage::raft::{Claim, LogStore};
+use rusd_storage::raft::{LeaderLogClaim, LogStore};
 use rusd_storage::types::LogPosition;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,11 +26,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum number of batches of one forward stream that wait for their entries. Beyond that the
 /// stream isn't read (backpressure).
-const FORWARD_BATCHES: usize = 64;
+const MAX_PENDING_FORWARD_BATCHES: usize = 64;
 
 /// The RPC handlers that need the rest of the member.
 #[tonic::async_trait]
-pub trait Local: Send + Sync + 'static {
+pub trait LocalMember: Send + Sync + 'static {
     /// The newest vote that this member has started to persist.
     fn vote(&self) -> Option<Vote>;
     /// Whether `leader` is still the leader of `term`, as far as this member knows.
@@ -55,22 +55,22 @@ pub trait Local: Send + Sync + 'static {
     async fn leases(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Status>;
 }
 
-struct Parts {
-    links: Arc<Links>,
+struct ServiceState {
+    links: Arc<PeerLinks>,
     raft: Raft,
-    local: Arc<dyn Local>,
+    local: Arc<dyn LocalMember>,
     engine: Engine,
     log: LogStore,
-    complaints: RateLimit,
+    log_limiter: LogRateLimiter,
     installing: Arc<Semaphore>,
-    partial: Partial,
+    partial: PartialSnapshot,
 }
 
 /// The peer service. Cheap to clone.
 #[derive(Clone)]
-pub struct Service(Arc<Parts>);
+pub struct Service(Arc<ServiceState>);
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn fatal(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
@@ -78,37 +78,37 @@ fn fatal(error: impl std::fmt::Display) -> Status {
 
 impl Service {
     /// Serves a running openraft.
-    pub fn new(links: Arc<Links>, raft: Raft, local: Arc<dyn Local>, engine: Engine, log: LogStore) -> Self {
-        let (installing, partial) = (Arc::new(Semaphore::new(1)), Partial::default());
-        Self(Arc::new(Parts { links, raft, local, engine, log, complaints: RateLimit::default(), installing, partial }))
+    pub fn new(links: Arc<PeerLinks>, raft: Raft, local: Arc<dyn LocalMember>, engine: Engine, log: LogStore) -> Self {
+        let (installing, partial) = (Arc::new(Semaphore::new(1)), PartialSnapshot::default());
+        Self(Arc::new(ServiceState { links, raft, local, engine, log, log_limiter: LogRateLimiter::default(), installing, partial }))
     }
 
     /// Wraps the service for a tonic router.
-    pub fn into_server(self) -> Inward<RaftInternalServer<Self>> {
+    pub fn into_server(self) -> InboundMeter<RaftInternalServer<Self>> {
         let links = self.0.links.clone();
         let server =
             RaftInternalServer::new(self).max_decoding_message_size(RECEIVE_LIMIT_BYTES).max_encoding_message_size(RECEIVE_LIMIT_BYTES);
-        Inward::new(server, links)
+        InboundMeter::new(server, links)
     }
 }
 
-impl Parts {
+impl ServiceState {
     /// Admits only members, so that no other caller's request reaches openraft.
     fn admit<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         let Some(caller) = Caller::from_metadata(request.metadata()) else {
-            if self.complaints.allow(0, "anonymous") {
+            if self.log_limiter.allow(0, "anonymous") {
                 tracing::warn!(remote = ?request.remote_addr(), "rejected a peer RPC without an identity header");
             }
             return Err(Status::unauthenticated("not a peer of rusd"));
         };
-        self.judge(&caller)?;
+        self.check_admission(&caller)?;
         Ok(caller)
     }
 
-    fn judge(&self, caller: &Caller) -> Result<(), Status> {
+    fn check_admission(&self, caller: &Caller) -> Result<(), Status> {
         // A fenced member must not vote or acknowledge: it has lost durable state, or belongs to
         // another cluster.
-        if self.links.expelled.is_set() {
+        if self.links.fenced.is_set() {
             return Err(Status::unavailable("this member is leaving"));
         }
         let me = self.links.me();
@@ -119,48 +119,48 @@ impl Parts {
         if let Some(implied) = Rejection::implied_by(caller, verdict) {
             self.links.set_rejection(caller.member_id, Some(implied));
         }
-        if self.complaints.allow(caller.member_id, roster::texts(verdict).0) {
+        if self.log_limiter.allow(caller.member_id, roster::name_and_message(verdict).0) {
             let (peer, cluster) = (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
             tracing::warn!(peer, cluster, ?verdict, "rejected an RPC from a peer");
         }
-        Err(roster::refusal(&Rejection::by(&me, verdict)))
+        Err(roster::rejection_status(&Rejection::by(&me, verdict)))
     }
 
     /// Logs an invalid message from an admitted member.
-    fn complain(&self, caller: &Caller, what: &'static str, status: &Status) {
-        if self.complaints.allow(caller.member_id, what) {
+    fn log_rejected(&self, caller: &Caller, what: &'static str, status: &Status) {
+        if self.log_limiter.allow(caller.member_id, what) {
             tracing::warn!(peer = format!("{:x}", caller.member_id), "rejected {what}: {}", status.message());
         }
     }
 
     /// Fences this member if its log lacks entries that it acknowledged to this leader. The request
     /// must not reach openraft, whose leader asserts that no log shrinks.
-    fn must_have(&self, vote: &Vote, acknowledged: Option<state::LogPosition>) -> Result<(), Status> {
+    fn check_not_rolled_back(&self, vote: &Vote, acknowledged: Option<state::LogPosition>) -> Result<(), Status> {
         let Some(state::LogPosition { term, index }) = acknowledged else { return Ok(()) };
         let (bounds, floor) = self.log.bounds();
         let lost = Acknowledged::fence(LogPosition { term, index }, bounds.map(|(_, last)| last).max(floor));
         let Some(why) = lost.filter(|_| is_current(vote, self.local.vote())) else { return Ok(()) };
-        self.links.expelled.set(why);
+        self.links.fenced.set(why);
         Err(Status::unavailable("this member has lost entries that it had acknowledged"))
     }
 
     /// Rejects a leader that lacks entries committed here, and fences this member: it may have the
     /// only copy.
-    fn must_agree(&self, vote: &Vote, claim: Claim<'_>) -> Result<(), Status> {
+    fn check_not_diverged(&self, vote: &Vote, claim: LeaderLogClaim<'_>) -> Result<(), Status> {
         // Read the commit position before the vote, so the vote is at least that of the leader that
         // committed it.
         let Some(committed) = self.log.contradicted(claim) else { return Ok(()) };
         if !is_current(vote, self.local.vote()) {
             return Ok(());
         }
-        self.links.expelled.set(Expulsion::Contradicted(committed));
+        self.links.fenced.set(FencingReason::Diverged(committed));
         Err(Status::unavailable("this member has committed entries that the leader doesn't have"))
     }
 
     /// Validates a vote request before it reaches openraft. An empty member that waits for existing
     /// data must not help members that are unaware of it to bootstrap an empty cluster.
-    fn ask_vote_from(&self, caller: &Caller, message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
-        let ask = codec::ask_vote_from(message)?;
+    fn vote_request_from(&self, caller: &Caller, message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
+        let ask = codec::vote_request_from(message)?;
         check_sender(caller, &ask.vote, &*self.local)?;
         if !membership::votes_for(self.links.roster.follows(), ask.last_log_id.map(|last| last.index)) {
             return Err(Status::unavailable("this member is waiting for another member's data"));
@@ -174,8 +174,8 @@ impl Parts {
         let request = codec::append_from(message)?;
         check_sender(caller, &request.vote, &*self.local)?;
         let (previous, committed) = (request.prev_log_id, request.leader_commit);
-        self.must_agree(&request.vote, Claim { previous, committed, entries: &request.entries })?;
-        self.must_have(&request.vote, acknowledged)?;
+        self.check_not_diverged(&request.vote, LeaderLogClaim { previous, committed, entries: &request.entries })?;
+        self.check_not_rolled_back(&request.vote, acknowledged)?;
         Ok(request)
     }
 
@@ -188,19 +188,19 @@ impl Parts {
 
     /// Receives and installs a snapshot. Returns the vote for the response. Only one call may run
     /// at a time.
-    async fn take_in(&self, caller: &Caller, parts: Streaming<pb::SnapshotPart>) -> Result<Vote, Status> {
+    async fn receive_snapshot(&self, caller: &Caller, parts: Streaming<pb::SnapshotPart>) -> Result<Vote, Status> {
         let metrics = self.links.metrics(caller.member_id);
-        let (from, headway, idle) = (caller.member_id, &self.links.receiving, self.links.timeouts.stall.max(BACKLOG));
-        let taking = Taking { from, headway, engine: &self.engine, partial: &self.partial, metrics: &metrics, idle };
+        let (from, headway, idle) = (caller.member_id, &self.links.receiving, self.links.timeouts.stall.max(BACKLOG_TIMEOUT));
+        let taking = ReceiveContext { from, progress: headway, engine: &self.engine, partial: &self.partial, metrics: &metrics, idle_timeout: idle };
         let offered = Mutex::new(None);
         let accept = |vote: &Vote, last| {
             *offered.lock() = Some(*vote);
-            let agrees = || self.must_agree(vote, Claim { previous: last, ..Claim::default() }).is_ok();
+            let agrees = || self.check_not_diverged(vote, LeaderLogClaim { previous: last, ..LeaderLogClaim::default() }).is_ok();
             check_sender(caller, vote, &*self.local).is_ok() && is_current(vote, self.local.vote()) && agrees()
         };
         let receiving = transfer::receive(parts, taking, accept);
         let received =
-            metrics.received_snapshots.measured(receiving).await.inspect_err(|status| self.complain(caller, "a snapshot", status))?;
+            metrics.received_snapshots.measured(receiving).await.inspect_err(|status| self.log_rejected(caller, "a snapshot", status))?;
         match (received, self.local.vote()) {
             (Some((vote, snapshot)), own) if is_current(&vote, own) => {
                 self.contact(&vote);
@@ -224,11 +224,11 @@ impl Parts {
 /// this member's name as its own.
 ///
 /// Also rejects terms that are billions ahead.
-fn check_sender(caller: &Caller, vote: &Vote, local: &dyn Local) -> Result<(), Status> {
+fn check_sender(caller: &Caller, vote: &Vote, local: &dyn LocalMember) -> Result<(), Status> {
     if vote.leader_id.voted_for != caller.member_id {
         return Err(Status::invalid_argument("a vote in the name of another member"));
     }
-    Ok(codec::near(vote, local.vote())?)
+    Ok(codec::check_term_jump(vote, local.vote())?)
 }
 
 /// Whether the sender isn't known to be deposed.
@@ -241,9 +241,9 @@ fn busy() -> Status {
 }
 
 /// Owned by an append stream; signals on drop that the stream has closed.
-struct AppendEnds(Arc<Links>);
+struct AppendStreamGuard(Arc<PeerLinks>);
 
-impl Drop for AppendEnds {
+impl Drop for AppendStreamGuard {
     fn drop(&mut self) {
         self.0.appends_ended.send_modify(|count| *count += 1);
     }
@@ -251,22 +251,22 @@ impl Drop for AppendEnds {
 
 /// Repeats peer admission for a long-lived stream whenever the membership or the peer table
 /// changes.
-struct Admission {
-    parts: Arc<Parts>,
+struct StreamAdmission {
+    parts: Arc<ServiceState>,
     caller: Caller,
     seen: (u64, u64),
     table: tokio::sync::watch::Receiver<u64>,
 }
 
-impl Admission {
-    fn new(parts: &Arc<Parts>, caller: Caller) -> Self {
+impl StreamAdmission {
+    fn new(parts: &Arc<ServiceState>, caller: Caller) -> Self {
         let table = parts.links.table.watch();
         let seen = (parts.links.roster.generation(), *table.borrow());
         Self { parts: parts.clone(), caller, seen, table }
     }
 
-    fn holds(&mut self) -> bool {
-        if self.parts.links.expelled.is_set() {
+    fn is_admitted(&mut self) -> bool {
+        if self.parts.links.fenced.is_set() {
             return false;
         }
         let now = (self.parts.links.roster.generation(), *self.table.borrow());
@@ -276,24 +276,24 @@ impl Admission {
         self.seen = now;
         // The caller's membership position dates from when the stream was opened, and may be stale.
         // So it may wrongly be rejected as `Stranger`.
-        self.parts.judge(&self.caller).is_ok()
+        self.parts.check_admission(&self.caller).is_ok()
     }
 }
 
 #[tonic::async_trait]
 impl RaftInternal for Service {
-    type AppendEntriesStream = Answers<pb::AppendResponse>;
-    type ForwardStream = Answers<pb::ForwardResponse>;
+    type AppendEntriesStream = ResponseStream<pb::AppendResponse>;
+    type ForwardStream = ResponseStream<pb::ForwardResponse>;
 
     async fn append_entries(&self, request: Request<Streaming<pb::AppendRequest>>) -> Result<Response<Self::AppendEntriesStream>, Status> {
         let caller = self.0.admit(&request)?;
         let (parts, metrics) = (self.0.clone(), self.0.links.metrics(caller.member_id));
-        let mut admission = Admission::new(&self.0, caller);
-        let ends = AppendEnds(self.0.links.clone());
+        let mut admission = StreamAdmission::new(&self.0, caller);
+        let ends = AppendStreamGuard(self.0.links.clone());
         let input = request
             .into_inner()
             .scan((), |(), message| future::ready(message.ok()))
-            .take_while(move |_| future::ready(admission.holds()))
+            .take_while(move |_| future::ready(admission.is_admitted()))
             .scan(ends, {
                 move |_, message| {
                     let request = parts.append_from(&caller, message);
@@ -308,7 +308,7 @@ impl RaftInternal for Service {
                 }
             });
         let answers = self.0.raft.stream_append(input).map(|answer| match answer {
-            Ok(answer) => Ok(codec::stream_answer_to(answer)),
+            Ok(answer) => Ok(codec::stream_response_to(answer)),
             Err(error) => Err(fatal(error)),
         });
         Ok(Response::new(Box::pin(answers)))
@@ -317,24 +317,24 @@ impl RaftInternal for Service {
     async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let request = self.0.append_from(&caller, request.into_inner());
-        let request = request.inspect_err(|status| self.0.complain(&caller, "a heartbeat", status))?;
+        let request = request.inspect_err(|status| self.0.log_rejected(&caller, "a heartbeat", status))?;
         self.0.contact(&request.vote);
         let answer = self.0.raft.append_entries(request).await.map_err(fatal)?;
-        Ok(Response::new(codec::append_answer_to(answer)))
+        Ok(Response::new(codec::append_response_to(answer)))
     }
 
     async fn request_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        let ask = self.0.ask_vote_from(&caller, request.into_inner())?;
+        let ask = self.0.vote_request_from(&caller, request.into_inner())?;
         let answer = voting::vote(&self.0.raft, ask, self.0.local.has_live_leader()).await.map_err(fatal)?;
-        Ok(Response::new(codec::vote_answer_to(&answer)))
+        Ok(Response::new(codec::vote_response_to(&answer)))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        let ask = self.0.ask_vote_from(&caller, request.into_inner())?;
+        let ask = self.0.vote_request_from(&caller, request.into_inner())?;
         let answer = voting::pre_vote(&self.0.raft, &self.0.links, ask, self.0.local.has_live_leader()).await.map_err(fatal)?;
-        Ok(Response::new(codec::vote_answer_to(&answer)))
+        Ok(Response::new(codec::vote_response_to(&answer)))
     }
 
     async fn install_snapshot(&self, request: Request<Streaming<pb::SnapshotPart>>) -> Result<Response<pb::SnapshotResponse>, Status> {
@@ -345,7 +345,7 @@ impl RaftInternal for Service {
         // So a separate task receives it, and exits when the stream closes.
         let taking_in = tokio::spawn(async move {
             let _one = one;
-            parts.take_in(&caller, request.into_inner()).await
+            parts.receive_snapshot(&caller, request.into_inner()).await
         });
         let vote = taking_in.await.map_err(|_| Status::internal("failed to receive the snapshot"))??;
         Ok(Response::new(pb::SnapshotResponse { vote: Some(codec::vote_to(&vote)) }))
@@ -374,7 +374,7 @@ impl RaftInternal for Service {
         let request = codec::transfer_from(request.into_inner())?;
         check_sender(&caller, request.from_leader(), &*self.0.local)?;
         let answer = self.0.raft.handle_transfer_leader(request).await.map_err(fatal)?;
-        Ok(Response::new(codec::transfer_answer_to(answer)))
+        Ok(Response::new(codec::transfer_response_to(answer)))
     }
 
     async fn confirm_leader(&self, request: Request<pb::ConfirmRequest>) -> Result<Response<pb::ConfirmResponse>, Status> {
@@ -398,17 +398,17 @@ impl RaftInternal for Service {
 
     async fn forward(&self, request: Request<Streaming<pb::ForwardRequest>>) -> Result<Response<Self::ForwardStream>, Status> {
         let caller = self.0.admit(&request)?;
-        let mut admission = Admission::new(&self.0, caller);
+        let mut admission = StreamAdmission::new(&self.0, caller);
         let local = self.0.local.clone();
         let answers = request
             .into_inner()
             .scan((), |(), message| future::ready(message.ok()))
-            .take_while(move |_| future::ready(admission.holds()))
+            .take_while(move |_| future::ready(admission.is_admitted()))
             .map(move |batch| {
                 let local = local.clone();
                 async move { local.propose(batch.proposals).await }
             })
-            .buffer_unordered(FORWARD_BATCHES)
+            .buffer_unordered(MAX_PENDING_FORWARD_BATCHES)
             .filter_map(|refusals| future::ready((!refusals.is_empty()).then_some(Ok(pb::ForwardResponse { refusals }))));
         Ok(Response::new(Box::pin(answers)))
     }

@@ -50,29 +50,29 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// The slowest link on which no transfer times out: 128 kbit/s for each connection.
-const BYTES_PER_SEC_MIN: u64 = 16_000;
+const MIN_BYTES_PER_SEC: u64 = 16_000;
 
 /// How long the slowest link needs to drain a full stream window.
-pub const BACKLOG: Duration = Duration::from_secs(PEER_STREAM_WINDOW_BYTES as u64 / BYTES_PER_SEC_MIN);
+pub const BACKLOG_TIMEOUT: Duration = Duration::from_secs(PEER_STREAM_WINDOW_BYTES as u64 / MIN_BYTES_PER_SEC);
 
 /// How long an interrupted snapshot transfer can be resumed. Meanwhile it uses disk space and
 /// memory at the receiver. The sender keeps the log, and postpones garbage collection for newer
 /// compactions.
-pub const KEPT: Duration = Duration::from_secs(60);
+pub const RESUME_WINDOW: Duration = Duration::from_secs(60);
 
 /// The interval between pings to a member that responds.
 pub const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The interval between pings to a member that doesn't.
-pub const PING_RETRY: Duration = Duration::from_millis(100);
+pub const PING_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a new single-member cluster waits before it elects itself. If the member has lost its
 /// disk, its former peers ping it meanwhile. Distant ones arrive later, and fence it then.
-pub const SOLE_START: Duration = PING_RETRY.saturating_add(Duration::from_millis(50));
+pub const SINGLE_MEMBER_DELAY: Duration = PING_RETRY_DELAY.saturating_add(Duration::from_millis(50));
 
 /// How long bootstrap waits for an initial member whose port is open but that doesn't respond. It
 /// may be reading a large backup.
-pub const FOUNDER_STARTING: Duration = Duration::from_secs(60);
+pub const PEER_STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeouts derived from the flags. The table above lists what each one limits.
 #[derive(Clone, Copy, Debug)]

@@ -11,17 +11,17 @@ use tonic::codegen::http::{Request, Response};
 use tonic::transport::Channel;
 use tower::Service;
 
-pub(crate) type Answer<E> = Pin<Box<dyn Future<Output = Result<Response<Counted>, E>> + Send>>;
+pub(crate) type ResponseFuture<E> = Pin<Box<dyn Future<Output = Result<Response<CountedBody>, E>> + Send>>;
 
 /// A body whose bytes are counted.
-pub struct Counted {
+pub struct CountedBody {
     pub(crate) body: tonic::body::Body,
     /// `None` if the caller isn't a member.
     pub(crate) peer: Option<Arc<PeerMetrics>>,
     pub(crate) count: fn(&PeerMetrics, usize),
 }
 
-impl Body for Counted {
+impl Body for CountedBody {
     type Data = Bytes;
     type Error = tonic::Status;
 
@@ -44,22 +44,22 @@ impl Body for Counted {
 
 /// The channel to one peer, with byte counting.
 #[derive(Clone)]
-pub struct Outward {
+pub struct OutboundMeter {
     channel: Channel,
     peer: Arc<PeerMetrics>,
 }
 
-impl Outward {
+impl OutboundMeter {
     /// Counts the channel's traffic for `peer`.
     pub fn new(channel: Channel, peer: Arc<PeerMetrics>) -> Self {
         Self { channel, peer }
     }
 }
 
-impl Service<Request<tonic::body::Body>> for Outward {
-    type Response = Response<Counted>;
+impl Service<Request<tonic::body::Body>> for OutboundMeter {
+    type Response = Response<CountedBody>;
     type Error = tonic::transport::Error;
-    type Future = Answer<Self::Error>;
+    type Future = ResponseFuture<Self::Error>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.channel.poll_ready(cx)
@@ -67,8 +67,8 @@ impl Service<Request<tonic::body::Body>> for Outward {
 
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let peer = Some(self.peer.clone());
-        let sent = |body| Counted { body, peer: peer.clone(), count: PeerMetrics::sent };
+        let sent = |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::sent };
         let answer = self.channel.call(request.map(|body| tonic::body::Body::new(sent(body))));
-        Box::pin(async move { Ok(answer.await?.map(|body| Counted { body, peer, count: PeerMetrics::received })) })
+        Box::pin(async move { Ok(answer.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::received })) })
     }
 }

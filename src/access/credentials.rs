@@ -34,7 +34,7 @@ impl Credentials {
     }
 
     /// Extracts the credentials from a raw HTTP request, before it is routed to a service.
-    pub fn of_call<B>(request: &http::Request<B>) -> Self {
+    pub fn from_http<B>(request: &http::Request<B>) -> Self {
         Self::from_parts(&MetadataMap::from_headers(request.headers().clone()), request.extensions().get())
     }
 
@@ -46,7 +46,7 @@ impl Credentials {
 }
 
 /// Returns the token in the headers of a raw HTTP request.
-pub fn shown_token(headers: &http::HeaderMap) -> Option<&http::HeaderValue> {
+pub fn header_token(headers: &http::HeaderMap) -> Option<&http::HeaderValue> {
     TOKEN_KEYS.iter().find_map(|key| headers.get(*key))
 }
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_counts_before_a_certificate() {
+    fn a_token_takes_precedence_over_a_certificate() {
         let name = CertificateName("alice".into());
         let shown = |fields: &[(&'static str, &'static str)]| {
             let mut metadata = MetadataMap::new();

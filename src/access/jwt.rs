@@ -4,7 +4,7 @@
 //! enforced to the second. Issuer, audience and issue time are ignored. A token carries the auth
 //! revision at which it was issued, so any change to users makes it stale.
 
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use crate::server::requests::principal::Principal;
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
@@ -14,14 +14,14 @@ use aws_lc_rs::signature::{
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
-use rusd_transport::tls::{Curve, Hash, Key, Scheme, ShortKey, pem};
+use rusd_transport::tls::{Curve, Hash, Key, Scheme, ShortRsaKey, pem};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 /// Size of the cache of verified tokens. Verifying a signature costs more than the request itself.
-const REMEMBERED_MAX: usize = 10_000;
+const MAX_CACHED_TOKENS: usize = 10_000;
 
 /// A JWT configuration error. The messages are etcd's where it has one.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum JwtError {
     NoKey,
     #[error("auth: public and private keys don't match")]
     Mismatch,
-    #[error("auth: invalid auth options (open {}: {})", path.display(), system_text(error))]
+    #[error("auth: invalid auth options (open {}: {})", path.display(), os_error_text(error))]
     Open { path: PathBuf, error: std::io::Error },
     #[error("auth: the key in {} can't be used for {method}", path.display())]
     Key { path: PathBuf, method: String },
@@ -88,7 +88,7 @@ enum Signer {
     Hmac(hmac::Key),
     Rsa(Box<RsaKeyPair>),
     /// RSA with less than 2048 bits.
-    ShortRsa(ShortKey),
+    ShortRsa(ShortRsaKey),
     Ec(Box<EcdsaKeyPair>),
     Ed25519(Ed25519KeyPair),
 }
@@ -120,7 +120,7 @@ impl Jwt {
             }
             _ => {
                 let signer = private.map(|path| method.signer(&read(path)?).ok_or_else(|| unfit(path))).transpose()?;
-                let fitting = |path: &Path| pem::public_key(&read(path)?).filter(|key| method.fits(key)).ok_or_else(|| unfit(path));
+                let fitting = |path: &Path| pem::public_key(&read(path)?).filter(|key| method.accepts_key(key)).ok_or_else(|| unfit(path));
                 let given = public.map(fitting).transpose()?;
                 let own = signer.as_ref().and_then(|signer| signer.public_key(method));
                 if own.is_some() && given.is_some() && own != given {
@@ -151,7 +151,7 @@ impl Jwt {
             None => {
                 let claims = self.read(token)?;
                 let mut verified = self.verified.lock();
-                if verified.len() >= REMEMBERED_MAX {
+                if verified.len() >= MAX_CACHED_TOKENS {
                     verified.clear();
                 }
                 verified.insert(token.into(), claims.clone());
@@ -194,7 +194,7 @@ fn now() -> u64 {
 
 impl Method {
     /// Whether the key type matches this method.
-    fn fits(&self, key: &Key) -> bool {
+    fn accepts_key(&self, key: &Key) -> bool {
         match (&self.kind, key) {
             (Kind::Rsa(..), Key::Rsa(..)) | (Kind::Ed25519, Key::Ed25519(_)) => true,
             (Kind::Ec(_, _, curve), Key::Ec(own, _)) => curve == own,
@@ -219,7 +219,7 @@ impl Method {
             Kind::Hmac(_) => None,
             Kind::Rsa(..) => {
                 let pair = RsaKeyPair::from_pkcs8(&key).or_else(|_| RsaKeyPair::from_der(&key));
-                pair.ok().map(|pair| Signer::Rsa(Box::new(pair))).or_else(|| ShortKey::new(&key).map(Signer::ShortRsa))
+                pair.ok().map(|pair| Signer::Rsa(Box::new(pair))).or_else(|| ShortRsaKey::new(&key).map(Signer::ShortRsa))
             }
             Kind::Ec(algorithm, ..) => {
                 let pair = EcdsaKeyPair::from_private_key_der(algorithm, &key).or_else(|_| EcdsaKeyPair::from_pkcs8(algorithm, &key));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_ends() {
+    fn a_token_expires() {
         let keys = keys("HS256");
         std::fs::write(&keys.public, "").expect("write succeeds");
         assert!(matches!(Jwt::new("HS256", Some(&keys.public), None, Duration::ZERO), Err(JwtError::NoKey)), "an empty secret is rejected");
@@ -329,7 +329,7 @@ mod tests {
     /// `tests/rules` has a key in every format that golang-jwt reads, each with a token that
     /// golang-jwt signed.
     #[test]
-    fn keys_and_tokens_of_etcd_count() {
+    fn etcd_keys_and_tokens_are_accepted() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rules/certificates-tokens.json");
         let answers: Vec<Value> = serde_json::from_slice(&std::fs::read(path).expect("the fixture exists")).expect("valid JSON");
         let directory = tempfile::tempdir().expect("a directory");

@@ -15,14 +15,14 @@ mod passwords;
 mod simple;
 mod tokens;
 
-pub use credentials::{CertificateName, Credentials, shown_token};
+pub use credentials::{CertificateName, Credentials, header_token};
 pub use tokens::{Tokens, TokensError};
 
 use crate::config::Config;
 use crate::server::Error;
 use crate::server::consensus::waiters::Waiters;
 use crate::server::requests::principal::Principal;
-use crate::server::requests::read::Read;
+use crate::server::requests::read::ReadIndex;
 use passwords::Passwords;
 use rusd_storage::apply::State;
 use rusd_storage::auth::Permissions;
@@ -36,7 +36,7 @@ pub struct Access {
     tokens: Arc<Tokens>,
     /// Hashes and compares passwords.
     pub(crate) passwords: Passwords,
-    read: Read,
+    read: ReadIndex,
 }
 
 /// Proof that a read was authorized. Its result may be returned only after [`Access::confirm`].
@@ -49,7 +49,7 @@ pub struct Permit {
 
 impl Access {
     /// `tokens` must be the instance that is updated when entries are applied.
-    pub fn new(config: &Config, state: Arc<State>, waiters: Arc<Waiters>, read: Read, tokens: Arc<Tokens>) -> Arc<Self> {
+    pub fn new(config: &Config, state: Arc<State>, waiters: Arc<Waiters>, read: ReadIndex, tokens: Arc<Tokens>) -> Arc<Self> {
         Arc::new(Self { state, waiters, tokens, passwords: Passwords::new(config.bcrypt_cost), read })
     }
 
@@ -60,11 +60,11 @@ impl Access {
     /// The token is unknown or expired. There is no fallback to the certificate.
     pub async fn principal(&self, credentials: &Credentials) -> Result<Principal, Error> {
         if !self.state.is_auth_enabled() {
-            return Ok(Principal::nobody());
+            return Ok(Principal::anonymous());
         }
         let Some(token) = &credentials.token else {
             let name = credentials.name.as_ref();
-            return Ok(name.map_or_else(Principal::nobody, |name| Principal::new(name, self.state.auth_revision())));
+            return Ok(name.map_or_else(Principal::anonymous, |name| Principal::new(name, self.state.auth_revision())));
         };
         if self.tokens.issued_at(token).is_some_and(|index| index >= self.waiters.applied_index()) {
             // Another member may have issued the token in an entry not yet applied here. That entry
@@ -108,7 +108,7 @@ impl Access {
     /// # Errors
     /// The caller is unauthenticated or lacks the permission.
     pub async fn leases(&self, credentials: &Credentials, allowed: impl Fn(&Permissions) -> bool) -> Result<Permit, Error> {
-        let principal = self.must_be_known(credentials).await?;
+        let principal = self.require_authenticated(credentials).await?;
         if !self.state.is_auth_enabled() {
             return Ok(Permit { revision: None });
         }
@@ -142,7 +142,7 @@ impl Access {
     ///
     /// # Errors
     /// The caller is unauthenticated or lacks the role.
-    pub async fn must_be_root(&self, credentials: &Credentials) -> Result<(), Error> {
+    pub async fn require_root(&self, credentials: &Credentials) -> Result<(), Error> {
         if !self.state.is_auth_enabled() {
             return Ok(());
         }
@@ -155,9 +155,9 @@ impl Access {
     ///
     /// # Errors
     /// The caller has no credentials, or the token is invalid.
-    pub async fn must_be_known(&self, credentials: &Credentials) -> Result<Principal, Error> {
+    pub async fn require_authenticated(&self, credentials: &Credentials) -> Result<Principal, Error> {
         let principal = self.principal(credentials).await?;
-        match self.state.is_auth_enabled() && principal.is_nobody() {
+        match self.state.is_auth_enabled() && principal.is_anonymous() {
             true => Err(Rejection::from(AuthRejection::UserEmpty).into()),
             false => Ok(principal),
         }

@@ -23,28 +23,28 @@ const COST_DEFAULT: u32 = 10;
 /// bcrypt ignores bytes beyond this, so Go rejects longer passwords.
 const PASSWORD_BYTES_MAX: usize = 72;
 /// Maximum time a login waits in a queue.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of queues that users are sharded over.
 const QUEUES: usize = 64;
 /// Maximum number of users with a cached password.
-const REMEMBERED_MAX: usize = 100_000;
+const MAX_CACHED_PASSWORDS: usize = 100_000;
 
 /// Hashes and compares passwords.
 pub(crate) struct Passwords {
     cost: u32,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Serializes logins per user. Concurrent logins then hit the entry that the first left in
     /// `cache`, and brute-forcing one user's password hardly delays other users.
     queues: [Queue; QUEUES],
     key: hmac::Key,
     /// Each user's last correct password.
-    fitted: Mutex<HashMap<String, Fitted>>,
+    cache: Mutex<HashMap<String, CachedPassword>>,
 }
 
 type Queue = tokio::sync::Mutex<()>;
 
 /// The HMAC of a correct password, and the stored bcrypt hash it matched.
-struct Fitted {
+struct CachedPassword {
     hash: Box<[u8]>,
     password: hmac::Tag,
 }
@@ -61,7 +61,7 @@ impl Passwords {
         // aws-lc's RNG takes 100 ms to initialize, which must not delay startup.
         let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::rng().random::<[u8; 32]>());
         let queues = std::array::from_fn(|_| Queue::default());
-        Self { cost, turns: Arc::new(Semaphore::new(turns)), queues, key, fitted: Mutex::default() }
+        Self { cost, permits: Arc::new(Semaphore::new(turns)), queues, key, cache: Mutex::default() }
     }
 
     /// Hashes a password for storage, in etcd's format.
@@ -70,30 +70,30 @@ impl Passwords {
             return Err(Error::Login(LoginError::PasswordTooLong));
         }
         let cost = self.cost;
-        let hash = self.in_turn(move || bcrypt::hash_with_result(password, cost)).await?;
+        let hash = self.run_blocking(move || bcrypt::hash_with_result(password, cost)).await?;
         Ok(hash.map_err(|_| Error::Login(LoginError::Hash))?.format_for_version(Version::TwoA).into_bytes())
     }
 
     /// Whether the password matches the hash.
-    pub async fn fits(&self, user: &str, hash: &[u8], password: String) -> Result<bool, Error> {
+    pub async fn verify(&self, user: &str, hash: &[u8], password: String) -> Result<bool, Error> {
         let tag = self.tag(hash, &password);
-        let is_known = || self.fitted.lock().get(user).is_some_and(|entry| *entry.hash == *hash && is_same(&entry.password, &tag));
+        let is_known = || self.cache.lock().get(user).is_some_and(|entry| *entry.hash == *hash && constant_time_eq(&entry.password, &tag));
         if is_known() {
             return Ok(true);
         }
         let queue = &self.queues[user.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % QUEUES];
-        let _first = tokio::time::timeout(PATIENCE, queue.lock()).await.map_err(|_| Error::TooManyRequests)?;
+        let _first = tokio::time::timeout(QUEUE_TIMEOUT, queue.lock()).await.map_err(|_| Error::TooManyRequests)?;
         if is_known() {
             return Ok(true);
         }
         let text = String::from_utf8_lossy(hash).into_owned();
-        let fits = self.in_turn(move || bcrypt::verify(password, &text).unwrap_or(false)).await?;
+        let fits = self.run_blocking(move || bcrypt::verify(password, &text).unwrap_or(false)).await?;
         if fits {
-            let mut fitted = self.fitted.lock();
-            if fitted.len() >= REMEMBERED_MAX {
+            let mut fitted = self.cache.lock();
+            if fitted.len() >= MAX_CACHED_PASSWORDS {
                 fitted.clear();
             }
-            fitted.insert(user.to_owned(), Fitted { hash: hash.into(), password: tag });
+            fitted.insert(user.to_owned(), CachedPassword { hash: hash.into(), password: tag });
         }
         Ok(fits)
     }
@@ -106,8 +106,8 @@ impl Passwords {
         context.sign()
     }
 
-    async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let turn = tokio::time::timeout(PATIENCE, self.turns.clone().acquire_owned()).await.map_err(|_| Error::TooManyRequests)?;
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        let turn = tokio::time::timeout(QUEUE_TIMEOUT, self.permits.clone().acquire_owned()).await.map_err(|_| Error::TooManyRequests)?;
         let work = move || {
             // Hold the permit until the work is done, even if the request is cancelled.
             let _turn = turn.expect("never closed");
@@ -118,7 +118,7 @@ impl Passwords {
 }
 
 /// Compares in constant time.
-fn is_same(one: &hmac::Tag, other: &hmac::Tag) -> bool {
+fn constant_time_eq(one: &hmac::Tag, other: &hmac::Tag) -> bool {
     aws_lc_rs::constant_time::verify_slices_are_equal(one.as_ref(), other.as_ref()).is_ok()
 }
 
@@ -127,19 +127,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_password_fits_its_own_hash() {
+    async fn a_password_verifies_against_its_own_hash() {
         let passwords = Passwords::new(4);
         let hash = passwords.hash("secret".into()).await.expect("within the length limit");
         assert!(hash.starts_with(b"$2a$04$"), "as Go writes it");
         for _ in 0..2 {
-            assert!(passwords.fits("a", &hash, "secret".into()).await.expect("not overloaded"));
-            assert!(!passwords.fits("a", &hash, "Secret".into()).await.expect("not overloaded"));
+            assert!(passwords.verify("a", &hash, "secret".into()).await.expect("not overloaded"));
+            assert!(!passwords.verify("a", &hash, "Secret".into()).await.expect("not overloaded"));
         }
         let other = passwords.hash("other".into()).await.expect("within the length limit");
-        assert!(!passwords.fits("a", &other, "secret".into()).await.expect("not overloaded"), "the password was changed");
-        assert!(!passwords.fits("a", b"", "".into()).await.expect("not overloaded"), "an empty hash matches no password");
+        assert!(!passwords.verify("a", &other, "secret".into()).await.expect("not overloaded"), "the password was changed");
+        assert!(!passwords.verify("a", b"", "".into()).await.expect("not overloaded"), "an empty hash matches no password");
         let empty = passwords.hash(String::new()).await.expect("within the length limit");
-        assert!(passwords.fits("b", &empty, String::new()).await.expect("not overloaded"));
+        assert!(passwords.verify("b", &empty, String::new()).await.expect("not overloaded"));
         let refusal = passwords.hash("x".repeat(73)).await.expect_err("too long").to_string();
         assert_eq!(refusal, "bcrypt: password length exceeds 72 bytes");
     }

@@ -11,25 +11,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const PARTS: usize = 64;
+const SHARDS: usize = 64;
 /// Bounds memory: a client that logs in endlessly evicts the least recently used tokens.
-const TOKENS_MAX: usize = 16_384;
+const MAX_TOKENS_PER_SHARD: usize = 16_384;
 /// Smaller shards are not garbage-collected.
-const SWEPT_FROM: usize = 64;
+const MIN_TOKENS_FOR_GC: usize = 64;
 
 /// The table of simple tokens.
 pub struct SimpleTokens {
-    parts: [RwLock<Part>; PARTS],
+    shards: [RwLock<TokenShard>; SHARDS],
     hasher: RandomState,
     ttl: Duration,
-    begin: Instant,
+    created: Instant,
 }
 
 #[derive(Default)]
-struct Part {
+struct TokenShard {
     tokens: HashMap<Box<str>, Session>,
     /// Token count that triggers the next GC.
-    sweep_at: usize,
+    gc_threshold: usize,
 }
 
 struct Session {
@@ -41,19 +41,19 @@ struct Session {
 
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
-        Self { parts: std::array::from_fn(|_| RwLock::default()), hasher: RandomState::new(), ttl, begin: Instant::now() }
+        Self { shards: std::array::from_fn(|_| RwLock::default()), hasher: RandomState::new(), ttl, created: Instant::now() }
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.begin.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     fn ttl(&self) -> u64 {
         u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn part(&self, prefix: &str) -> &RwLock<Part> {
-        &self.parts[self.hasher.hash_one(prefix) as usize % PARTS]
+    fn shard(&self, prefix: &str) -> &RwLock<TokenShard> {
+        &self.shards[self.hasher.hash_one(prefix) as usize % SHARDS]
     }
 
     /// Adds a token for the user. A token is the prefix plus the log index of its entry.
@@ -62,9 +62,9 @@ impl SimpleTokens {
     }
 
     fn add_at(&self, now: u64, user: &str, prefix: &str, index: u64) {
-        let mut part = self.part(prefix).write();
-        if part.tokens.len() >= part.sweep_at.max(SWEPT_FROM) {
-            part.sweep(now.saturating_sub(self.ttl()));
+        let mut part = self.shard(prefix).write();
+        if part.tokens.len() >= part.gc_threshold.max(MIN_TOKENS_FOR_GC) {
+            part.evict(now.saturating_sub(self.ttl()));
         }
         part.tokens.insert(prefix.into(), Session { user: user.into(), index, last_use: AtomicU64::new(now) });
     }
@@ -76,7 +76,7 @@ impl SimpleTokens {
 
     fn user_at(&self, now: u64, token: &str) -> Option<Arc<str>> {
         let (prefix, index) = token.split_once('.')?;
-        let part = self.part(prefix).read();
+        let part = self.shard(prefix).read();
         let session = part.tokens.get(prefix).filter(|session| index.parse() == Ok(session.index))?;
         if session.last_use.load(Ordering::Relaxed).saturating_add(self.ttl()) < now {
             return None;
@@ -87,24 +87,24 @@ impl SimpleTokens {
 
     /// Revokes one user's tokens, or all tokens.
     pub(super) fn revoke(&self, user: Option<&str>) {
-        for part in &self.parts {
+        for part in &self.shards {
             part.write().tokens.retain(|_, session| user.is_some_and(|user| *session.user != *user));
         }
     }
 }
 
-impl Part {
+impl TokenShard {
     /// Drops tokens unused since `oldest`. If the shard is still full, also drops the older half.
-    fn sweep(&mut self, oldest: u64) {
+    fn evict(&mut self, oldest: u64) {
         let last_use = |session: &Session| session.last_use.load(Ordering::Relaxed);
         self.tokens.retain(|_, session| last_use(session) >= oldest);
-        if self.tokens.len() >= TOKENS_MAX {
+        if self.tokens.len() >= MAX_TOKENS_PER_SHARD {
             let mut uses: Vec<u64> = self.tokens.values().map(last_use).collect();
             let middle = uses.len() / 2;
             let median = *uses.select_nth_unstable(middle).1;
             self.tokens.retain(|_, session| last_use(session) > median);
         }
-        self.sweep_at = (self.tokens.len() * 2).min(TOKENS_MAX);
+        self.gc_threshold = (self.tokens.len() * 2).min(MAX_TOKENS_PER_SHARD);
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unused_tokens_end_and_the_table_stays_small() {
+    fn unused_tokens_expire_and_the_table_stays_bounded() {
         let tokens = SimpleTokens::new(Duration::from_millis(10));
         tokens.add_at(0, "a", "x", 1);
         assert_eq!(tokens.user_at(10, "x.1").as_deref(), Some("a"));
@@ -121,13 +121,13 @@ mod tests {
         assert_eq!(tokens.user_at(31, "x.1"), None);
         (0..100_000).for_each(|number| tokens.add_at(40, "a", &format!("t{number}"), number));
         (0..100_000).for_each(|number| tokens.add_at(51, "a", &format!("u{number}"), number));
-        let count = || tokens.parts.iter().map(|part| part.read().tokens.len()).sum::<usize>();
+        let count = || tokens.shards.iter().map(|part| part.read().tokens.len()).sum::<usize>();
         assert!(count() < 150_000, "{}", count());
 
         let tokens = SimpleTokens::new(Duration::from_secs(3600));
         (0..2_000_000).for_each(|number| tokens.add("a", &number.to_string(), number));
-        let count = tokens.parts.iter().map(|part| part.read().tokens.len()).sum::<usize>();
-        assert!(count <= TOKENS_MAX * PARTS, "{count}");
+        let count = tokens.shards.iter().map(|part| part.read().tokens.len()).sum::<usize>();
+        assert!(count <= MAX_TOKENS_PER_SHARD * SHARDS, "{count}");
         assert_eq!(tokens.user("1999999.1999999").as_deref(), Some("a"), "the newest token is valid");
     }
 }

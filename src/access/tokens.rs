@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Length of a simple token's random prefix, as in etcd.
-const PREFIX_LETTERS: usize = 16;
+const PREFIX_LEN: usize = 16;
 /// JWT lifetime if the `ttl` option is not set.
 const JWT_TTL: Duration = Duration::from_secs(300);
 const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
@@ -77,7 +77,7 @@ impl Tokens {
     /// unless simple tokens are used.
     pub fn prefix(&self) -> String {
         match self {
-            Self::Simple(_) => rand::rng().sample_iter(Alphabetic).take(PREFIX_LETTERS).map(char::from).collect(),
+            Self::Simple(_) => rand::rng().sample_iter(Alphabetic).take(PREFIX_LEN).map(char::from).collect(),
             Self::Jwt(_) | Self::None => String::new(),
         }
     }
@@ -114,7 +114,7 @@ impl Tokens {
     }
 
     /// Must be called for every token change in an applied entry.
-    pub fn changed(&self, position: LogPosition, change: TokenChange<'_>) {
+    pub fn apply_change(&self, position: LogPosition, change: TokenChange<'_>) {
         let Self::Simple(simple) = self else { return };
         match change {
             TokenChange::Issued { user, token } => simple.add(user, token, position.index),
@@ -124,7 +124,7 @@ impl Tokens {
     }
 
     /// Must be called after a snapshot install: entries in the snapshot may have revoked tokens.
-    pub fn forget(&self) {
+    pub fn revoke_all(&self) {
         if let Self::Simple(simple) = self {
             simple.revoke(None);
         }
@@ -147,21 +147,21 @@ mod tests {
     }
 
     #[test]
-    fn a_simple_token_lives_as_long_as_the_log_says() {
+    fn a_simple_token_is_valid_until_an_entry_revokes_it() {
         let tokens = Tokens::new("simple", JWT_TTL).expect("simple tokens");
         let at = |index| LogPosition { term: 1, index };
         let shown = |text: String| Token::try_from(text).expect("letters");
         let prefixes = [tokens.prefix(), tokens.prefix()];
-        assert!(prefixes[0] != prefixes[1] && prefixes[0].len() == PREFIX_LETTERS);
-        tokens.changed(at(7), TokenChange::Issued { user: "a", token: &prefixes[0] });
-        tokens.changed(at(8), TokenChange::Issued { user: "b", token: &prefixes[1] });
+        assert!(prefixes[0] != prefixes[1] && prefixes[0].len() == PREFIX_LEN);
+        tokens.apply_change(at(7), TokenChange::Issued { user: "a", token: &prefixes[0] });
+        tokens.apply_change(at(8), TokenChange::Issued { user: "b", token: &prefixes[1] });
         let [a, b] = [0, 1].map(|of: usize| shown(tokens.issue(&prefixes[of], "", 7 + of as u64, 1).expect("simple tokens")));
         let user = |token: &Token| tokens.principal(token, 3).map(|principal| principal.name().to_owned());
         assert_eq!((tokens.issued_at(&a), user(&a), user(&b)), (Some(7), Some("a".into()), Some("b".into())));
         assert_eq!((user(&shown(format!("{}.8", prefixes[0]))), user(&shown("x".into()))), (None, None));
-        tokens.changed(at(9), TokenChange::UserRevoked("a"));
+        tokens.apply_change(at(9), TokenChange::UserRevoked("a"));
         assert_eq!((user(&a), user(&b)), (None, Some("b".into())));
-        tokens.changed(at(10), TokenChange::AllRevoked);
+        tokens.apply_change(at(10), TokenChange::AllRevoked);
         assert_eq!(user(&b), None);
     }
 }

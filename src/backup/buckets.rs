@@ -6,7 +6,7 @@ use prost::Message;
 use rusd_etcdfiles::schema::{self, Revision};
 use rusd_storage::command::state::{AlarmMember, Auth, Image, Lease, Role, User};
 use rusd_storage::command::{MemberRecord, Permission};
-use rusd_storage::transfer::Moment;
+use rusd_storage::transfer::PinnedState;
 use serde_json::json;
 
 /// Callback that receives each key and value of one bucket.
@@ -28,7 +28,7 @@ pub struct StoredLease {
 
 /// Emits a bucket's elements in key order. The image must be sorted with [`order`]. Does not cover
 /// the `key` bucket.
-pub fn fill<E>(bucket: &[u8], moment: &Moment, put: Put<'_, E>) -> Result<(), E> {
+pub fn fill<E>(bucket: &[u8], moment: &PinnedState, put: Put<'_, E>) -> Result<(), E> {
     let image = &moment.image;
     match bucket {
         schema::ALARM => image.alarms.iter().try_for_each(|alarm| put(&alarm_key(alarm), &[])),
@@ -73,7 +73,7 @@ pub fn storage_version(image: &Image) -> String {
     }
 }
 
-fn meta<E>(moment: &Moment, put: Put<'_, E>) -> Result<(), E> {
+fn meta<E>(moment: &PinnedState, put: Put<'_, E>) -> Result<(), E> {
     let (image, applied) = (&moment.image, moment.applied.unwrap_or_default());
     put(schema::CONF_STATE, conf_state(image).as_bytes())?;
     // etcd counts entries from 1.

@@ -100,7 +100,7 @@ pub fn read(database: &Database) -> Result<Contents, ContentsError> {
     let storage_version = version(meta(schema::STORAGE_VERSION)?, schema::META)?;
     let cluster_version = version(value(database, schema::CLUSTER, schema::CLUSTER_VERSION)?, schema::CLUSTER)?;
     let number = |key| -> Result<u64, ContentsError> {
-        let number = meta(key)?.map(|bytes| count(&bytes).ok_or(damaged(schema::META, "counter out of range")));
+        let number = meta(key)?.map(|bytes| decode_counter(&bytes).ok_or(damaged(schema::META, "counter out of range")));
         Ok(number.transpose()?.unwrap_or(0))
     };
     let image = Image {
@@ -129,7 +129,7 @@ fn compact_revision(database: &Database) -> Result<i64, ContentsError> {
 }
 
 /// Returns whether `revisions` more revisions fit below `REVISION_MAX`. Costs a single seek.
-pub fn leaves(database: &Database, revisions: i64) -> Result<bool, ContentsError> {
+pub fn has_revisions_left(database: &Database, revisions: i64) -> Result<bool, ContentsError> {
     let last = REVISION_MAX.saturating_sub(revisions);
     if last < 0 || compact_revision(database)? > last {
         return Ok(false);
@@ -162,7 +162,7 @@ fn decode(key: &[u8], value: Bytes) -> Result<Record, ContentsError> {
 }
 
 /// Returns a function that re-reads a previously seen put by its revision.
-pub fn puts(database: &Database) -> Result<impl Fn(rusd_storage::Revision) -> Result<Record, ContentsError> + use<>, ContentsError> {
+pub fn put_reader(database: &Database) -> Result<impl Fn(rusd_storage::Revision) -> Result<Record, ContentsError> + use<>, ContentsError> {
     let bucket = database.bucket(schema::KEY)?.ok_or(ContentsError::Missing("key".into()))?;
     Ok(move |at: rusd_storage::Revision| {
         let key = Revision { main: at.main, sub: at.sub, is_tombstone: false }.encode();
@@ -190,7 +190,7 @@ fn record(at: Revision, kv: mvccpb::KeyValue) -> Result<Record, ContentsError> {
 
 /// Decodes a counter: index, term or auth revision. Counting continues from it, so a value near the
 /// maximum is treated as corruption.
-fn count(bytes: &[u8]) -> Option<u64> {
+fn decode_counter(bytes: &[u8]) -> Option<u64> {
     schema::number(bytes).filter(|number| *number <= u64::MAX / 2)
 }
 
@@ -202,7 +202,7 @@ fn value(database: &Database, bucket: &[u8], key: &[u8]) -> Result<Option<Bytes>
 }
 
 /// Decodes each element of a bucket. A missing bucket (older releases) counts as empty.
-fn each<T>(
+fn decode_bucket<T>(
     database: &Database,
     bucket: &'static [u8],
     read: impl Fn(Bytes, Bytes) -> Result<T, &'static str>,
@@ -236,14 +236,14 @@ fn downgrade(database: &Database) -> Result<Option<String>, ContentsError> {
 }
 
 fn members(database: &Database) -> Result<Vec<MemberRecord>, ContentsError> {
-    each(database, schema::MEMBERS, |key, value| {
+    decode_bucket(database, schema::MEMBERS, |key, value| {
         let member: MemberJson = serde_json::from_slice(&value).map_err(|_| "a member can't be decoded")?;
         if member_id(&key)? == member.id { Ok(member.into()) } else { Err("a member's id does not match its key") }
     })
 }
 
 fn removed_members(database: &Database) -> Result<Vec<u64>, ContentsError> {
-    each(database, schema::MEMBERS_REMOVED, |key, _| member_id(&key))
+    decode_bucket(database, schema::MEMBERS_REMOVED, |key, _| member_id(&key))
 }
 
 fn member_id(key: &[u8]) -> Result<u64, &'static str> {
@@ -251,7 +251,7 @@ fn member_id(key: &[u8]) -> Result<u64, &'static str> {
 }
 
 fn leases(database: &Database) -> Result<Vec<Lease>, ContentsError> {
-    each(database, schema::LEASE, |key, value| {
+    decode_bucket(database, schema::LEASE, |key, value| {
         let lease = StoredLease::decode(value).map_err(|_| "a lease can't be decoded")?;
         match key[..] == lease.id.to_be_bytes() {
             true => Ok(Lease { id: lease.id, ttl_secs: lease.ttl, remaining_ttl_secs: lease.remaining_ttl, granted: 0 }),
@@ -261,7 +261,7 @@ fn leases(database: &Database) -> Result<Vec<Lease>, ContentsError> {
 }
 
 fn alarms(database: &Database) -> Result<Vec<AlarmMember>, ContentsError> {
-    each(database, schema::ALARM, |key, _| {
+    decode_bucket(database, schema::ALARM, |key, _| {
         let alarm = etcdserverpb::AlarmMember::decode(key).map_err(|_| "an alarm can't be decoded")?;
         Ok(AlarmMember { member_id: alarm.member_id, r#type: alarm.alarm })
     })
@@ -271,15 +271,15 @@ fn alarms(database: &Database) -> Result<Vec<AlarmMember>, ContentsError> {
 /// store without auth state.
 fn auth(database: &Database) -> Result<Option<Auth>, ContentsError> {
     let revision = value(database, schema::AUTH, schema::AUTH_REVISION)?;
-    let revision = revision.map(|bytes| count(&bytes).ok_or(damaged(schema::AUTH, "auth revision out of range")));
+    let revision = revision.map(|bytes| decode_counter(&bytes).ok_or(damaged(schema::AUTH, "auth revision out of range")));
     let revision = revision.transpose()?.unwrap_or(0);
     let enabled = value(database, schema::AUTH, schema::AUTH_ENABLED)?.is_some_and(|byte| byte[..] == [1]);
-    let roles = each(database, schema::AUTH_ROLES, |_, value| {
+    let roles = decode_bucket(database, schema::AUTH_ROLES, |_, value| {
         let role = authpb::Role::decode(value).map_err(|_| "a role can't be decoded")?;
         let permissions = role.key_permission.into_iter().map(permission).collect();
         Ok(Role { name: name(&role.name)?, permissions })
     })?;
-    let users = each(database, schema::AUTH_USERS, |_, value| {
+    let users = decode_bucket(database, schema::AUTH_USERS, |_, value| {
         let user = authpb::User::decode(value).map_err(|_| "a user can't be decoded")?;
         let no_password = user.options.is_some_and(|options| options.no_password);
         Ok(User { name: name(&user.name)?, password_hash: user.password, no_password, roles: user.roles })
@@ -329,22 +329,22 @@ mod tests {
     }
 
     #[test]
-    fn revisions_that_are_left_are_counted_from_the_newest_on() {
+    fn remaining_revisions_are_counted_from_the_newest() {
         for (newest, compacted) in [(100, None), (7, Some(100))] {
             let (_file, database) = database(newest, compacted);
             for (revisions, are_left) in [(0, true), (REVISION_MAX - 100, true), (REVISION_MAX - 99, false), (i64::MAX, false)] {
-                assert_eq!(leaves(&database, revisions).expect("readable"), are_left, "{newest}, {compacted:?}: {revisions}");
+                assert_eq!(has_revisions_left(&database, revisions).expect("readable"), are_left, "{newest}, {compacted:?}: {revisions}");
             }
         }
         let (_file, last) = database(REVISION_MAX, None);
-        assert!(leaves(&last, 0).expect("readable") && !leaves(&last, 1).expect("readable"));
+        assert!(has_revisions_left(&last, 0).expect("readable") && !has_revisions_left(&last, 1).expect("readable"));
         let (_file, beyond) = database(i64::MAX, None);
-        assert!(!leaves(&beyond, 0).expect("readable"));
+        assert!(!has_revisions_left(&beyond, 0).expect("readable"));
     }
 
     /// A newer etcd may have more types; here they grant nothing.
     #[test]
-    fn a_permission_of_an_unknown_kind_stays_one() {
+    fn unknown_permission_type_is_preserved() {
         for kind in [0, 1, 2, 3, -1] {
             let given = authpb::Permission { perm_type: kind, key: "k".into(), range_end: "l".into() };
             let taken = permission(given.clone());
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_etcd_cannot_have_counted_is_refused() {
+    fn impossible_counters_are_rejected() {
         let kv = |version| mvccpb::KeyValue { key: "k".into(), create_revision: 1, mod_revision: 9, version, ..Default::default() };
         let nothing = |mod_revision| mvccpb::KeyValue { mod_revision, ..Default::default() };
         for (at, kv) in [(at(9, SUB_MAX, false), kv(9)), (at(9, 0, false), nothing(0)), (at(9, 0, false), nothing(9))] {
@@ -370,6 +370,6 @@ mod tests {
         ] {
             assert!(record(at, kv.clone()).is_err(), "{at:?}: {kv:?}");
         }
-        assert_eq!((count(&[0; 8]), count(&[0; 7]), count(&[0xff; 8])), (Some(0), None, None));
+        assert_eq!((decode_counter(&[0; 8]), decode_counter(&[0; 7]), decode_counter(&[0xff; 8])), (Some(0), None, None));
     }
 }

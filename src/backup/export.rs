@@ -7,7 +7,7 @@ use super::buckets;
 use rusd_etcdfiles::bolt::write::{Layout, Plan, WriteError, Writer};
 use rusd_etcdfiles::schema;
 use rusd_storage::mvcc::etcd_form;
-use rusd_storage::transfer::Moment;
+use rusd_storage::transfer::PinnedState;
 use rusd_storage::{Record, StorageError};
 use std::io::Write;
 
@@ -27,7 +27,7 @@ pub enum ExportError {
 
 /// A measured export, ready to be written.
 pub struct Export {
-    moment: Moment,
+    state: PinnedState,
     layout: Layout,
 }
 
@@ -37,7 +37,7 @@ impl Export {
     ///
     /// # Errors
     /// History can't be read, or the export was cancelled.
-    pub fn measure(mut moment: Moment, is_wanted: &dyn Fn() -> bool) -> Result<Self, ExportError> {
+    pub fn measure(mut moment: PinnedState, is_wanted: &dyn Fn() -> bool) -> Result<Self, ExportError> {
         buckets::order(&mut moment.image);
         let mut plan = Plan::new();
         each_element(&moment, &mut |element| match element {
@@ -46,7 +46,7 @@ impl Export {
             Element::Record(..) if !is_wanted() => Err(WriteError::Io(std::io::ErrorKind::BrokenPipe.into())),
             Element::Record(key, record) => plan.element(key, etcd_form::value_len(record) as u64),
         })?;
-        Ok(Self { layout: plan.finish()?, moment })
+        Ok(Self { layout: plan.finish()?, state: moment })
     }
 
     /// Returns the size of the database in bytes.
@@ -56,7 +56,7 @@ impl Export {
 
     /// Returns the database's storage version.
     pub fn storage_version(&self) -> String {
-        buckets::storage_version(&self.moment.image)
+        buckets::storage_version(&self.state.image)
     }
 
     /// Visits every element of the database.
@@ -64,7 +64,7 @@ impl Export {
     /// # Errors
     /// History can't be read, or `visit` fails.
     pub fn each_element(&self, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
-        each_element(&self.moment, visit)
+        each_element(&self.state, visit)
     }
 
     /// Writes the database. Blocks until done.
@@ -74,7 +74,7 @@ impl Export {
     pub fn write<W: Write>(&self, out: W) -> Result<W, ExportError> {
         let mut writer = Writer::new(self.layout, out)?;
         let mut value = Vec::new();
-        each_element(&self.moment, &mut |element| match element {
+        each_element(&self.state, &mut |element| match element {
             Element::Bucket(name) => writer.bucket(name),
             Element::Small(key, value) => writer.element(key, value),
             Element::Record(key, record) => {
@@ -98,7 +98,7 @@ pub enum Element<'a> {
 }
 
 /// Visits every element. Both passes see the same data, since the pin holds back compaction.
-fn each_element(moment: &Moment, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
+fn each_element(moment: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
     for bucket in schema::BUCKETS {
         visit(Element::Bucket(bucket))?;
         if bucket == schema::KEY {
@@ -110,7 +110,7 @@ fn each_element(moment: &Moment, visit: &mut dyn FnMut(Element<'_>) -> Result<()
     Ok(())
 }
 
-fn each_record(moment: &Moment, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
+fn each_record(moment: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
     let (mut from, mut key) = (1, Vec::new());
     while from <= moment.revision() {
         let (records, next) = moment.records(from, CHUNK_BYTES)?;

@@ -30,7 +30,7 @@ pub fn origin(database: &Database, revision: i64, image: &Image) -> Result<Origi
 /// Returns the origin of members restored with a bump to `revision`, which holds only a
 /// placeholder.
 pub fn origin_after_jump(revision: i64, image: &Image) -> Origin {
-    of(revision, [Ok(import::nameless(revision))].into_iter(), image).expect("the placeholder record is valid")
+    of(revision, [Ok(import::placeholder_record(revision))].into_iter(), image).expect("the placeholder record is valid")
 }
 
 fn of(revision: i64, newest: impl Iterator<Item = Result<Record, ContentsError>>, image: &Image) -> Result<Origin, ContentsError> {
@@ -45,13 +45,13 @@ fn of(revision: i64, newest: impl Iterator<Item = Result<Record, ContentsError>>
             hash.update(&record.kv.value);
         }
     }
-    hash.update(judges(image));
+    hash.update(validation_state(image));
     let digest = hash.finalize();
     Ok(Origin::of_snapshot(u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 has 20 bytes"))))
 }
 
 /// Encodes the state that decides whether an entry is rejected; empty if there is none.
-fn judges(image: &Image) -> Vec<u8> {
+fn validation_state(image: &Image) -> Vec<u8> {
     // The remaining TTL matters only to the leader's timers.
     let leases = image.leases.iter().map(|lease| Lease { remaining_ttl_secs: 0, ..*lease }).collect();
     let (alarms, auth, compact_revision) = (image.alarms.clone(), image.auth.clone(), image.compact_revision.max(0));
@@ -64,7 +64,7 @@ mod tests {
     use rusd_storage::command::state::{AlarmMember, Auth};
 
     #[test]
-    fn members_that_would_judge_a_write_differently_are_of_different_origins() {
+    fn different_validation_state_gives_different_origins() {
         let lease = |id, remaining_ttl_secs| Lease { id, ttl_secs: 60, remaining_ttl_secs, granted: 0 };
         let with = |image: Image| origin_after_jump(1000, &image);
         let all = [

@@ -2,7 +2,7 @@
 
 use super::contents::{self, ContentsError};
 use super::inspect::open_rusd;
-use super::rewrite::{Patience, locked, when_unlocked};
+use super::rewrite::{LockTimeout, locked, when_unlocked};
 use crate::identity;
 use bytes::Bytes;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError as DatabaseError};
@@ -39,16 +39,16 @@ const FUTURE: &str = "mvcc: required revision is a future revision";
 ///
 /// # Errors
 /// The file can't be read, or doesn't have that revision.
-pub fn of(path: &Path, revision: i64, patience: Patience) -> Result<(u32, i64, i64), HashError> {
+pub fn of(path: &Path, revision: i64, patience: LockTimeout) -> Result<(u32, i64, i64), HashError> {
     let member = path.join("member");
     match path.is_dir() {
-        true if identity::is_there(&member) => of_rusd(&member, revision, patience),
+        true if identity::exists(&member) => of_rusd(&member, revision, patience),
         true => of_database(&locked(&member.join("snap/db"), Lock::Shared, patience)?, revision),
         false => of_database(&locked(path, Lock::Shared, patience)?, revision),
     }
 }
 
-fn of_rusd(member: &Path, revision: i64, patience: Patience) -> Result<(u32, i64, i64), HashError> {
+fn of_rusd(member: &Path, revision: i64, patience: LockTimeout) -> Result<(u32, i64, i64), HashError> {
     let opened = when_unlocked(member, patience, || open_rusd(member))?;
     let hashed = opened.state.store().hash_kv(revision);
     opened.engine.close()?;

@@ -6,7 +6,7 @@
 //! The store is the best source, but is often corrupt when it is being replaced. So each restore
 //! also writes the file `RESTORED`, which gives a lower bound.
 
-use super::inspect::{self, Place};
+use super::inspect::{self, DataSource};
 use rusd_storage::StorageError;
 use rusd_storage::engine::write_synced;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ impl RestoreRecord {
 impl HighWater {
     /// Reads the high-water mark of the stopped member in `data_dir`, best effort.
     pub fn of(data_dir: &Path) -> Self {
-        let Ok(Place::Rusd(member)) = inspect::locate(data_dir) else { return Self::default() };
+        let Ok(DataSource::Rusd(member)) = inspect::locate(data_dir) else { return Self::default() };
         let record = RestoreRecord::load(&member).unwrap_or_default();
         record.replaced.max(Self::of_store(&member).unwrap_or(record.start))
     }

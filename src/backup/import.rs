@@ -9,7 +9,7 @@ use super::contents::{self, ContentsError};
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_storage::cluster::{IMPORTS_BEGIN, Origin};
 use rusd_storage::command::state::{Image, LogPosition as StoredPosition, Membership, Node, StoredMembership, Voters};
-use rusd_storage::command::{Encoded, MemberRecord};
+use rusd_storage::command::{EncodedProposal, MemberRecord};
 use rusd_storage::raft::{self, Import};
 use rusd_storage::{KeyValue, LogPosition, Record, Revision, StorageError};
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 /// too.
 pub const MEMORY_BYTES: u64 = 64 << 20;
 /// How often a long import logs its progress.
-const TELL: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An etcd log entry with its etcd position. A leader's first entry has no command.
-pub type Entry = (LogPosition, Option<Encoded>);
+pub type Entry = (LogPosition, Option<EncodedProposal>);
 
 /// Maps an etcd log position to rusd's log, which counts from 0.
 pub fn position(etcds: LogPosition) -> LogPosition {
@@ -34,9 +34,9 @@ pub fn options() -> raft::Options {
 }
 
 /// Discards apply results: an import has no waiters.
-pub struct Nobody;
+pub struct NullSink;
 
-impl raft::ResultSink for Nobody {
+impl raft::ResultSink for NullSink {
     fn applied(&self, _: u64, _: u64, _: LogPosition, _: rusd_storage::command::ApplyResult) {}
     fn advanced(&self, _: LogPosition) {}
 }
@@ -54,14 +54,14 @@ pub fn with_membership(image: Image, at: LogPosition) -> Image {
 /// Adds all records newer than those already imported. The database's compact revision must be at
 /// or below the import's revision, or changes could be missed.
 pub fn add_records(import: &mut Import, database: &Database) -> Result<(), AddError> {
-    if !contents::leaves(database, 0)? {
+    if !contents::has_revisions_left(database, 0)? {
         return Err(ContentsError::NoRevisionLeft.into());
     }
     let (mut told, mut count) = (Instant::now(), 0u64);
     for record in contents::records_from(database, import.revision() + 1)? {
         import.record(&record?)?;
         count += 1;
-        if told.elapsed() > TELL {
+        if told.elapsed() > PROGRESS_INTERVAL {
             tracing::info!(records = count, revision = import.revision(), "importing");
             told = Instant::now();
         }
@@ -81,6 +81,6 @@ pub enum AddError {
 
 /// Builds the record for a revision without a key: an empty put, as in etcd. It is included in
 /// hashes, so it must be kept.
-pub fn nameless(revision: i64) -> Record {
+pub fn placeholder_record(revision: i64) -> Record {
     Record { revision: Revision::new(revision, 0), tombstone: false, kv: KeyValue::default() }
 }

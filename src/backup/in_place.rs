@@ -16,9 +16,9 @@
 use super::contents;
 use super::restore::{Restore, RestoreError, Restored};
 use super::takeover::TakeOver;
-use crate::config::Refusal;
+use crate::config::Diagnostic;
 use crate::identity;
-use crate::identity::bootstrap::{BootstrapError, Claim};
+use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
 use rusd_storage::command::MemberRecord;
 use rusd_storage::engine::{lock, sync_directory};
 use std::fs::{self, DirBuilder};
@@ -27,7 +27,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 /// Name under which the old data is kept; later restores append a number.
-const ASIDE: &str = "member.before-restore";
+const OLD_DATA_NAME: &str = "member.before-restore";
 
 impl Restore {
     /// Restores into the data dir, and also returns where the old data was moved. `takeover`
@@ -38,7 +38,7 @@ impl Restore {
     /// The member is running, the flags are another member's or list other members, or the backup
     /// is unusable. Nothing has changed.
     pub fn in_place(&self, place: &TakeOver, others: bool) -> Result<(Restored, Option<PathBuf>), RestoreError> {
-        Claim { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
+        InitialClusterFlags { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
         let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
         if place.holds_etcd() {
             return Err(RestoreError::Etcd(member));
@@ -80,15 +80,15 @@ impl Restore {
         // Held to the end, so that no member starts on the data being replaced.
         let lock_what_is_there = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
         let locked = lock_what_is_there()?;
-        self.refuse_another(member)?;
+        self.check_member_name(member)?;
         let (stored, database) = self.read()?;
         if !others && let Some(difference) = difference(&contents::read(&database)?.image.members, &self.cluster) {
-            return Err(BootstrapError::InitialCluster(Refusal::from(difference)).into());
+            return Err(BootstrapError::InitialCluster(Diagnostic::from(difference)).into());
         }
         // Discard the leftovers of an interrupted restore.
         discard(new)?;
         let restored = self.fill(new, &database, &stored)?;
-        give(made.0, made.1)?;
+        chown_recursive(made.0, made.1)?;
         // A member without data may have started meanwhile and created its directory.
         let _newcomer = if locked.is_none() { lock_what_is_there()? } else { None };
         let aside = member.exists().then(|| free_name(&self.data_dir));
@@ -111,7 +111,7 @@ impl Restore {
 
     /// Rejects another member's data dir: with forgotten flags the result would be a single-member
     /// cluster under another name. If the identity is unreadable, the flags are trusted.
-    fn refuse_another(&self, member: &Path) -> Result<(), RestoreError> {
+    fn check_member_name(&self, member: &Path) -> Result<(), RestoreError> {
         let Ok(Some(stored)) = identity::load(member) else { return Ok(()) };
         let own = stored.founders.into_iter().find(|founder| founder.id == stored.member_id);
         match own.filter(|own| !own.name.is_empty() && own.name != self.name) {
@@ -166,21 +166,21 @@ fn owner(path: &Path) -> io::Result<(u32, u32)> {
 }
 
 /// Changes the owner of a path recursively.
-fn give(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
+fn chown_recursive(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
     let there = fs::symlink_metadata(path).map_err(failed("stat", path))?;
     if (there.uid(), there.gid()) != owner {
         lchown(path, Some(owner.0), Some(owner.1)).map_err(failed("chown", path))?;
     }
     if there.is_dir() {
         for entry in fs::read_dir(path).map_err(failed("list", path))? {
-            give(&entry.map_err(failed("list", path))?.path(), owner)?;
+            chown_recursive(&entry.map_err(failed("list", path))?.path(), owner)?;
         }
     }
     Ok(())
 }
 
 fn free_name(data_dir: &Path) -> PathBuf {
-    let names = std::iter::once(ASIDE.to_owned()).chain((2..).map(|number| format!("{ASIDE}.{number}")));
+    let names = std::iter::once(OLD_DATA_NAME.to_owned()).chain((2..).map(|number| format!("{OLD_DATA_NAME}.{number}")));
     names.map(|name| data_dir.join(name)).find(|path| !path.exists()).expect("some suffix is unused")
 }
 
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn former_data_never_lose_their_name() {
+    fn old_data_is_never_overwritten() {
         let directory = tempfile::tempdir().expect("a directory");
         let name = |path: PathBuf| path.file_name().and_then(|name| name.to_str().map(str::to_owned)).expect("a name");
         for expected in ["member.before-restore", "member.before-restore.2", "member.before-restore.3"] {
@@ -229,12 +229,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_belongs_to_the_owner_of_what_is_above() {
+    fn new_files_get_the_owner_of_the_nearest_ancestor() {
         let directory = tempfile::tempdir().expect("a directory");
         let there = fs::metadata(directory.path()).expect("it is there");
         let found = owner(&directory.path().join("data/member")).expect("it has an owner");
         assert_eq!(found, (there.uid(), there.gid()));
         fs::create_dir_all(directory.path().join("data/member")).expect("it is new");
-        give(&directory.path().join("data"), found).expect("the owner is unchanged");
+        chown_recursive(&directory.path().join("data"), found).expect("the owner is unchanged");
     }
 }

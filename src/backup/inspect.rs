@@ -2,13 +2,13 @@
 
 use super::contents::ContentsError;
 use super::export::ExportError;
-use super::recognize::{Unfit, recognize};
+use super::recognize::{InvalidBackup, check_file_type};
 use super::status::Status;
 use crate::identity;
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{Log, WalError};
-use rusd_storage::raft::{self, Opened};
+use rusd_storage::raft::{self, OpenedStore};
 use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,7 @@ pub enum InspectError {
     #[error(transparent)]
     Export(#[from] ExportError),
     #[error(transparent)]
-    Unfit(#[from] Unfit),
+    Unfit(#[from] InvalidBackup),
     #[error("{} is neither a snapshot file nor a member's data dir", .0.display())]
     Neither(PathBuf),
 }
@@ -51,27 +51,27 @@ pub struct Inspected {
 /// The data is unreadable or corrupt.
 pub fn inspect(path: &Path, depth: Option<usize>, whole: bool) -> Result<Inspected, InspectError> {
     let database = match locate(path)? {
-        Place::File => {
-            recognize(path)?;
+        DataSource::File => {
+            check_file_type(path)?;
             if whole {
                 check_digest(path)?;
             }
             Database::open(path, Lock::Shared)?
         }
-        Place::Etcd(member) => {
+        DataSource::Etcd(member) => {
             let database = Database::open(&member.join("snap/db"), Lock::Shared)?;
             if whole {
                 Log::open(&member.join("wal"))?;
             }
             database
         }
-        Place::Rusd(member) => return inspect_rusd(&member, depth),
+        DataSource::Rusd(member) => return inspect_rusd(&member, depth),
     };
     Ok(Inspected { status: Status::of(&database, depth)?, to_apply: 0 })
 }
 
 /// The kind of data at a path.
-pub(super) enum Place {
+pub(super) enum DataSource {
     /// A file, not necessarily a valid snapshot.
     File,
     /// An etcd member directory.
@@ -84,21 +84,21 @@ pub(super) enum Place {
 ///
 /// # Errors
 /// It is a directory but not a data dir.
-pub(super) fn locate(path: &Path) -> Result<Place, InspectError> {
+pub(super) fn locate(path: &Path) -> Result<DataSource, InspectError> {
     if !path.is_dir() {
-        return Ok(Place::File);
+        return Ok(DataSource::File);
     }
     // After a live takeover the data may stay in `member.new` until the next start.
     let members = [path.join("member"), path.join("member.new"), path.to_owned()];
     if let Some(member) = members.iter().find(|member| member.join("snap/db").exists()) {
-        return Ok(Place::Etcd(member.clone()));
+        return Ok(DataSource::Etcd(member.clone()));
     }
-    let member = members.into_iter().find(|member| identity::is_there(member));
-    member.map(Place::Rusd).ok_or_else(|| InspectError::Neither(path.into()))
+    let member = members.into_iter().find(|member| identity::exists(member));
+    member.map(DataSource::Rusd).ok_or_else(|| InspectError::Neither(path.into()))
 }
 
 /// Opens a stopped member's store read-only.
-pub(super) fn open_rusd(member: &Path) -> Result<Opened, StorageError> {
+pub(super) fn open_rusd(member: &Path) -> Result<OpenedStore, StorageError> {
     let id = identity::load(member).ok().flatten().map(|stored| stored.member_id);
     raft::inspect(member, id, super::import::MEMORY_BYTES)
 }
@@ -106,13 +106,13 @@ pub(super) fn open_rusd(member: &Path) -> Result<Opened, StorageError> {
 fn inspect_rusd(member: &Path, depth: Option<usize>) -> Result<Inspected, InspectError> {
     let opened = open_rusd(member)?;
     let to_apply = to_apply(&opened);
-    let status = Status::of_moment(opened.state_machine.moment(), depth)?;
+    let status = Status::of_moment(opened.state_machine.pinned_state(), depth)?;
     opened.engine.close()?;
     Ok(Inspected { status, to_apply })
 }
 
 /// Returns the number of unapplied log entries, which a crash may leave.
-pub(super) fn to_apply(opened: &Opened) -> u64 {
+pub(super) fn to_apply(opened: &OpenedStore) -> u64 {
     let end = |position: Option<LogPosition>| position.map_or(0, |position| position.index + 1);
     let last = opened.engine.log_bounds().0.map(|(_, last)| last);
     end(last).saturating_sub(end(opened.state.applied()))

@@ -3,19 +3,19 @@
 //! keys, not the values, are held in memory.
 
 use super::contents::{self, ContentsError};
-use super::inspect::{InspectError, Place, locate, open_rusd, to_apply};
-use super::recognize::recognize;
+use super::inspect::{InspectError, DataSource, locate, open_rusd, to_apply};
+use super::recognize::check_file_type;
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_storage::command::Range;
 use rusd_storage::mvcc::{self, in_range};
-use rusd_storage::raft::Opened;
+use rusd_storage::raft::OpenedStore;
 use rusd_storage::{KeyValue, Rejection, Revision, StorageError};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
 /// Number of key-value pairs read from a rusd store at a time.
-const PAGE: i64 = 32;
+const PAGE_KEYS: i64 = 32;
 
 /// Why the keys can't be read.
 #[derive(Debug, thiserror::Error)]
@@ -23,10 +23,10 @@ const PAGE: i64 = 32;
 pub enum KeysError {
     #[error(transparent)]
     Inspect(#[from] InspectError),
-    #[error("revision {asked} is compacted in this backup; its oldest revision is {oldest}")]
-    Compacted { asked: i64, oldest: i64 },
-    #[error("this backup ends at revision {newest}, before revision {asked}")]
-    Future { asked: i64, newest: i64 },
+    #[error("revision {requested} is compacted in this backup; its oldest revision is {oldest}")]
+    Compacted { requested: i64, oldest: i64 },
+    #[error("this backup ends at revision {newest}, before revision {requested}")]
+    Future { requested: i64, newest: i64 },
 }
 
 impl From<ContentsError> for KeysError {
@@ -65,21 +65,21 @@ pub struct FoundKeys {
 /// The data is unreadable or corrupt, or doesn't have this revision.
 pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundKeys, KeysError> {
     match locate(path)? {
-        Place::File => {
-            recognize(path).map_err(InspectError::from)?;
+        DataSource::File => {
+            check_file_type(path).map_err(InspectError::from)?;
             let database = Database::open(path, Lock::Shared)?;
             check_digest(path)?;
             in_database(database, key, end, revision)
         }
-        Place::Etcd(member) => in_database(Database::open(&member.join("snap/db"), Lock::Shared)?, key, end, revision),
-        Place::Rusd(member) => in_store(open_rusd(&member)?, key, end, revision),
+        DataSource::Etcd(member) => in_database(Database::open(&member.join("snap/db"), Lock::Shared)?, key, end, revision),
+        DataSource::Rusd(member) => in_store(open_rusd(&member)?, key, end, revision),
     }
 }
 
 fn in_database(database: Database, key: &[u8], end: &[u8], asked: i64) -> Result<FoundKeys, KeysError> {
     let oldest = contents::read(&database)?.image.compact_revision;
     if asked > 0 && asked < oldest {
-        return Err(KeysError::Compacted { asked, oldest });
+        return Err(KeysError::Compacted { requested: asked, oldest });
     }
     let (mut newest, mut places) = (oldest.max(1), BTreeMap::<Box<[u8]>, Revision>::new());
     for record in contents::records(&database)? {
@@ -99,38 +99,38 @@ fn in_database(database: Database, key: &[u8], end: &[u8], asked: i64) -> Result
         }
     }
     if asked > newest {
-        return Err(KeysError::Future { asked, newest });
+        return Err(KeysError::Future { requested: asked, newest });
     }
-    let read = contents::puts(&database)?;
+    let read = contents::put_reader(&database)?;
     let keys = places.into_values().map(move |place| read(place).map(|record| record.kv).map_err(KeysError::from));
     Ok(FoundKeys { revision: if asked > 0 { asked } else { newest }, to_apply: 0, keys: Box::new(keys) })
 }
 
-fn in_store(opened: Opened, key: &[u8], end: &[u8], asked: i64) -> Result<FoundKeys, KeysError> {
+fn in_store(opened: OpenedStore, key: &[u8], end: &[u8], asked: i64) -> Result<FoundKeys, KeysError> {
     let (newest, to_apply) = (opened.state.store().revision(), to_apply(&opened));
     let revision = if asked > 0 { asked } else { newest };
-    let range = Range { key: key.to_vec().into(), range_end: end.to_vec().into(), revision, limit: PAGE, ..Range::default() };
+    let range = Range { key: key.to_vec().into(), range_end: end.to_vec().into(), revision, limit: PAGE_KEYS, ..Range::default() };
     let mut pages = Pages { opened, next: Some(range), page: VecDeque::new() };
     // Reading the first page validates the revision.
-    pages.turn()?;
+    pages.next_page()?;
     Ok(FoundKeys { revision, to_apply, keys: Box::new(pages) })
 }
 
 /// Paginated iterator over the keys of a rusd store.
 struct Pages {
-    opened: Opened,
+    opened: OpenedStore,
     /// The request for the next page; `None` at the end.
     next: Option<Range>,
     page: VecDeque<KeyValue>,
 }
 
 impl Pages {
-    fn turn(&mut self) -> Result<(), KeysError> {
+    fn next_page(&mut self) -> Result<(), KeysError> {
         let Some(range) = self.next.take() else { return Ok(()) };
         let (store, asked) = (self.opened.state.store(), range.revision);
         let found = store.range(&range).map_err(|error| match error {
-            mvcc::ReadError::Rejected(Rejection::FutureRevision) => KeysError::Future { asked, newest: store.revision() },
-            mvcc::ReadError::Rejected(_) => KeysError::Compacted { asked, oldest: store.compact_revision() },
+            mvcc::ReadError::Rejected(Rejection::FutureRevision) => KeysError::Future { requested: asked, newest: store.revision() },
+            mvcc::ReadError::Rejected(_) => KeysError::Compacted { requested: asked, oldest: store.compact_revision() },
             mvcc::ReadError::Storage(error) => error.into(),
         })?;
         if let Some(last) = found.kvs.last().filter(|_| found.more) {
@@ -146,7 +146,7 @@ impl Iterator for Pages {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.page.is_empty()
-            && let Err(error) = self.turn()
+            && let Err(error) = self.next_page()
         {
             return Some(Err(error));
         }

@@ -4,7 +4,7 @@
 //! These versions understand all of each other's log entries, so the WAL is unchanged.
 
 use super::contents::ContentsError;
-use super::rewrite::{Patience, RewriteError, lock, rewrite};
+use super::rewrite::{LockTimeout, RewriteError, lock, rewrite};
 use crate::identity;
 use rusd_etcdfiles::bolt::read::{Database, ReadError};
 use rusd_etcdfiles::schema;
@@ -15,10 +15,10 @@ use std::path::Path;
 type Version = (i64, i64);
 
 /// The first version that records its storage version.
-const FIRST_NAMED: Version = (3, 6);
+const FIRST_VERSIONED: Version = (3, 6);
 /// The only earlier version that is supported. It is recognized by the term, which it was the first
 /// to store.
-const UNNAMED: Version = (3, 5);
+const UNVERSIONED: Version = (3, 5);
 /// The newest known version.
 const LAST: Version = (3, 7);
 
@@ -52,10 +52,10 @@ impl From<ReadError> for MigrateError {
 ///
 /// # Errors
 /// There is no migration path, the data is in use, or the disk fails.
-pub fn run(data_dir: &Path, target: Version, forced: bool, patience: Patience) -> Result<(), MigrateError> {
+pub fn run(data_dir: &Path, target: Version, forced: bool, patience: LockTimeout) -> Result<(), MigrateError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
-    if identity::is_there(&member) && !path.exists() {
+    if identity::exists(&member) && !path.exists() {
         return Err(MigrateError::OfRusd);
     }
     let database = lock(&path, patience)?;
@@ -71,7 +71,7 @@ pub fn run(data_dir: &Path, target: Version, forced: bool, patience: Patience) -
         Ok(()) => {}
     }
     let text = format!("{}.{}.0", target.0, target.1);
-    rewrite(&path, &database, Some((target >= FIRST_NAMED).then_some(text.as_str())))?;
+    rewrite(&path, &database, Some((target >= FIRST_VERSIONED).then_some(text.as_str())))?;
     tracing::info!(new_storage_version = text, "updated storage version");
     Ok(())
 }
@@ -85,7 +85,7 @@ fn current(database: &Database) -> Result<Version, MigrateError> {
         return Ok((major, minor));
     }
     let term = meta.get(schema::TERM)?.and_then(|term| schema::number(&term)).unwrap_or_default();
-    if term == 0 { Err(MigrateError::Unknown) } else { Ok(UNNAMED) }
+    if term == 0 { Err(MigrateError::Unknown) } else { Ok(UNVERSIONED) }
 }
 
 /// Checks that all intermediate versions are known. The error names the first that isn't.
@@ -102,7 +102,7 @@ fn check(current: Version, target: Version) -> Result<(), String> {
 }
 
 #[test]
-fn the_way_between_known_versions_is_free() {
+fn known_versions_can_be_migrated() {
     for (current, target, sentence) in [
         ((3, 5), (3, 7), None),
         ((3, 7), (3, 5), None),

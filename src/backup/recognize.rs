@@ -1,7 +1,7 @@
 //! File type detection for bad backups: compressed, truncated, or a server's login page. An
 //! operator who saw only "missing hash" would skip the hash check and try to restore garbage.
 
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use rusd_etcdfiles::bolt::DIGEST_BYTES;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use std::fs::File;
@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 /// Why a file is not a backup. The message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
-pub enum Unfit {
-    #[error("open {}: {}", path.display(), system_text(.error))]
+pub enum InvalidBackup {
+    #[error("open {}: {}", path.display(), os_error_text(.error))]
     Open { path: PathBuf, error: io::Error },
     #[error("{} is compressed, archived or encrypted: `{}` unpacks it", path.display(), command.replace("FILE", &path.display().to_string()))]
     Packed { path: PathBuf, command: &'static str },
@@ -25,7 +25,7 @@ pub enum Unfit {
 }
 
 /// Magic numbers of other formats, with the command that unpacks each.
-const PACKED: [(&[u8], &str); 10] = [
+const ARCHIVE_SIGNATURES: [(&[u8], &str); 10] = [
     (&[0x1f, 0x8b], "gzip -dc <FILE >backup.db"),
     (&[0x28, 0xb5, 0x2f, 0xfd], "zstd -dc <FILE >backup.db"),
     (&[0xfd, b'7', b'z', b'X', b'Z', 0], "xz -dc <FILE >backup.db"),
@@ -39,7 +39,7 @@ const PACKED: [(&[u8], &str); 10] = [
 ];
 
 /// Offset of tar's magic, after the first file's name and attributes.
-const TAR_MARK: std::ops::Range<usize> = 257..262;
+const TAR_MAGIC: std::ops::Range<usize> = 257..262;
 /// Number of leading bytes needed to detect the file type.
 const HEAD_BYTES: u64 = 512;
 
@@ -47,21 +47,21 @@ const HEAD_BYTES: u64 = 512;
 ///
 /// # Errors
 /// An [`InvalidBackup`]. Deeper corruption is left to the database reader.
-pub fn recognize(path: &Path) -> Result<(), Unfit> {
-    let failed = |error| Unfit::Open { path: path.into(), error };
+pub fn check_file_type(path: &Path) -> Result<(), InvalidBackup> {
+    let failed = |error| InvalidBackup::Open { path: path.into(), error };
     let file = File::open(path).map_err(failed)?;
     let about = file.metadata().map_err(failed)?;
-    let other = |what| Err(Unfit::Other { path: path.into(), what });
+    let other = |what| Err(InvalidBackup::Other { path: path.into(), what });
     if about.is_dir() {
         return other("is a directory, and a backup is a file");
     }
     let mut head = Vec::new();
     file.take(HEAD_BYTES).read_to_end(&mut head).map_err(failed)?;
-    if let Some((_, command)) = PACKED.iter().find(|(begin, _)| head.starts_with(begin)) {
-        return Err(Unfit::Packed { path: path.into(), command });
+    if let Some((_, command)) = ARCHIVE_SIGNATURES.iter().find(|(begin, _)| head.starts_with(begin)) {
+        return Err(InvalidBackup::Packed { path: path.into(), command });
     }
-    if head.get(TAR_MARK) == Some(&b"ustar"[..]) {
-        return Err(Unfit::Packed { path: path.into(), command: "tar -xf FILE" });
+    if head.get(TAR_MAGIC) == Some(&b"ustar"[..]) {
+        return Err(InvalidBackup::Packed { path: path.into(), command: "tar -xf FILE" });
     }
     let text = head.trim_ascii_start().to_ascii_lowercase();
     match text.first() {
@@ -70,12 +70,12 @@ pub fn recognize(path: &Path) -> Result<(), Unfit> {
         Some(b'{') => return other("is JSON, not a backup: `etcdctl snapshot save` writes one"),
         _ => {}
     }
-    refuse_cut(path, about.len())
+    check_truncation(path, about.len())
 }
 
 /// Rejects a truncated database. The meta pages give the page count; only a digest may follow.
-fn refuse_cut(path: &Path, found: u64) -> Result<(), Unfit> {
-    let short = |expected| Err(Unfit::Short { path: path.into(), expected, found });
+fn check_truncation(path: &Path, found: u64) -> Result<(), InvalidBackup> {
+    let short = |expected| Err(InvalidBackup::Short { path: path.into(), expected, found });
     match Database::open(path, Lock::Shared) {
         Err(ReadError::Short { expected, .. }) => short(expected + DIGEST_BYTES as u64),
         Ok(database) => match found.saturating_sub(database.bytes()) {
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_other_kinds_are_called_what_they_are() {
+    fn other_file_types_are_identified() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("it");
         let tar = [&[b'x'; 257][..], b"ustar\0", &[0; 300]].concat();
@@ -109,12 +109,12 @@ mod tests {
             (b"{\"error\": 1}", "is JSON"),
         ] {
             std::fs::write(&path, content).expect("it writes");
-            let said = recognize(&path).expect_err(part).to_string();
+            let said = check_file_type(&path).expect_err(part).to_string();
             assert!(said.contains(part) && said.contains(&path.display().to_string()), "{said}");
         }
-        assert!(recognize(directory.path()).expect_err("a directory").to_string().ends_with("a backup is a file"));
-        assert!(recognize(&path.join("x")).expect_err("nothing").to_string().starts_with("open "));
+        assert!(check_file_type(directory.path()).expect_err("a directory").to_string().ends_with("a backup is a file"));
+        assert!(check_file_type(&path.join("x")).expect_err("nothing").to_string().starts_with("open "));
         std::fs::write(&path, [0; 4096]).expect("it writes");
-        assert!(recognize(&path).is_ok(), "left to the database reader");
+        assert!(check_file_type(&path).is_ok(), "left to the database reader");
     }
 }

@@ -13,16 +13,16 @@
 use super::contents::{self, ContentsError};
 use super::fingerprint;
 use super::high_water::{HighWater, RestoreRecord};
-use super::import::{self, AddError, Nobody};
-use super::recognize::{Unfit, recognize};
+use super::import::{self, AddError, NullSink};
+use super::recognize::{InvalidBackup, check_file_type};
 use super::takeover::TakeOverError;
-use crate::identity::bootstrap::{BootstrapError, Claim};
-use crate::identity::{self, Founder, IdentityError, Stored};
+use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
+use crate::identity::{self, InitialMember, IdentityError, StoredIdentity};
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::Image;
-use rusd_storage::raft::{End, Import};
+use rusd_storage::raft::{ImportEnd, Import};
 use rusd_storage::{LogPosition, REVISION_MAX, StorageError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub enum RestoreError {
     #[error("data-dir {0:?} not empty or could not be read")]
     NotEmpty(PathBuf),
     #[error(transparent)]
-    Unfit(#[from] Unfit),
+    Unfit(#[from] InvalidBackup),
     #[error(
         "snapshot missing hash but --skip-hash-check=false: {} is a copy of a database, not the output of `snapshot save`. If it was copied while etcd was stopped, it can be restored with that flag", .0.display()
     )]
@@ -138,7 +138,7 @@ fn go_list(bytes: &[u8]) -> String {
 impl Restore {
     /// Restores, cleaning up on failure. Returns the revision at which the cluster continues.
     pub fn run(&self) -> Result<i64, RestoreError> {
-        Claim { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
+        InitialClusterFlags { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
         let there = std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
         match there {
             Ok(false) => {}
@@ -155,12 +155,12 @@ impl Restore {
     }
 
     /// Derives the member's identity and validates the backup. Writes nothing.
-    pub(super) fn read(&self) -> Result<(Stored, Database), RestoreError> {
+    pub(super) fn read(&self) -> Result<(StoredIdentity, Database), RestoreError> {
         let stored =
-            Stored::of_new_cluster(&self.name, &self.cluster, &self.token).ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
+            StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token).ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
         let database = self.open()?;
         if let Some(by) = self.bump
-            && !contents::leaves(&database, by.saturating_add(REVISION_MAX / 2))?
+            && !contents::has_revisions_left(&database, by.saturating_add(REVISION_MAX / 2))?
         {
             return Err(RestoreError::Bump(by));
         }
@@ -169,7 +169,7 @@ impl Restore {
 
     fn open(&self) -> Result<Database, RestoreError> {
         let path = &self.snapshot;
-        recognize(path)?;
+        check_file_type(path)?;
         if !self.skip_hash_check && !check_digest(path)? {
             // Fails if the file is not a database at all.
             Database::open(path, Lock::Shared)?;
@@ -179,7 +179,7 @@ impl Restore {
     }
 
     /// Builds the member directory `member`.
-    pub(super) fn fill(&self, member: &Path, database: &Database, stored: &Stored) -> Result<Restored, RestoreError> {
+    pub(super) fn fill(&self, member: &Path, database: &Database, stored: &StoredIdentity) -> Result<Restored, RestoreError> {
         let contents = contents::read(database)?;
         // The new cluster starts as if its log had one entry per member.
         let applied = LogPosition { term: 1, index: stored.founders.len() as u64 };
@@ -198,15 +198,15 @@ impl Restore {
                 let (seen, advised) = (self.replaced.revision, advised_bump(import.revision(), self.replaced.revision));
                 return Err(RestoreError::ReusedRevisions { start: bumped, seen, advised });
             }
-            import.record(&import::nameless(bumped))?;
+            import.record(&import::placeholder_record(bumped))?;
             if bumped >= image.compact_revision {
                 image.compact_revision = bumped;
                 image.origin = fingerprint::origin_after_jump(bumped, &image).number();
             }
         }
         let restored = Restored { revision: import.revision().max(1), origin: image.origin };
-        let end = End { image, applied: at, floor: at, vote, committed: at };
-        let opened = import.finish(end, std::iter::empty::<Result<_, StorageError>>(), Arc::new(Nobody))?;
+        let end = ImportEnd { image, applied: at, floor: at, vote, committed: at };
+        let opened = import.finish(end, std::iter::empty::<Result<_, StorageError>>(), Arc::new(NullSink))?;
         opened.engine.close()?;
         let record = RestoreRecord { replaced: self.replaced, start: HighWater { revision: restored.revision, term: vote.0 } };
         record.save(member).map_err(|error| RestoreError::Io { action: "write to", path: member.into(), error })?;
@@ -230,8 +230,8 @@ fn advised_bump(saved: i64, seen: i64) -> i64 {
 }
 
 /// Replaces the old cluster's members with the new cluster's.
-fn with_members(image: Image, founders: &[Founder], at: LogPosition) -> Image {
-    let record = |founder: &Founder| MemberRecord {
+fn with_members(image: Image, founders: &[InitialMember], at: LogPosition) -> Image {
+    let record = |founder: &InitialMember| MemberRecord {
         id: founder.id,
         name: founder.name.clone(),
         peer_urls: founder.peer_urls.clone(),

@@ -3,7 +3,7 @@
 //!
 //! The new file replaces the old one by an atomic rename, so a crash leaves one of them intact.
 
-use super::import::{self, Nobody};
+use super::import::{self, NullSink};
 use crate::identity;
 use bytes::Bytes;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long to wait for a file lock. `None` means forever.
-pub type Patience = Option<Duration>;
+pub type LockTimeout = Option<Duration>;
 
 /// How often to retry the lock.
-const PAUSE: Duration = Duration::from_millis(50);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;
 /// Upper bound on the size of the two meta pages.
@@ -32,13 +32,13 @@ const HEAD_BYTES: usize = 8 << 10;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum RewriteError {
-    #[error("stat {}: {}", path.display(), crate::config::text::system_text(.error))]
+    #[error("stat {}: {}", path.display(), crate::config::text::os_error_text(.error))]
     Missing { path: PathBuf, error: io::Error },
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
     Write(#[from] WriteError),
-    #[error("{}: {}", path.display(), crate::config::text::system_text(.error))]
+    #[error("{}: {}", path.display(), crate::config::text::os_error_text(.error))]
     Io { path: PathBuf, error: io::Error },
     #[error(transparent)]
     Store(#[from] StorageError),
@@ -48,12 +48,12 @@ pub enum RewriteError {
 ///
 /// # Errors
 /// The store is missing or in use, or the disk fails.
-pub fn defragment(data_dir: &Path, patience: Patience) -> Result<(), RewriteError> {
+pub fn defragment(data_dir: &Path, patience: LockTimeout) -> Result<(), RewriteError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
-    if identity::is_there(&member) && !path.exists() {
+    if identity::exists(&member) && !path.exists() {
         let options = raft::Options { defragment_from_bytes: Some(1), ..import::options() };
-        let opened = when_unlocked(&member, patience, || raft::open(&member, options.clone(), Arc::new(Nobody)))?;
+        let opened = when_unlocked(&member, patience, || raft::open(&member, options.clone(), Arc::new(NullSink)))?;
         return Ok(opened.engine.close()?);
     }
     let database = lock(&path, patience)?;
@@ -64,13 +64,13 @@ pub fn defragment(data_dir: &Path, patience: Patience) -> Result<(), RewriteErro
 }
 
 /// Opens a rusd store as soon as its lock is free.
-pub fn when_unlocked<T>(member: &Path, patience: Patience, open: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
+pub fn when_unlocked<T>(member: &Path, patience: LockTimeout, open: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
     let begin = Instant::now();
     loop {
         match open() {
             Err(StorageError::Locked(_)) if patience.is_none_or(|patience| begin.elapsed() < patience) => {
                 tracing::debug!(path = %member.display(), "waiting for the data dir lock");
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(LOCK_POLL_INTERVAL);
             }
             opened => return opened,
         }
@@ -78,18 +78,18 @@ pub fn when_unlocked<T>(member: &Path, patience: Patience, open: impl Fn() -> Re
 }
 
 /// Opens a stopped etcd's database with an exclusive lock.
-pub fn lock(path: &Path, patience: Patience) -> Result<Database, RewriteError> {
+pub fn lock(path: &Path, patience: LockTimeout) -> Result<Database, RewriteError> {
     path.metadata().map_err(|error| RewriteError::Missing { path: path.to_owned(), error })?;
     Ok(locked(path, Lock::Exclusive, patience)?)
 }
 
 /// Opens a database as soon as its lock is free.
-pub fn locked(path: &Path, lock: Lock, patience: Patience) -> Result<Database, ReadError> {
+pub fn locked(path: &Path, lock: Lock, patience: LockTimeout) -> Result<Database, ReadError> {
     let begin = Instant::now();
     loop {
         match Database::open(path, lock) {
-            Err(ReadError::EtcdRuns | ReadError::IsRead) if patience.is_none_or(|patience| begin.elapsed() < patience) => {
-                std::thread::sleep(PAUSE);
+            Err(ReadError::LockedByEtcd | ReadError::LockedByReader) if patience.is_none_or(|patience| begin.elapsed() < patience) => {
+                std::thread::sleep(LOCK_POLL_INTERVAL);
             }
             opened => return opened,
         }
@@ -100,7 +100,7 @@ pub fn locked(path: &Path, lock: Lock, patience: Patience) -> Result<Database, R
 /// new file's size.
 pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) -> Result<u64, RewriteError> {
     let mut plan = Plan::new();
-    each(database, version, &mut |name, element| match element {
+    each_element(database, version, &mut |name, element| match element {
         None => plan.bucket(name),
         Some((key, value)) => plan.element(key, value.len() as u64),
     })?;
@@ -109,7 +109,7 @@ pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) 
     let part = path.with_file_name(format!("db.tmp.{}", std::process::id()));
     let written = write(path, &part, &mut |file| {
         let mut writer = Writer::new(layout, BufWriter::with_capacity(BUFFER_BYTES, file))?;
-        each(database, version, &mut |name, element| match element {
+        each_element(database, version, &mut |name, element| match element {
             None => writer.bucket(name),
             Some((key, value)) => writer.element(key, value),
         })?;
@@ -133,7 +133,7 @@ fn write(path: &Path, part: &Path, fill: &mut dyn FnMut(&File) -> Result<(), Rew
     fill(&new)?;
     new.sync_all().map_err(failed(part))?;
     std::fs::rename(part, path).map_err(failed(path))?;
-    spoil(&old);
+    invalidate(&old);
     let directory = path.parent().unwrap_or(Path::new("."));
     sync_directory(directory).map_err(failed(directory))
 }
@@ -141,7 +141,7 @@ fn write(path: &Path, part: &Path, fill: &mut dyn FnMut(&File) -> Result<(), Rew
 /// Zeroes the old file's meta pages. An etcd started meanwhile is waiting for its lock, and would
 /// otherwise run on an unlinked file and lose its writes. Without meta pages it fails to start.
 /// Skipped if the file has another hard link, such as a backup.
-fn spoil(old: &File) {
+fn invalidate(old: &File) {
     if old.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
         && let Err(error) = old.write_all_at(&[0; HEAD_BYTES], 0)
     {
@@ -152,7 +152,7 @@ fn spoil(old: &File) {
 /// Called for each bucket, and then for its elements.
 type Visit<'a> = dyn FnMut(&[u8], Option<(&[u8], &[u8])>) -> Result<(), WriteError> + 'a;
 
-fn each(database: &Database, version: Option<Option<&str>>, visit: &mut Visit<'_>) -> Result<(), RewriteError> {
+fn each_element(database: &Database, version: Option<Option<&str>>, visit: &mut Visit<'_>) -> Result<(), RewriteError> {
     for name in database.buckets() {
         let name = name?;
         visit(&name, None)?;

@@ -6,12 +6,12 @@
 
 use super::contents::{self, ContentsError};
 use super::export::{Export, ExportError};
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use chrono::{DateTime, NaiveDateTime, Utc};
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
-use rusd_etcdfiles::bolt::{Sealing, check_digest};
+use rusd_etcdfiles::bolt::{DigestWriter, check_digest};
 use rusd_storage::engine::{free_bytes, sync_directory};
-use rusd_storage::transfer::Moment;
+use rusd_storage::transfer::PinnedState;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -23,43 +23,43 @@ use tokio::sync::mpsc;
 /// Size of one disk write.
 const BLOCK_BYTES: usize = 1 << 20;
 /// Number of blocks queued ahead of the disk, so that reading and writing overlap.
-const AHEAD: usize = 4;
+const QUEUED_BLOCKS: usize = 4;
 /// The backup fails if the disk stalls this long, since its pin holds back compaction.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timestamp format in file names; sorts chronologically.
-const TIME: &str = "%Y%m%dT%H%M%SZ";
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
-pub enum ShelfError {
-    #[error("{action} {}: {}", path.display(), system_text(.error))]
+pub enum BackupDirError {
+    #[error("{action} {}: {}", path.display(), os_error_text(.error))]
     Io { action: &'static str, path: PathBuf, error: io::Error },
     #[error("{} has {free} bytes free, and a backup needs {needed}{}", path.display(), if *.shared { ", because the data dir is on the same disk and must not run out of space" } else { "" })]
     DiskFull { path: PathBuf, free: u64, needed: u64, shared: bool },
     #[error(transparent)]
     Export(#[from] ExportError),
     #[error("backup verification failed: {0}")]
-    Spoiled(String),
+    Verification(String),
     #[error("the backup writer thread has exited")]
-    Gone,
+    WriterExited,
 }
 
-impl From<ReadError> for ShelfError {
+impl From<ReadError> for BackupDirError {
     fn from(error: ReadError) -> Self {
-        Self::Spoiled(error.to_string())
+        Self::Verification(error.to_string())
     }
 }
 
-impl From<ContentsError> for ShelfError {
+impl From<ContentsError> for BackupDirError {
     fn from(error: ContentsError) -> Self {
-        Self::Spoiled(error.to_string())
+        Self::Verification(error.to_string())
     }
 }
 
 /// A backup directory and the owner of its snapshots.
 #[derive(Clone, Debug)]
-pub struct Shelf {
+pub struct BackupDir {
     /// The directory (`--rusd-backup-dir`).
     pub directory: PathBuf,
     /// The data dir, which must not run out of space because of a backup.
@@ -76,7 +76,7 @@ pub struct Shelf {
 
 /// A snapshot in the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct BackupFile {
     /// The file.
     pub path: PathBuf,
     /// When the backup started.
@@ -87,18 +87,18 @@ pub struct Kept {
     pub bytes: u64,
 }
 
-impl Shelf {
+impl BackupDir {
     fn prefix(&self) -> String {
         format!("rusd-{:x}-{:x}-", self.cluster_id, self.member_id)
     }
 
     /// Parses the start time and revision from a file name; `None` if it is not one of ours.
-    fn read_name(&self, name: &str) -> Option<(DateTime<Utc>, i64)> {
+    fn parse_name(&self, name: &str) -> Option<(DateTime<Utc>, i64)> {
         let rest = name.strip_prefix(&format!("rusd-{:x}-", self.cluster_id))?.strip_suffix(".db")?;
         let (member, rest) = rest.split_once('-')?;
         let (time, revision) = rest.split_once("-r")?;
         let member = u64::from_str_radix(member, 16).ok()?;
-        let time = NaiveDateTime::parse_from_str(time, TIME).ok()?;
+        let time = NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?;
         (self.common || member == self.member_id).then_some((time.and_utc(), revision.parse().ok()?))
     }
 
@@ -107,15 +107,15 @@ impl Shelf {
     ///
     /// # Errors
     /// The directory can't be read.
-    pub fn all(&self) -> Result<Vec<Kept>, ShelfError> {
-        let failed = |error| ShelfError::Io { action: "list", path: self.directory.clone(), error };
+    pub fn all(&self) -> Result<Vec<BackupFile>, BackupDirError> {
+        let failed = |error| BackupDirError::Io { action: "list", path: self.directory.clone(), error };
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            let Some((time, revision)) = self.read_name(&entry.file_name().to_string_lossy()) else { continue };
+            let Some((time, revision)) = self.parse_name(&entry.file_name().to_string_lossy()) else { continue };
             // A file deleted meanwhile counts as empty.
             let bytes = entry.metadata().map_or(0, |metadata| metadata.len());
-            all.push(Kept { path: entry.path(), time, revision, bytes });
+            all.push(BackupFile { path: entry.path(), time, revision, bytes });
         }
         let now = Utc::now();
         all.sort_by_key(|kept| (kept.time <= now, kept.time));
@@ -128,17 +128,17 @@ impl Shelf {
     ///
     /// # Errors
     /// No snapshot was added; the older ones are untouched.
-    pub fn add(&self, moment: Moment, time: DateTime<Utc>, runtime: &Handle) -> Result<Kept, ShelfError> {
-        let make = |error| ShelfError::Io { action: "make", path: self.directory.clone(), error };
+    pub fn add(&self, moment: PinnedState, time: DateTime<Utc>, runtime: &Handle) -> Result<BackupFile, BackupDirError> {
+        let make = |error| BackupDirError::Io { action: "make", path: self.directory.clone(), error };
         fs::create_dir_all(&self.directory).map_err(make)?;
         let revision = moment.revision();
-        let name = format!("{}{}-r{revision}.db", self.prefix(), time.format(TIME));
+        let name = format!("{}{}-r{revision}.db", self.prefix(), time.format(TIME_FORMAT));
         let (path, partial) = (self.directory.join(&name), self.directory.join(format!("{}partial", self.prefix())));
         // Remove any leftover of an earlier attempt.
         let _ = fs::remove_file(&partial);
         let written = self.write(&partial, moment, runtime).and_then(|bytes| {
             fs::rename(&partial, &path).and_then(|()| sync_directory(&self.directory)).map_err(failed("rename", &partial))?;
-            Ok(Kept { path, time, revision, bytes })
+            Ok(BackupFile { path, time, revision, bytes })
         });
         if written.is_err() {
             let _ = fs::remove_file(&partial);
@@ -149,39 +149,39 @@ impl Shelf {
         written
     }
 
-    fn write(&self, partial: &Path, moment: Moment, runtime: &Handle) -> Result<u64, ShelfError> {
+    fn write(&self, partial: &Path, moment: PinnedState, runtime: &Handle) -> Result<u64, BackupDirError> {
         let revision = moment.revision();
         let export = Export::measure(moment, &|| true)?;
-        self.must_fit(export.bytes())?;
+        self.check_free_space(export.bytes())?;
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(partial).map_err(failed("create", partial))?;
-        let (sender, blocks) = mpsc::channel(AHEAD);
+        let (sender, blocks) = mpsc::channel(QUEUED_BLOCKS);
         let writer = std::thread::Builder::new().name("backup".into()).spawn(move || write_all(file, blocks));
         let writer = writer.map_err(failed("start a thread for", partial))?;
-        let passed = export.write(Sealing::new(Passing { sender, runtime, block: Vec::with_capacity(BLOCK_BYTES) }));
+        let passed = export.write(DigestWriter::new(BlockSender { sender, runtime, block: Vec::with_capacity(BLOCK_BYTES) }));
         // Release the pin, so that compaction resumes even if the disk hangs.
         drop(export);
         let sealed = passed.map(|sealing| sealing.seal().map(drop));
-        let on_disk = writer.join().map_err(|_| ShelfError::Gone)?;
+        let on_disk = writer.join().map_err(|_| BackupDirError::WriterExited)?;
         // A disk error is the root cause of a failed send, so it is reported first.
         let bytes = on_disk.map_err(failed("write", partial))?;
         sealed?.map_err(failed("write", partial))?;
-        read_back(partial, revision)?;
+        verify(partial, revision)?;
         Ok(bytes)
     }
 
-    fn must_fit(&self, bytes: u64) -> Result<(), ShelfError> {
+    fn check_free_space(&self, bytes: u64) -> Result<(), BackupDirError> {
         let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let shared = device(&self.directory) == device(&self.data_dir);
         let needed = if shared { 2 * bytes } else { bytes };
         match free_bytes(&self.directory) {
-            Some(free) if free < needed => Err(ShelfError::DiskFull { path: self.directory.clone(), free, needed, shared }),
+            Some(free) if free < needed => Err(BackupDirError::DiskFull { path: self.directory.clone(), free, needed, shared }),
             _ => Ok(()),
         }
     }
 
     /// Removes the oldest snapshots, but none with a higher revision than the newest: an operator
     /// who lost all members and bootstrapped again under the same names still needs those.
-    fn remove_old(&self, revision: i64) -> Result<(), ShelfError> {
+    fn remove_old(&self, revision: i64) -> Result<(), BackupDirError> {
         let mut all = self.all()?;
         all.retain(|kept| kept.revision <= revision);
         let too_many = all.len().saturating_sub(self.keep.max(1));
@@ -189,14 +189,14 @@ impl Shelf {
     }
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ShelfError {
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupDirError {
     let path = path.to_owned();
-    move |error| ShelfError::Io { action, path, error }
+    move |error| BackupDirError::Io { action, path, error }
 }
 
-fn read_back(path: &Path, revision: i64) -> Result<(), ShelfError> {
+fn verify(path: &Path, revision: i64) -> Result<(), BackupDirError> {
     if !check_digest(path)? {
-        return Err(ShelfError::Spoiled("its digest is missing".into()));
+        return Err(BackupDirError::Verification("its digest is missing".into()));
     }
     let database = Database::open(path, Lock::Shared)?;
     // In early etcd releases, compaction removed the newest record if it was a tombstone.
@@ -209,7 +209,7 @@ fn read_back(path: &Path, revision: i64) -> Result<(), ShelfError> {
     // Without records it has no revision.
     match found.max(compacted) == revision || found == 0 {
         true => Ok(()),
-        false => Err(ShelfError::Spoiled(format!("it has revision {found} instead of {revision}"))),
+        false => Err(BackupDirError::Verification(format!("it has revision {found} instead of {revision}"))),
     }
 }
 
@@ -225,13 +225,13 @@ fn write_all(mut file: File, mut blocks: mpsc::Receiver<Vec<u8>>) -> io::Result<
 }
 
 /// Buffers bytes into blocks and sends them to the writer thread.
-struct Passing<'a> {
+struct BlockSender<'a> {
     sender: mpsc::Sender<Vec<u8>>,
     runtime: &'a Handle,
     block: Vec<u8>,
 }
 
-impl Write for Passing<'_> {
+impl Write for BlockSender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(BLOCK_BYTES - self.block.len());
         self.block.extend_from_slice(&bytes[..taken]);
@@ -246,7 +246,7 @@ impl Write for Passing<'_> {
             return Ok(());
         }
         let block = std::mem::replace(&mut self.block, Vec::with_capacity(BLOCK_BYTES));
-        match self.runtime.block_on(tokio::time::timeout(PATIENCE, self.sender.send(block))) {
+        match self.runtime.block_on(tokio::time::timeout(WRITE_STALL_TIMEOUT, self.sender.send(block))) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "disk write stalled for 60 s")),

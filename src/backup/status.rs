@@ -5,7 +5,7 @@ use super::export::{Element, Export, ExportError};
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_storage::Record;
 use rusd_storage::mvcc::etcd_form;
-use rusd_storage::transfer::Moment;
+use rusd_storage::transfer::PinnedState;
 use serde::Serialize;
 use std::collections::HashMap;
 
@@ -51,7 +51,7 @@ impl Status {
     /// The database is corrupt.
     pub fn of(database: &Database, depth: Option<usize>) -> Result<Self, ContentsError> {
         let version = contents::read(database)?.storage_version;
-        let mut tally = Tally::new(database.bytes(), version, depth);
+        let mut tally = StatusBuilder::new(database.bytes(), version, depth);
         for name in database.buckets() {
             let name = name?;
             tally.hash(&[&name]);
@@ -70,9 +70,9 @@ impl Status {
     ///
     /// # Errors
     /// The state can't be read.
-    pub fn of_moment(moment: Moment, depth: Option<usize>) -> Result<Self, ExportError> {
+    pub fn of_moment(moment: PinnedState, depth: Option<usize>) -> Result<Self, ExportError> {
         let export = Export::measure(moment, &|| true)?;
-        let mut tally = Tally::new(export.bytes(), export.storage_version(), depth);
+        let mut tally = StatusBuilder::new(export.bytes(), export.storage_version(), depth);
         let mut value = Vec::new();
         export.each_element(&mut |element| {
             match element {
@@ -92,19 +92,19 @@ impl Status {
 }
 
 /// Accumulates a [`Status`].
-struct Tally {
+struct StatusBuilder {
     status: Status,
     /// The live keys and their sizes. They are copied, because a record's bytes keep its page
     /// alive.
-    alive: HashMap<Box<[u8]>, u64>,
+    live_keys: HashMap<Box<[u8]>, u64>,
     depth: Option<usize>,
     /// Number and size of the stored records per prefix.
     history: HashMap<Box<[u8]>, (u64, u64)>,
 }
 
-impl Tally {
+impl StatusBuilder {
     fn new(total_size: u64, version: String, depth: Option<usize>) -> Self {
-        Self { status: Status { total_size, version, ..Status::default() }, alive: HashMap::new(), depth, history: HashMap::new() }
+        Self { status: Status { total_size, version, ..Status::default() }, live_keys: HashMap::new(), depth, history: HashMap::new() }
     }
 
     fn hash(&mut self, parts: &[&[u8]]) {
@@ -115,8 +115,8 @@ impl Tally {
         self.status.revision = record.revision.main;
         let (key, bytes) = (&record.kv.key[..], (record.kv.key.len() + record.kv.value.len()) as u64);
         match record.tombstone {
-            true => drop(self.alive.remove(key)),
-            false => drop(self.alive.insert(key.into(), bytes)),
+            true => drop(self.live_keys.remove(key)),
+            false => drop(self.live_keys.insert(key.into(), bytes)),
         }
         let Some(depth) = self.depth else { return };
         let prefix = prefix_of(key, depth);
@@ -127,8 +127,8 @@ impl Tally {
     }
 
     fn finish(self) -> Status {
-        let prefixes = self.depth.map(|depth| by_prefix(&self.alive, self.history, depth));
-        Status { total_key: self.alive.len() as u64, prefixes, ..self.status }
+        let prefixes = self.depth.map(|depth| by_prefix(&self.live_keys, self.history, depth));
+        Status { total_key: self.live_keys.len() as u64, prefixes, ..self.status }
     }
 }
 
@@ -155,20 +155,20 @@ fn by_prefix(alive: &HashMap<Box<[u8]>, u64>, history: HashMap<Box<[u8]>, (u64, 
 fn prefix_of(key: &[u8], depth: usize) -> &[u8] {
     let mut slashes = slashes(key).peekable();
     let which = depth.saturating_sub(1);
-    let end = if slashes.peek().is_some() { slashes.nth(which) } else { joints(key).nth(which) };
+    let end = if slashes.peek().is_some() { slashes.nth(which) } else { separator_ends(key).nth(which) };
     end.map_or(key, |end| &key[..end])
 }
 
 /// Returns the end of the key segment that starts at `begin`. The last segment ends with the key.
 pub fn part_end(key: &[u8], begin: usize) -> usize {
-    let end = if slashes(key).next().is_some() { slashes(key).find(|end| *end > begin) } else { joint(key, begin) };
+    let end = if slashes(key).next().is_some() { slashes(key).find(|end| *end > begin) } else { separator_end(key, begin) };
     end.unwrap_or(key.len())
 }
 
 /// Returns the end of the segment that starts at `begin` in a key without slashes; `None` for the
 /// last segment.
-pub fn joint(key: &[u8], begin: usize) -> Option<usize> {
-    joints(key).find(|end| *end > begin)
+pub fn separator_end(key: &[u8], begin: usize) -> Option<usize> {
+    separator_ends(key).find(|end| *end > begin)
 }
 
 /// Returns the segment ends of a key with slashes. A leading slash ends no segment.
@@ -178,7 +178,7 @@ fn slashes(key: &[u8]) -> impl Iterator<Item = usize> {
 
 /// Returns the segment ends of a key without slashes: after common separators, and before numbers.
 /// So `user:7` and `user:8` share a prefix, as do `job1` and `job2`.
-fn joints(key: &[u8]) -> impl Iterator<Item = usize> {
+fn separator_ends(key: &[u8]) -> impl Iterator<Item = usize> {
     let is_mark = |byte: u8| b":.-_|#@,;=+ ".contains(&byte);
     key.windows(2).enumerate().filter_map(move |(at, pair)| match *pair {
         [mark, _] if is_mark(mark) => Some(at + 1),
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn history_counts_and_the_largest_comes_first() {
-        let mut tally = Tally::new(0, String::new(), Some(1));
+        let mut tally = StatusBuilder::new(0, String::new(), Some(1));
         let mut write = |main, key: &'static str, value: &'static [u8], tombstone| {
             let kv = rusd_storage::KeyValue { key: key.into(), value: value.into(), ..Default::default() };
             tally.record(&Record { revision: rusd_storage::Revision::new(main, 0), tombstone, kv });

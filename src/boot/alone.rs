@@ -11,20 +11,20 @@
 
 use crate::config::Config;
 use crate::identity::bootstrap::{self, BootstrapError, member_dir};
-use crate::identity::{Stored, remote};
-use rusd_storage::raft::Opened;
+use crate::identity::{StoredIdentity, remote};
+use rusd_storage::raft::OpenedStore;
 use rusd_storage::raft::types::Membership;
 use rusd_transport::Dialer;
 use std::time::Duration;
 
 /// The message for a flag that was left in place after it was applied.
-pub const NOT_AGAIN: &str = "--force-new-cluster was already applied and is ignored: remove the flag. If what is missing now is permanently lost too, start this member once without the flag, and then with it";
+pub const ALREADY_FORCED: &str = "--force-new-cluster was already applied and is ignored: remove the flag. If what is missing now is permanently lost too, start this member once without the flag, and then with it";
 
 /// Makes this member the only one, unless it already is.
 ///
 /// # Errors
 /// Forcing would be a mistake, or the store fails.
-pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &mut Opened) -> Result<(), super::BootError> {
+pub async fn force(config: &Config, dialer: &Dialer, stored: &StoredIdentity, opened: &mut OpenedStore) -> Result<(), super::BootError> {
     let (me, membership, directory) = (stored.member_id, opened.newest_membership()?, opened.engine.directory());
     if membership.voter_ids().next().is_none() {
         return Err(BootstrapError::NothingToForce(member_dir(config)).into());
@@ -36,22 +36,22 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &m
     if membership.nodes().count() == 1 {
         // The process that forced it may have been killed before it updated the marker files.
         bootstrap::mark_forced(&directory);
-        bootstrap::clear_set_back(&directory);
+        bootstrap::clear_rolled_back(&directory);
         tracing::info!("--force-new-cluster: this member is already the only one; remove the flag");
         return Ok(());
     }
-    refuse_majority(dialer, stored, &membership, config.timeouts().stall).await?;
+    reject_if_quorum_alive(dialer, stored, &membership, config.timeouts().stall).await?;
     if bootstrap::was_forced(&directory) {
-        if bootstrap::is_set_back(&directory) {
-            return Err(BootstrapError::SetBack(me).into());
+        if bootstrap::is_rolled_back(&directory) {
+            return Err(BootstrapError::RolledBack(me).into());
         }
-        tracing::warn!("{NOT_AGAIN}");
+        tracing::warn!("{ALREADY_FORCED}");
         return Ok(());
     }
     let gone: Vec<String> = membership.nodes().filter(|(id, _)| **id != me).map(|(id, _)| format!("{id:x}")).collect();
-    let at = opened.go_on_alone(me).await?;
+    let at = opened.force_new_cluster(me).await?;
     bootstrap::mark_forced(&directory);
-    bootstrap::clear_set_back(&directory);
+    bootstrap::clear_rolled_back(&directory);
     tracing::warn!(
         member = format!("{me:x}"),
         removed = gone.join(","),
@@ -64,7 +64,7 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &Stored, opened: &m
 
 /// Fails if the live voters form a quorum with this member. A voter counts as alive if one of its
 /// peer URLs responds with our cluster id.
-async fn refuse_majority(dialer: &Dialer, stored: &Stored, membership: &Membership, timeout: Duration) -> Result<(), BootstrapError> {
+async fn reject_if_quorum_alive(dialer: &Dialer, stored: &StoredIdentity, membership: &Membership, timeout: Duration) -> Result<(), BootstrapError> {
     let voters: Vec<u64> = membership.voter_ids().collect();
     let others = membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));
     let asked = others.map(|(id, node)| async move {
@@ -75,7 +75,7 @@ async fn refuse_majority(dialer: &Dialer, stored: &Stored, membership: &Membersh
     });
     let alive: Vec<String> = futures::future::join_all(asked).await.into_iter().flatten().collect();
     if alive.len() + 1 > voters.len() / 2 && !alive.is_empty() {
-        return Err(BootstrapError::MajorityLives { alive: alive.join(", "), voters: voters.len() });
+        return Err(BootstrapError::QuorumAlive { alive: alive.join(", "), voters: voters.len() });
     }
     Ok(())
 }

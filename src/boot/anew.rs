@@ -13,9 +13,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The rejecting peer may have just started, and have applied the removal but not yet the addition.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between lookups.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether this member has neither voted nor applied an entry. Stops Raft so that this stays true.
 /// Its data dir is then as good as an empty one, so a member that is added later may use it.
@@ -28,15 +28,15 @@ pub async fn is_untouched(server: &Server) -> bool {
 }
 
 /// Adopts the id of the unstarted member with these peer URLs. Returns whether there is one.
-pub async fn takes_place(server: &Server) -> bool {
+pub async fn adopt_replacement_id(server: &Server) -> bool {
     let directory = server.engine.directory();
     let Some(founder) = identity::load(&directory).ok().flatten() else { return false };
     let (dialer, began) = (&server.consensus.links().dialer, Instant::now());
     let joining = loop {
         match bootstrap::look_for_cluster(dialer, &founder, &server.config.initial_cluster_token).await {
             Ok(Some(joining)) => break joining,
-            _ if began.elapsed() >= PATIENCE => return false,
-            _ => tokio::time::sleep(PAUSE).await,
+            _ if began.elapsed() >= LOOKUP_TIMEOUT => return false,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     let replaced = identity::replace(&directory, &joining);
@@ -47,12 +47,12 @@ pub async fn takes_place(server: &Server) -> bool {
 }
 
 /// Replaces this process with a new one, with the same arguments. Returns only on failure.
-pub fn begin() -> BootError {
-    crate::logging::end();
+pub fn reexec() -> BootError {
+    crate::logging::flush();
     let mut arguments = std::env::args_os();
     let mut command = Command::new("/proc/self/exe");
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    BootError::BeginsAnew(command.args(arguments).exec().to_string())
+    BootError::Rejoin(command.args(arguments).exec().to_string())
 }

@@ -18,44 +18,44 @@
 //! 5. **Peers are served until the process exits.** A leader transfer still needs them.
 
 use super::listening::serve_peers;
-use super::patience::Patience;
-use super::results::Results;
-use super::secure::Secured;
+use super::patience::StartupProgress;
+use super::results::ResultDispatcher;
+use super::secure::TlsSetup;
 use super::{BootError, alone, tasks};
 use crate::access::{Access, Tokens};
 use crate::allowance;
-use crate::backup::takeover::Ready;
+use crate::backup::takeover::PreparedTakeover;
 use crate::config::Config;
 use crate::grpc::Api;
-use crate::grpc::answer_memory::AnswerMemory;
+use crate::grpc::answer_memory::ResponseBudget;
 use crate::identity::bootstrap::{self, BootstrapError};
-use crate::identity::{self, Stored};
+use crate::identity::{self, StoredIdentity};
 use crate::logging;
 use crate::metrics::Metrics;
 use crate::server::Server;
 use crate::server::consensus::waiters::Waiters;
 use crate::server::consensus::{Consensus, StartError};
-use crate::server::duties::backups::Backups;
-use crate::server::duties::corruption::OwnHistory;
+use crate::server::duties::backups::BackupMetrics;
+use crate::server::duties::corruption::LocalCorruption;
 use crate::server::leases::Leases;
 use crate::server::leases::leadership::RaftLeadership;
-use crate::server::leases::routing::LeaseRouting;
+use crate::server::leases::routing::LeaseRouter;
 use crate::server::limits::Limiter;
 use crate::server::members::Members;
-use crate::server::peers::{PeerAnswers, RemoteLeases, StateRoster};
-use crate::server::requests::Requests;
-use crate::server::requests::propose::Propose;
+use crate::server::peers::{PeerHandler, RemoteLeases, StateRoster};
+use crate::server::requests::RequestMetrics;
+use crate::server::requests::propose::Proposer;
 use crate::server::requests::quota::Quota;
-use crate::server::requests::read::Read;
-use crate::server::requests::readers::Readers;
+use crate::server::requests::read::ReadIndex;
+use crate::server::requests::readers::VersionGate;
 use crate::watch::Hub;
 use crate::watch::history::StateHistory;
 use rand::Rng;
-use rusd_network::{Links, PeerTable, Presence, Service};
+use rusd_network::{PeerLinks, PeerTable, Liveness, Service};
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
 use rusd_storage::engine;
-use rusd_storage::raft::{self, Opened, ResultSink};
+use rusd_storage::raft::{self, OpenedStore, ResultSink};
 use rusd_storage::types::LogPosition;
 use rusd_transport::{Dialer, Port};
 use std::path::{Path, PathBuf};
@@ -64,28 +64,28 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 /// The member's identity, and the source of its state.
-pub struct Beginning {
+pub struct InitialState {
     /// Its ids and the initial members.
-    pub stored: Stored,
+    pub stored: StoredIdentity,
     /// Its state and its log.
-    pub store: Store,
+    pub store: StoreSource,
 }
 
 /// Where a store comes from.
-pub enum Store {
+pub enum StoreSource {
     /// This directory, which may not have a store yet.
     Directory(PathBuf),
     /// An etcd that has just exited.
-    Taken(Box<Ready>),
+    TakenOver(Box<PreparedTakeover>),
 }
 
-impl Store {
+impl StoreSource {
     /// `forced` is this member's id if `--force-new-cluster` is set.
-    fn open(self, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<Opened, BootError> {
+    fn open(self, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<OpenedStore, BootError> {
         let chosen = options.engine.journal_dir.clone();
         let (opened, is_taken) = match self {
             Self::Directory(directory) => (open_in(&directory, options, results, forced)?, false),
-            Self::Taken(ready) => (ready.open(results)?, true),
+            Self::TakenOver(ready) => (ready.open(results)?, true),
         };
         let is_chosen = chosen.is_some();
         opened.engine.check_space();
@@ -94,7 +94,7 @@ impl Store {
             return Ok(opened);
         }
         let directory = chosen.unwrap_or_else(|| opened.engine.directory());
-        match opened.engine.keep_journal(&directory, rand::rng().next_u64()) {
+        match opened.engine.enable_journal(&directory, rand::rng().next_u64()) {
             // The takeover may have moved the directory aside.
             Err(error) if is_taken && is_chosen => tracing::warn!(%error, "--wal-dir is used from the next start on"),
             // A full disk, for example. The Db works without a journal.
@@ -111,17 +111,17 @@ impl Store {
 /// `--force-new-cluster` may proceed without it, and only once: later its disk may just be mounted
 /// late. The member is first marked as rolled back, since forcing may still be rejected, and then
 /// it must not vote.
-fn open_in(directory: &Path, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<Opened, StorageError> {
+fn open_in(directory: &Path, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<OpenedStore, StorageError> {
     let lost = match raft::open(directory, options.clone(), results.clone()) {
         Err(lost @ StorageError::JournalLost { .. }) => lost,
         opened => return opened,
     };
     let Some(member) = forced else { return Err(lost) };
     if bootstrap::was_forced(directory) {
-        tracing::warn!("{}", alone::NOT_AGAIN);
+        tracing::warn!("{}", alone::ALREADY_FORCED);
         return Err(lost);
     }
-    if !bootstrap::mark_set_back(directory, member) {
+    if !bootstrap::mark_rolled_back(directory, member) {
         return Err(lost);
     }
     let engine = engine::Options { without_journal: true, ..options.engine };
@@ -148,27 +148,27 @@ pub fn store_options(config: &Config) -> raft::Options {
 /// still need on `end`.
 pub async fn assemble(
     config: Arc<Config>,
-    beginning: Beginning,
+    beginning: InitialState,
     peer: Vec<Port>,
-    secured: Secured,
+    secured: TlsSetup,
     front: &Handle,
     (stop, end): (&CancellationToken, &CancellationToken),
-    patience: &Arc<Patience>,
+    patience: &Arc<StartupProgress>,
 ) -> Result<(Api, Option<LogPosition>), BootError> {
     // Use the names from the flags until the members have published theirs.
     let founders = beginning.stored.founders.iter().map(|founder| (founder.id, founder.name.clone()));
-    logging::know_members(founders.chain([(beginning.stored.member_id, config.name.clone())]));
-    let secured = Secured { dialer: secured.dialer.expecting(beginning.stored.peers_server_name.as_deref()), ..secured };
+    logging::register_members(founders.chain([(beginning.stored.member_id, config.name.clone())]));
+    let secured = TlsSetup { dialer: secured.dialer.with_server_name(beginning.stored.peers_server_name.as_deref()), ..secured };
     let tokens = Arc::new(Tokens::new(&config.auth_token, config.auth_token_ttl)?);
-    let results = Results::new(Waiters::new(rand::rng().next_u64().max(1)), tokens);
+    let results = ResultDispatcher::new(Waiters::new(rand::rng().next_u64().max(1)), tokens);
 
     let (stored, opened) = open(&config, beginning, &secured.dialer, &results, stop, patience).await?;
-    let (committed, goes_on_alone) = (opened.committed, opened.will_be_alone(stored.member_id)?);
+    let (committed, goes_on_alone) = (opened.committed, opened.pending_single_member_index(stored.member_id)?);
     let is_new = is_untouched(&opened) && !stored.joins;
 
-    let (api, service) = join(config, &stored, opened, &results, &secured, front).await?;
+    let (api, service) = start_consensus(config, &stored, opened, &results, &secured, front).await?;
     let server = &api.server;
-    patience.know(server.clone());
+    patience.set_server(server.clone());
 
     // (2) Nothing else starts meanwhile.
     if let Some(index) = goes_on_alone {
@@ -184,9 +184,9 @@ pub async fn assemble(
     serve_peers(server, service, peer)?;
     tasks::for_clients(&api, front, end);
     let founders = if stored.joins { Vec::new() } else { stored.founders };
-    tasks::of_its_own_accord(server, founders.clone(), stop);
+    tasks::for_background_work(server, founders.clone(), stop);
     if is_new {
-        tasks::for_a_new_cluster(server, founders, patience);
+        tasks::for_bootstrap(server, founders, patience);
     }
     Ok((api, committed))
 }
@@ -194,14 +194,14 @@ pub async fn assemble(
 /// The first stage: opens the store, and confirms this member's identity.
 async fn open(
     config: &Config,
-    Beginning { mut stored, store }: Beginning,
+    InitialState { mut stored, store }: InitialState,
     dialer: &Dialer,
-    results: &Arc<Results>,
+    results: &Arc<ResultDispatcher>,
     stop: &CancellationToken,
-    patience: &Patience,
-) -> Result<(Stored, Opened), BootError> {
+    patience: &StartupProgress,
+) -> Result<(StoredIdentity, OpenedStore), BootError> {
     let (mut options, results) = (store_options(config), results.clone());
-    options.engine.headway = patience.headway.clone();
+    options.engine.progress = patience.opening.clone();
     let forced = config.force_new_cluster.then_some(stored.member_id);
     let opening = tokio::task::spawn_blocking(move || store.open(options, results, forced));
     // Nothing was acknowledged since startup, so the process may exit in the middle, as if killed.
@@ -223,7 +223,7 @@ async fn open(
 }
 
 /// Whether this member has neither voted nor applied an entry.
-fn is_untouched(opened: &Opened) -> bool {
+fn is_untouched(opened: &OpenedStore) -> bool {
     !opened.has_vote && opened.state.applied().is_none()
 }
 
@@ -233,31 +233,31 @@ fn is_untouched(opened: &Opened) -> bool {
 ///
 /// # Errors
 /// The timeouts are invalid, or Raft can't start from the store.
-pub async fn join(
+pub async fn start_consensus(
     config: Arc<Config>,
-    stored: &Stored,
-    opened: Opened,
-    results: &Results,
-    secured: &Secured,
+    stored: &StoredIdentity,
+    opened: OpenedStore,
+    results: &ResultDispatcher,
+    secured: &TlsSetup,
     front: &Handle,
 ) -> Result<(Api, Service), StartError> {
-    let Opened { engine, state, log_store, state_machine, .. } = opened;
+    let OpenedStore { engine, state, log_store, state_machine, .. } = opened;
     let (identity, waiters) = (stored.identity(), &results.waiters);
     let leadership = Arc::new(RaftLeadership::default());
     let leases = Leases::new(state.clone(), leadership.clone(), config.election_timeout, config.request_timeout());
     // (1) Nothing is applied before consensus starts.
-    results.know(engine.log_bounds().0.map(|(_, last)| last), leases.clone());
+    results.set_recovered(engine.log_bounds().0.map(|(_, last)| last), leases.clone());
     waiters.recovered(state.applied());
     let roster = StateRoster::new(&identity, state.clone());
     let table = peer_table(stored, &state);
-    let links = Links::new(table, secured.dialer.clone(), roster.clone(), config.timeouts(), log_store.vote_cell(), front.clone());
-    let presence = Presence::new(links.clone());
+    let links = PeerLinks::new(table, secured.dialer.clone(), roster.clone(), config.timeouts(), log_store.vote_cell(), front.clone());
+    let presence = Liveness::new(links.clone());
     let log = log_store.clone();
     let consensus = Consensus::start(&config, &identity, log_store, state_machine, waiters.clone(), links.clone()).await?;
-    let requests = Arc::new(Requests::new(engine.measures(), config.warning_apply_duration));
-    let readers = Readers { state: state.clone(), presence: presence.clone() };
-    let (propose, forwarding) = Propose::new(&config, consensus.clone(), waiters.clone(), requests.clone(), engine.clone(), readers);
-    let read = Read::new(consensus.clone(), waiters.clone(), state.clone(), engine.clone(), config.request_timeout());
+    let requests = Arc::new(RequestMetrics::new(engine.measures(), config.warning_apply_duration));
+    let readers = VersionGate { state: state.clone(), presence: presence.clone() };
+    let (propose, forwarding) = Proposer::new(&config, consensus.clone(), waiters.clone(), requests.clone(), engine.clone(), readers);
+    let read = ReadIndex::new(consensus.clone(), waiters.clone(), state.clone(), engine.clone(), config.request_timeout());
     let members = Members::new(&config, state.clone(), consensus.clone(), propose.clone(), waiters.clone(), presence, leases.clone());
     let server = Arc::new(Server {
         config,
@@ -272,16 +272,16 @@ pub async fn join(
         propose,
         quota: Quota::default(),
         read,
-        own_history: OwnHistory::default(),
+        local_corruption: LocalCorruption::default(),
         members,
-        backups: Backups::default(),
+        backups: BackupMetrics::default(),
         certificates: secured.certificates(),
-        times: Default::default(),
-        others: Default::default(),
+        revision_times: Default::default(),
+        peer_status: Default::default(),
     });
-    leadership.know(&server);
-    tasks::beside_openraft(&server, forwarding);
-    let answers = PeerAnswers::new(server.clone(), leases.clone());
+    leadership.set_server(&server);
+    tasks::for_consensus(&server, forwarding);
+    let answers = PeerHandler::new(server.clone(), leases.clone());
     let raft = server.consensus.raft().clone();
     let service = Service::new(links, raft, answers, server.engine.clone(), log);
     Ok((api(server, leases, results, front), service))
@@ -289,7 +289,7 @@ pub async fn join(
 
 /// Builds the peer table. The applied membership takes precedence over the flags of the first
 /// start.
-fn peer_table(stored: &Stored, state: &State) -> Arc<PeerTable> {
+fn peer_table(stored: &StoredIdentity, state: &State) -> Arc<PeerTable> {
     let table = Arc::new(PeerTable::default());
     let members = state.members();
     match members.is_empty() {
@@ -300,20 +300,20 @@ fn peer_table(stored: &Stored, state: &State) -> Arc<PeerTable> {
 }
 
 /// Adds the components that only clients use.
-fn api(server: Arc<Server>, leases: Arc<Leases>, results: &Results, front: &Handle) -> Api {
+fn api(server: Arc<Server>, leases: Arc<Leases>, results: &ResultDispatcher, front: &Handle) -> Api {
     let there = RemoteLeases::new(server.consensus.clone());
-    let routing = LeaseRouting::new(leases.clone(), there, server.consensus.turnover().clone(), server.config.request_timeout());
+    let routing = LeaseRouter::new(leases.clone(), there, server.consensus.leader_change().clone(), server.config.request_timeout());
     let (waiters, tokens) = (results.waiters.clone(), results.tokens.clone());
     Api {
         access: Access::new(&server.config, server.state.clone(), waiters, server.read.clone(), tokens),
         metrics: Arc::new(Metrics::new(server.config.extensive_metrics, vec![front.clone(), Handle::current()])),
-        answer_memory: AnswerMemory::new(allowance::memory_bytes()),
+        response_budget: ResponseBudget::new(allowance::memory_bytes()),
         hub: Hub::new(Arc::new(StateHistory(server.state.clone()))),
         leases,
         leader_leases: routing.leader_leases(),
-        absence: Arc::default(),
+        serving_state: Arc::default(),
         spans: None,
-        for_later: false,
+        is_v3_8_client: false,
         server,
     }
 }

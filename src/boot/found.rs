@@ -5,13 +5,13 @@
 //! While it waits, the cluster may already be running, and this member has no durable Raft state
 //! yet (`rejoin.rs`).
 
-use super::patience::Patience;
+use super::patience::StartupProgress;
 use crate::identity::{self, remote};
 use crate::server::Server;
 use crate::server::consensus::reach;
-use rusd_network::Links;
-use rusd_network::membership::{Begin, Expulsion, Founder, Waited, begin};
-use rusd_network::timeouts::{FOUNDER_STARTING, SOLE_START};
+use rusd_network::PeerLinks;
+use rusd_network::membership::{BootstrapAction, FencingReason, InitialPeer, GracePeriod, decide_bootstrap};
+use rusd_network::timeouts::{PEER_STARTUP_TIMEOUT, SINGLE_MEMBER_DELAY};
 use rusd_transport::port_is_open;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Bootstraps the cluster, unless another initial member has data. `progress` logs what this member
 /// waits for.
-pub async fn found(server: Arc<Server>, founders: Vec<identity::Founder>, patience: Arc<Patience>) {
+pub async fn bootstrap_cluster(server: Arc<Server>, founders: Vec<identity::InitialMember>, patience: Arc<StartupProgress>) {
     let founders: BTreeMap<u64, Vec<String>> = founders.into_iter().map(|founder| (founder.id, founder.peer_urls)).collect();
     let others: Vec<u64> = founders.keys().copied().filter(|id| *id != server.identity.member_id).collect();
     if others.is_empty() {
-        tokio::time::sleep(SOLE_START).await;
+        tokio::time::sleep(SINGLE_MEMBER_DELAY).await;
     }
     let first = decide(&server, &others, &patience).await;
-    patience.founding(None);
-    if let Some(first) = first.filter(|_| !server.consensus.links().expelled.is_set())
+    patience.bootstrap_wait(None);
+    if let Some(first) = first.filter(|_| !server.consensus.links().fenced.is_set())
         && let Err(error) = server.consensus.initialize(founders, first).await
     {
         tracing::error!(%error, "failed to bootstrap the cluster");
@@ -39,47 +39,47 @@ pub async fn found(server: Arc<Server>, founders: Vec<identity::Founder>, patien
 
 /// Waits for a decision. Returns `None` if this member doesn't bootstrap, else whether it campaigns
 /// first.
-async fn decide(server: &Server, others: &[u64], patience: &Patience) -> Option<bool> {
+async fn decide(server: &Server, others: &[u64], patience: &StartupProgress) -> Option<bool> {
     let (links, presence, began) = (server.consensus.links(), server.members.presence(), Instant::now());
     let me = server.identity.member_id;
     loop {
         let founder = |id: u64| match presence.seen(id) {
-            Some(seen) => Founder::Accepts(seen.origin),
-            None if links.rejections.borrow().verdict_of(id).is_some() => Founder::Rejects,
-            None => Founder::Absent,
+            Some(seen) => InitialPeer::Accepts(seen.origin),
+            None if links.rejections.borrow().verdict_of(id).is_some() => InitialPeer::Rejects,
+            None => InitialPeer::Absent,
         };
         let founders = || others.iter().map(|id| (*id, founder(*id))).collect::<Vec<_>>();
-        let mut decision = begin(me, &founders(), if server.config.is_orchestrated { Waited::ForAll } else { Waited::NotYet });
-        if let Begin::Wait(missing) = &decision
+        let mut decision = decide_bootstrap(me, &founders(), if server.config.is_orchestrated { GracePeriod::Unlimited } else { GracePeriod::Running });
+        if let BootstrapAction::Wait(missing) = &decision
             && !missing.is_empty()
             && !server.config.is_orchestrated
             && began.elapsed() >= links.timeouts.round_trip.max(Duration::from_secs(2))
-            && (began.elapsed() >= FOUNDER_STARTING || !any_starts(links, missing).await)
+            && (began.elapsed() >= PEER_STARTUP_TIMEOUT || !any_is_starting(links, missing).await)
         {
             tracing::info!(missing = list(server, missing), "bootstrapping the cluster without the unreachable members");
-            decision = begin(me, &founders(), Waited::Enough);
+            decision = decide_bootstrap(me, &founders(), GracePeriod::Elapsed);
         }
-        patience.founding(match decision {
-            Begin::Found { first } => return Some(first),
-            Begin::Follow(from, origin) => {
+        patience.bootstrap_wait(match decision {
+            BootstrapAction::Bootstrap { first } => return Some(first),
+            BootstrapAction::Follow(from, origin) => {
                 server.roster.belong_to(origin);
                 tracing::info!(from = format!("{from:x}"), "another initial member has data; this empty member will replicate them");
                 return None;
             }
-            Begin::Exit(other) => {
-                links.expelled.set(Expulsion::NotAFounder(other));
+            BootstrapAction::Exit(other) => {
+                links.fenced.set(FencingReason::ClusterExists(other));
                 return None;
             }
-            Begin::Conflict(ids) => Some(format!(
+            BootstrapAction::Conflict(ids) => Some(format!(
                 "cannot form a cluster: these initial members have different data: {}. Stop those whose data should not be used",
                 list(server, &ids)
             )),
             // A missing quorum is logged elsewhere.
-            Begin::Wait(ids) if ids.is_empty() => None,
-            Begin::Wait(ids) if server.config.is_orchestrated => {
+            BootstrapAction::Wait(ids) if ids.is_empty() => None,
+            BootstrapAction::Wait(ids) if server.config.is_orchestrated => {
                 Some(format!("waiting for all initial members, since an absent one may have the cluster's data: {}", list(server, &ids)))
             }
-            Begin::Wait(ids) => Some(format!(
+            BootstrapAction::Wait(ids) => Some(format!(
                 "waiting for initial members whose peer port is open but that do not respond yet: {}. One may be reading a backup",
                 list(server, &ids)
             )),
@@ -94,10 +94,10 @@ fn list(server: &Server, members: &[u64]) -> String {
 
 /// Whether one of these members has an open port, but neither responds nor rejects, like a process
 /// that is still opening its store.
-async fn any_starts(links: &Links, missing: &[u64]) -> bool {
+async fn any_is_starting(links: &PeerLinks, missing: &[u64]) -> bool {
     let each = missing.iter().map(|id| async {
         let (urls, timeouts) = (links.table.to_dial(*id), links.timeouts);
-        port_is_open(&urls, timeouts.election).await && remote::says_nothing(&links.dialer, &urls, timeouts.round_trip).await
+        port_is_open(&urls, timeouts.election).await && remote::is_unresponsive(&links.dialer, &urls, timeouts.round_trip).await
     });
     futures::future::join_all(each).await.contains(&true)
 }

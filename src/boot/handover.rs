@@ -7,14 +7,14 @@
 use super::notify;
 use crate::config::Config;
 use crate::identity::bootstrap::member_dir;
-use rusd_storage::headway::Reminder;
+use rusd_storage::headway::LogBackoff;
 use std::fs::{File, TryLockError};
 use std::time::{Duration, Instant};
 
 /// Interval between attempts to take the lock.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often systemd is notified of the wait. Log lines back off.
-const TELL: Duration = Duration::from_secs(5);
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits until no other process holds the data dir lock. The store takes the lock itself, shortly
 /// after.
@@ -22,16 +22,16 @@ pub fn wait(config: &Config) {
     // Without the file there is no other process. Other errors are reported when the store is
     // opened.
     let Ok(lock) = File::options().read(true).write(true).open(member_dir(config).join("LOCK")) else { return };
-    let (mut told, mut reminder): (Option<Instant>, _) = (None, Reminder::after(0));
+    let (mut told, mut reminder): (Option<Instant>, _) = (None, LogBackoff::after(0));
     while let Err(TryLockError::WouldBlock) = lock.try_lock() {
-        if told.is_none_or(|told| told.elapsed() >= TELL) {
+        if told.is_none_or(|told| told.elapsed() >= NOTIFY_INTERVAL) {
             told = Some(Instant::now());
-            notify::waits("waiting for the process that has locked the data directory to exit");
+            notify::waiting("waiting for the process that has locked the data directory to exit");
         }
         if reminder.is_due() {
             tracing::info!(data_dir = %config.data_dir.display(), "another process has the data directory locked; waiting for it to exit");
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -41,7 +41,7 @@ mod tests {
     use crate::config::Flags;
 
     #[test]
-    fn whoever_comes_second_waits_for_the_lock() {
+    fn the_second_process_waits_for_the_lock() {
         let place = tempfile::tempdir().expect("a directory");
         let flags = Flags::read(&[format!("--data-dir={}", place.path().display())], &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
@@ -52,7 +52,7 @@ mod tests {
         wait(&config);
         lock.lock().expect("it is unlocked");
         let second = std::thread::spawn(move || wait(&config));
-        std::thread::sleep(POLL * 3);
+        std::thread::sleep(POLL_INTERVAL * 3);
         assert!(!second.is_finished());
         drop(lock);
         second.join().expect("it continues");

@@ -6,14 +6,14 @@
 //! | metrics | front | when the member is assembled | the last request has finished |
 //! | clients | front | when it has caught up | the first signal; then requests are drained |
 
-use super::{BootError, DRAIN};
+use super::{BootError, DRAIN_TIMEOUT};
 use crate::config::KeepAlive;
 use crate::grpc::Api;
-use crate::grpc::front::Front;
+use crate::grpc::front::Middleware;
 use crate::http;
-use crate::http::serve::{self, Counted, Guest, Terms};
+use crate::http::serve::{self, PingPolicy, ConnKind, ServeOptions};
 use crate::server::Server;
-use rusd_transport::{Listening as Open, Port};
+use rusd_transport::{Listener as Open, Port};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 
 /// The client listeners, and the tokens that stop them.
-pub struct Listening {
+pub struct Listeners {
     front: tokio::runtime::Handle,
     /// The member.
     pub api: Api,
@@ -33,7 +33,7 @@ pub struct Listening {
     pub end: CancellationToken,
 }
 
-impl Listening {
+impl Listeners {
     /// `front` is the runtime that serves clients.
     pub fn new(front: tokio::runtime::Handle, api: Api, end: CancellationToken) -> Self {
         Self { front, api, shutdown: CancellationToken::new(), tasks: TaskTracker::new(), end }
@@ -42,20 +42,20 @@ impl Listening {
     /// Serves clients until `shutdown`.
     pub fn serve_clients(&self, client: Vec<Port>, client_http: Vec<Port>) -> Result<(), BootError> {
         let _entered = self.front.enter();
-        let front = Front::new(self.api.clone());
+        let front = Middleware::new(self.api.clone());
         let pages = http::client_router(self.api.clone(), &front);
-        let apart = self.api.server.config.keep_alive.questions_apart;
+        let apart = self.api.server.config.keep_alive.min_ping_interval;
         let (front, traffic, pings) = match client_http.is_empty() {
-            true => (front.with_pages(pages.clone()), "grpc+http", Counted::WithoutTls(apart)),
-            false => (front, "grpc", Counted::Always(apart)),
+            true => (front.with_http_routes(pages.clone()), "grpc+http", PingPolicy::WithoutTls(apart)),
+            false => (front, "grpc", PingPolicy::Always(apart)),
         };
         for port in client {
-            announce(&port, traffic);
-            self.spawn(serve::serve(open(port)?, front.clone(), Terms { pings, ..self.terms(Guest::Client) }));
+            log_serving(&port, traffic);
+            self.spawn(serve::serve(open(port)?, front.clone(), ServeOptions { pings, ..self.terms(ConnKind::Client) }));
         }
         for port in client_http {
-            announce(&port, "http");
-            self.spawn(serve::serve_pages(open(port)?, pages.clone(), self.terms(Guest::Client)));
+            log_serving(&port, "http");
+            self.spawn(serve::serve_http(open(port)?, pages.clone(), self.terms(ConnKind::Client)));
         }
         Ok(())
     }
@@ -64,15 +64,15 @@ impl Listening {
     pub fn serve_metrics(&self, ports: Vec<Port>) -> Result<(), BootError> {
         let _entered = self.front.enter();
         for port in ports {
-            let terms = Terms { shutdown: self.end.clone(), grace: Duration::ZERO, ..self.terms(Guest::Other) };
+            let terms = ServeOptions { shutdown: self.end.clone(), grace: Duration::ZERO, ..self.terms(ConnKind::Other) };
             self.front.spawn(serve::serve_router(open(port)?, http::metrics_router(self.api.clone()), terms));
         }
         Ok(())
     }
 
-    fn terms(&self, guest: Guest) -> Terms {
+    fn terms(&self, guest: ConnKind) -> ServeOptions {
         let (shutdown, keep_alive) = (self.shutdown.clone(), self.api.server.config.keep_alive);
-        Terms { endpoint: "client", guest, shutdown, grace: DRAIN, keep_alive, pings: Counted::Never }
+        ServeOptions { endpoint: "client", conn_kind: guest, shutdown, grace: DRAIN_TIMEOUT, keep_alive, pings: PingPolicy::Never }
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -90,14 +90,14 @@ pub fn serve_peers(server: &Arc<Server>, service: rusd_network::Service, ports: 
     let clients_at = server.config.advertise_client_urls.join(" and ");
     let router = services.merge(http::peer_router(server.clone())).fallback(move |request| http::wrong_port(request, clients_at.clone()));
     for port in ports {
-        let terms = Terms {
+        let terms = ServeOptions {
             endpoint: "peer",
-            guest: Guest::Other,
+            conn_kind: ConnKind::Other,
             // (5) of `assemble.rs`: this is never cancelled.
             shutdown: CancellationToken::new(),
             grace: Duration::ZERO,
             keep_alive: KeepAlive::default(),
-            pings: Counted::Never,
+            pings: PingPolicy::Never,
         };
         tokio::spawn(serve::serve_router(open(port)?, router.clone(), terms));
     }
@@ -105,11 +105,11 @@ pub fn serve_peers(server: &Arc<Server>, service: rusd_network::Service, ports: 
 }
 
 /// Logs how a port is served, with etcd's messages.
-fn announce(port: &Port, traffic: &str) {
-    if port.takes_plain() {
+fn log_serving(port: &Port, traffic: &str) {
+    if port.accepts_plaintext() {
         tracing::info!(traffic, address = %port, "serving client traffic insecurely; this is strongly discouraged!");
     }
-    if port.takes_tls() {
+    if port.accepts_tls() {
         tracing::info!(traffic, address = %port, "serving client traffic securely");
     }
 }

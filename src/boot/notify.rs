@@ -6,30 +6,30 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 /// How far each notification extends systemd's start timeout.
-const EXTENSION: Duration = Duration::from_secs(30);
+const TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Notifies systemd that clients are served.
 pub fn ready() {
-    tell("READY=1\nSTATUS=clients are served\n");
+    send("READY=1\nSTATUS=clients are served\n");
 }
 
 /// Reports why clients aren't served yet, and extends the start timeout. Must be repeated well
 /// within `TIMEOUT_EXTENSION`.
-pub fn waits(why: &str) {
-    tell(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}\n", EXTENSION.as_micros(), why.replace('\n', " ")));
+pub fn waiting(why: &str) {
+    send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}\n", TIMEOUT_EXTENSION.as_micros(), why.replace('\n', " ")));
 }
 
 /// Reports that the member is stopping, and what it waits for.
-pub fn stops(why: &str) {
-    tell(&format!("STOPPING=1\nSTATUS={}\n", why.replace('\n', " ")));
+pub fn stopping(why: &str) {
+    send(&format!("STOPPING=1\nSTATUS={}\n", why.replace('\n', " ")));
 }
 
 /// Whether a service manager wants notifications.
-pub fn is_asked() -> bool {
+pub fn is_enabled() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-fn tell(message: &str) {
+fn send(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let told = match path.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),

@@ -14,32 +14,32 @@ use crate::config::{Config, Discovery};
 use crate::server::Server;
 use crate::server::consensus::reach;
 use parking_lot::Mutex;
-use rusd_storage::headway::{Headway, Reminder, rounded};
+use rusd_storage::headway::{ProgressTracker, LogBackoff, format_duration};
 use rusd_transport::Dialer;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Interval between checks whether a report is due.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often systemd is notified.
-const INTERVAL: Duration = Duration::from_secs(3);
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(3);
 /// The least activity per interval that counts as progress: CPU time in hundredths of a second, or
 /// bytes of disk I/O. A deadlocked member still runs timers and heartbeats.
-const TICKS_MIN: u64 = 30;
-const DISK_BYTES_MIN: u64 = 256 << 10;
+const MIN_CPU_TICKS: u64 = 30;
+const MIN_DISK_BYTES: u64 = 256 << 10;
 
 /// Why a member doesn't serve yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Why {
+enum WaitReason {
     /// It waits for other members, which may take days.
-    Others(String),
+    Peers(String),
     /// It is doing a finite amount of work itself.
-    Works(String),
+    Working(String),
 }
 
 /// A phase of startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum StartupPhase {
     /// Taking over etcd's data, if any.
     TakingOver,
     /// Determining the member's identity.
@@ -53,80 +53,80 @@ pub enum Part {
 }
 
 /// Tracks and reports what a starting member is doing.
-pub struct Patience {
+pub struct StartupProgress {
     config: Arc<Config>,
     dialer: Dialer,
     /// Progress of opening the store.
-    pub headway: Arc<Headway>,
+    pub opening: Arc<ProgressTracker>,
     /// Gives access to the other members. Set later, because reporting starts before it exists.
     server: OnceLock<Arc<Server>>,
     /// Why an empty member doesn't bootstrap the cluster yet.
-    founding: Mutex<Option<String>>,
+    bootstrap_wait: Mutex<Option<String>>,
     /// The applied index at the first check, and the progress since then. A log may begin at 2^32.
     applied: OnceLock<u64>,
-    applying: Headway,
-    reminder: Mutex<Reminder>,
+    applying: ProgressTracker,
+    reminder: Mutex<LogBackoff>,
 }
 
-impl Patience {
+impl StartupProgress {
     /// Starts the clock.
     pub fn new(config: Arc<Config>, dialer: Dialer) -> Arc<Self> {
         let (headway, server, founding, applied, applying) = Default::default();
-        Arc::new(Self { config, dialer, headway, server, founding, applied, applying, reminder: Mutex::default() })
+        Arc::new(Self { config, dialer, opening: headway, server, bootstrap_wait: founding, applied, applying, reminder: Mutex::default() })
     }
 
     /// Sets the server. Only the first call has an effect.
-    pub fn know(&self, server: Arc<Server>) {
+    pub fn set_server(&self, server: Arc<Server>) {
         let _ = self.server.set(server);
     }
 
     /// Sets why an empty member doesn't bootstrap the cluster yet, unless the reason is a missing
     /// quorum.
-    pub fn founding(&self, why: Option<String>) {
-        *self.founding.lock() = why;
+    pub fn bootstrap_wait(&self, why: Option<String>) {
+        *self.bootstrap_wait.lock() = why;
     }
 
     /// Runs a phase of startup, and meanwhile reports why it is slow.
-    pub async fn during<T>(&self, part: Part, work: impl Future<Output = T>) -> T {
+    pub async fn during<T>(&self, part: StartupPhase, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            () = self.tell(part) => unreachable!("it never returns"),
+            () = self.report(part) => unreachable!("it never returns"),
         }
     }
 
-    async fn tell(&self, part: Part) {
-        let (mut before, mut asked) = (Work::so_far(), Instant::now());
+    async fn report(&self, part: StartupPhase) {
+        let (mut before, mut asked) = (ResourceUsage::so_far(), Instant::now());
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let is_due = self.reminder.lock().is_due();
-            let asks = notify::is_asked() && asked.elapsed() >= INTERVAL;
+            let asks = notify::is_enabled() && asked.elapsed() >= NOTIFY_INTERVAL;
             if !is_due && !asks {
                 continue;
             }
-            let Some(why) = self.why(part).await else { continue };
+            let Some(why) = self.reason(part).await else { continue };
             if is_due {
                 self.log(&why);
             }
             if asks {
-                let now = Work::so_far();
-                let gets_on = now.since(&before).is_much();
+                let now = ResourceUsage::so_far();
+                let gets_on = now.since(&before).shows_progress();
                 (before, asked) = (now, Instant::now());
                 match why {
-                    Why::Others(why) => notify::waits(&why),
-                    Why::Works(what) if gets_on => notify::waits(&what),
-                    Why::Works(_) => {}
+                    WaitReason::Peers(why) => notify::waiting(&why),
+                    WaitReason::Working(what) if gets_on => notify::waiting(&what),
+                    WaitReason::Working(_) => {}
                 }
             }
         }
     }
 
-    fn log(&self, why: &Why) {
-        let so_far = rounded(self.reminder.lock().elapsed());
+    fn log(&self, why: &WaitReason) {
+        let so_far = format_duration(self.reminder.lock().elapsed());
         match why {
-            Why::Others(why) => tracing::warn!(so_far, "{why}"),
+            WaitReason::Peers(why) => tracing::warn!(so_far, "{why}"),
             // The snapshot receiver logs its own progress.
-            Why::Works(_) if self.receiving().is_some() => {}
-            Why::Works(what) => tracing::info!(so_far, "{what}"),
+            WaitReason::Working(_) if self.receiving().is_some() => {}
+            WaitReason::Working(what) => tracing::info!(so_far, "{what}"),
         }
     }
 
@@ -134,38 +134,38 @@ impl Patience {
         self.server.get()?.consensus.links().receiving.describe()
     }
 
-    async fn why(&self, part: Part) -> Option<Why> {
-        if let Some(why) = self.founding.lock().clone() {
-            return Some(Why::Others(why));
+    async fn reason(&self, part: StartupPhase) -> Option<WaitReason> {
+        if let Some(why) = self.bootstrap_wait.lock().clone() {
+            return Some(WaitReason::Peers(why));
         }
-        if let Some(told) = self.receiving().or_else(|| self.headway.describe()) {
-            return Some(Why::Works(told));
+        if let Some(told) = self.receiving().or_else(|| self.opening.describe()) {
+            return Some(WaitReason::Working(told));
         }
         match (part, self.server.get()) {
-            (Part::CatchingUp | Part::Publishing, Some(server)) => Some(self.why_it_is_behind(part, server).await),
-            (Part::TakingOver, _) => Some(Why::Works("taking over the data of an etcd".into())),
-            (Part::Identity, _) => Some(self.why_it_is_nobody().await),
-            _ => Some(Why::Works("preparing the data".into())),
+            (StartupPhase::CatchingUp | StartupPhase::Publishing, Some(server)) => Some(self.catch_up_wait_reason(part, server).await),
+            (StartupPhase::TakingOver, _) => Some(WaitReason::Working("taking over the data of an etcd".into())),
+            (StartupPhase::Identity, _) => Some(self.identity_wait_reason().await),
+            _ => Some(WaitReason::Working("preparing the data".into())),
         }
     }
 
     /// Describes what a member without an identity is querying.
-    async fn why_it_is_nobody(&self) -> Why {
+    async fn identity_wait_reason(&self) -> WaitReason {
         match &self.config.discovery {
-            Discovery::Registry(_) => return Why::Others("waiting for the other members in the discovery service".into()),
-            Discovery::Domain(domain) => return Why::Works(format!("looking for the members of the cluster by DNS: {}", domain.name)),
+            Discovery::Registry(_) => return WaitReason::Peers("waiting for the other members in the discovery service".into()),
+            Discovery::Domain(domain) => return WaitReason::Working(format!("looking for the members of the cluster by DNS: {}", domain.name)),
             _ => {}
         }
         let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
-        let each = others.map(|(name, urls)| async move { format!("{name} {}", reach::by_url(&self.dialer, urls, 0).await) });
+        let each = others.map(|(name, urls)| async move { format!("{name} {}", reach::diagnose_urls(&self.dialer, urls, 0).await) });
         let answers = futures::future::join_all(each).await.join("; ");
-        Why::Works(format!("requesting this member's identity from its peers. {answers}"))
+        WaitReason::Working(format!("requesting this member's identity from its peers. {answers}"))
     }
 
-    async fn why_it_is_behind(&self, part: Part, server: &Server) -> Why {
+    async fn catch_up_wait_reason(&self, part: StartupPhase, server: &Server) -> WaitReason {
         let status = server.consensus.status();
         if status.leader == 0 {
-            return why_nobody_leads(server).await;
+            return leader_wait_reason(server).await;
         }
         if status.applied < status.committed {
             let first = *self.applied.get_or_init(|| status.applied);
@@ -175,18 +175,18 @@ impl Patience {
             }
             self.applying.reached(done, 0);
             let told = self.applying.describe().unwrap_or_default();
-            return Why::Works(format!("{told}; {done} of {total} entries"));
+            return WaitReason::Working(format!("{told}; {done} of {total} entries"));
         }
         let leader = reach::name(server, status.leader);
-        Why::Works(match part {
-            Part::Publishing => format!("waiting for this member's name and URLs to be published; the leader is {leader}"),
+        WaitReason::Working(match part {
+            StartupPhase::Publishing => format!("waiting for this member's name and URLs to be published; the leader is {leader}"),
             _ => format!("waiting for the log of the leader {leader}"),
         })
     }
 }
 
 /// Reports why there is no leader, and which voters are unreachable.
-async fn why_nobody_leads(server: &Server) -> Why {
+async fn leader_wait_reason(server: &Server) -> WaitReason {
     let (me, members, table) = (server.identity.member_id, server.state.members(), &server.consensus.links().table);
     let record = |id: u64| members.iter().find(|member| member.id == id);
     let mut others = table.ids();
@@ -197,12 +197,12 @@ async fn why_nobody_leads(server: &Server) -> Why {
     let (there, needed) = (voters - missing.len(), voters / 2 + 1);
     let who = if missing.is_empty() { String::new() } else { format!(". {}", reach::describe(server, &missing).await) };
     if there < needed {
-        return Why::Others(format!(
+        return WaitReason::Peers(format!(
             "waiting for a quorum: {there} of {voters} voters reachable, {needed} needed{who}"
         ));
     }
     let is_new = members.is_empty();
-    Why::Works(match is_new {
+    WaitReason::Working(match is_new {
         true => format!("waiting for a leader to replicate to this member; {there} of {voters} voters reachable{who}"),
         false => format!("waiting for a leader election; {there} of {voters} voters reachable{who}"),
     })
@@ -210,12 +210,12 @@ async fn why_nobody_leads(server: &Server) -> Why {
 
 /// Cumulative CPU time and disk I/O of this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Work {
+struct ResourceUsage {
     ticks: u64,
     disk_bytes: u64,
 }
 
-impl Work {
+impl ResourceUsage {
     fn so_far() -> Self {
         let read = |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         Self::read(&read("stat"), &read("io"))
@@ -235,8 +235,8 @@ impl Work {
         Self { ticks: self.ticks.saturating_sub(before.ticks), disk_bytes: self.disk_bytes.saturating_sub(before.disk_bytes) }
     }
 
-    fn is_much(&self) -> bool {
-        self.ticks >= TICKS_MIN || self.disk_bytes >= DISK_BYTES_MIN
+    fn shows_progress(&self) -> bool {
+        self.ticks >= MIN_CPU_TICKS || self.disk_bytes >= MIN_DISK_BYTES
     }
 }
 
@@ -245,13 +245,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_computes_or_uses_the_disk_gets_on() {
+    fn cpu_or_disk_use_counts_as_progress() {
         let stat = |user: u64, system: u64| format!("7 (a (b) c) S 1 7 7 0 -1 4194304 100 0 0 0 {user} {system} 0 0 20 0 9 0 100 5 6\n");
         let io = |read: u64, written: u64| {
             format!("rchar: 9\nwchar: 9\nsyscr: 1\nsyscw: 1\nread_bytes: {read}\nwrite_bytes: {written}\ncancelled_write_bytes: 4096\n")
         };
-        let before = Work::read(&stat(100, 10), &io(5, 6));
-        assert_eq!(before, Work { ticks: 110, disk_bytes: 11 });
+        let before = ResourceUsage::read(&stat(100, 10), &io(5, 6));
+        assert_eq!(before, ResourceUsage { ticks: 110, disk_bytes: 11 });
         for (stat, io, gets_on) in [
             (stat(101, 11), io(5, 4096), false),
             (stat(120, 30), io(5, 6), true),
@@ -259,7 +259,7 @@ mod tests {
             (stat(100, 10), io(1 << 20, 6), true),
             (String::new(), String::new(), false),
         ] {
-            assert_eq!(Work::read(&stat, &io).since(&before).is_much(), gets_on, "{stat}{io}");
+            assert_eq!(ResourceUsage::read(&stat, &io).since(&before).shows_progress(), gets_on, "{stat}{io}");
         }
     }
 }

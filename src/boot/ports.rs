@@ -1,8 +1,8 @@
 //! Port binding. All ports are bound first, so a process that can't get one exits at once and
 //! touches no data. Clients can connect to a bound port that isn't served yet, and wait.
 
-use super::secure::{Secured, TLS_CLIENTS, TLS_OTHERS};
-use crate::config::text::system_text;
+use super::secure::{TlsSetup, CLIENT_TLS_SCHEMES, PEER_TLS_SCHEMES};
+use crate::config::text::os_error_text;
 use crate::config::{Config, urls};
 use rusd_transport::Port;
 use rusd_transport::tls::Acceptor;
@@ -25,7 +25,7 @@ pub struct Ports {
 
 /// A port can't be bound. The message is Go's.
 #[derive(Debug, thiserror::Error)]
-#[error("listen {}: bind: {}", target(url), system_text(error))]
+#[error("listen {}: bind: {}", target(url), os_error_text(error))]
 pub struct PortError {
     /// The flag that configures the port.
     pub flag: &'static str,
@@ -54,9 +54,9 @@ fn target(url: &Url) -> String {
 
 impl Ports {
     /// Binds all ports. If one of them fails, none stays bound.
-    pub fn bind(config: &Config, secured: &Secured) -> Result<Self, PortError> {
+    pub fn bind(config: &Config, secured: &TlsSetup) -> Result<Self, PortError> {
         let each = |flag: &'static str, urls: &[Url], acceptor: Option<&Arc<Acceptor>>| {
-            let schemes = if flag.starts_with("listen-client") { TLS_CLIENTS } else { TLS_OTHERS };
+            let schemes = if flag.starts_with("listen-client") { CLIENT_TLS_SCHEMES } else { PEER_TLS_SCHEMES };
             bind(flag, urls, acceptor.map(|acceptor| (schemes, acceptor)), config.socket_reuse_port)
         };
         Ok(Self {
@@ -108,7 +108,7 @@ mod tests {
             &[],
         )
         .expect("they parse");
-        let error = Ports::bind(&Config::new(&flags).expect("a config"), &Secured::default()).expect_err("it is taken");
+        let error = Ports::bind(&Config::new(&flags).expect("a config"), &TlsSetup::default()).expect_err("it is taken");
         assert_eq!((error.flag, error.to_string()), ("listen-metrics-urls", format!("listen tcp {taken}: bind: address already in use")));
     }
 }

@@ -15,8 +15,8 @@
 
 use super::BootError;
 use super::assemble::store_options;
-use crate::backup::takeover::{Base, Ready, TakeOver, TakeOverError};
-use crate::config::{Config, Login, Side};
+use crate::backup::takeover::{StagedKeys, PreparedTakeover, TakeOver, TakeOverError};
+use crate::config::{Config, Login, SideTls};
 use crate::identity::remote;
 use crate::pb::etcdserverpb as pb;
 use rusd_etcdfiles::bolt::check_digest;
@@ -31,20 +31,20 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
 /// Interval between attempts to take the lock.
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a new snapshot is taken while etcd runs. Kubernetes compacts revisions that are five
 /// minutes old, and once a compaction passes the imported revision, everything has to be read
 /// again.
-const REFRESH: Duration = Duration::from_secs(4 * 60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(4 * 60);
 /// Delay after a failed snapshot.
-const RETRY: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Connect timeout per URL.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum gRPC message size: etcd sends 32 KiB at a time, other releases perhaps more.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// The location of etcd's data, from the flags.
-pub fn place(config: &Config) -> TakeOver {
+pub fn takeover(config: &Config) -> TakeOver {
     let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
     TakeOver { data_dir, wal_dir, ttl_min_secs: config.lease_ttl_min_secs() }
 }
@@ -61,35 +61,35 @@ pub fn clean_up(config: &Config) {
 }
 
 /// Waits for etcd to exit, if there is one, and returns all that is needed to replace it.
-pub fn wait(config: &Config) -> Result<Option<Ready>, BootError> {
-    let place = place(config);
+pub fn wait(config: &Config) -> Result<Option<PreparedTakeover>, BootError> {
+    let place = takeover(config);
     place.begin()?;
     if !place.holds_etcd() {
         return Ok(None);
     }
-    let source = Source::new(config);
+    let source = SnapshotSource::new(config);
     let (mut base, mut due) = (place.base(store_options(config)), Instant::now());
     let database = loop {
         match place.lock() {
             Ok(database) => break database,
-            Err(ReadError::EtcdRuns | ReadError::IsRead) => {}
+            Err(ReadError::LockedByEtcd | ReadError::LockedByReader) => {}
             Err(error) => return Err(TakeOverError::from(error).into()),
         }
         if Instant::now() < due {
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
             continue;
         }
-        match source.take_in(&mut base) {
+        match source.catch_up(&mut base) {
             Ok(revision) => {
                 tracing::info!(
                     revision,
                     "ready to take over from the etcd on this data dir: stop it now, and don't start it again"
                 );
-                due = Instant::now() + REFRESH;
+                due = Instant::now() + REFRESH_INTERVAL;
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to import a snapshot of the running etcd; all its data will be read after it exits, which takes longer");
-                due = Instant::now() + RETRY;
+                due = Instant::now() + RETRY_DELAY;
             }
         }
     };
@@ -107,23 +107,23 @@ enum SourceError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("the snapshot ended early")]
-    Short,
+    Truncated,
     #[error(transparent)]
     TakeOver(#[from] TakeOverError),
 }
 
 /// A client of the running etcd. This member has the same flags, so it knows the URLs and TLS
 /// settings.
-struct Source {
+struct SnapshotSource {
     urls: Vec<String>,
     clients: Settings,
     user: Option<Login>,
     file: PathBuf,
 }
 
-impl Source {
+impl SnapshotSource {
     fn new(config: &Config) -> Self {
-        let Side { settings, .. } = &config.security.clients;
+        let SideTls { settings, .. } = &config.security.clients;
         let listened = config.listen_client_urls.iter().map(|url| url.as_str().trim_end_matches('/').to_owned());
         Self {
             // Advertised URLs may lead to other members, so they come last.
@@ -136,10 +136,10 @@ impl Source {
     }
 
     /// Takes a snapshot and imports what is new in it.
-    fn take_in(&self, base: &mut Base) -> Result<i64, SourceError> {
+    fn catch_up(&self, base: &mut StagedKeys) -> Result<i64, SourceError> {
         let taken = self.save().and_then(|()| match check_digest(&self.file)? {
             true => Ok(base.catch_up(&Database::open(&self.file, Lock::Shared)?)?),
-            false => Err(SourceError::Short),
+            false => Err(SourceError::Truncated),
         });
         // It may not exist.
         let _ = std::fs::remove_file(&self.file);
@@ -160,7 +160,7 @@ impl Source {
             let token = MetadataValue::try_from(token).map_err(|_| tonic::Status::internal("the auth token is not ASCII"))?;
             request.metadata_mut().insert("token", token);
         }
-        let mut client = pb::maintenance_client::MaintenanceClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut client = pb::maintenance_client::MaintenanceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
         let mut parts = client.snapshot(request).await?.into_inner();
         let mut file = BufWriter::new(std::fs::File::create(path)?);
         while let Some(part) = parts.message().await? {
@@ -172,6 +172,6 @@ impl Source {
     fn channel(&self) -> Channel {
         let connector = Connector::new(&self.clients).ok().filter(|_| self.clients != Settings::default());
         let dialer = connector.map_or_else(Dialer::default, |connector| Dialer::new(Arc::new(connector)));
-        remote::channel(&Endpoint::from_static("http://localhost"), dialer, self.urls.clone(), PATIENCE)
+        remote::channel(&Endpoint::from_static("http://localhost"), dialer, self.urls.clone(), CONNECT_TIMEOUT)
     }
 }

@@ -10,53 +10,53 @@ use rusd_storage::types::LogPosition;
 use std::sync::{Arc, OnceLock};
 
 /// The [`ResultSink`] that the store is opened with.
-pub struct Results {
+pub struct ResultDispatcher {
     /// The requests that wait for their entries.
     pub waiters: Arc<Waiters>,
     /// The auth tokens that clients may present.
     pub tokens: Arc<Tokens>,
     /// Set once the store is open.
-    known: OnceLock<Known>,
+    recovered: OnceLock<Recovered>,
 }
 
-struct Known {
+struct Recovered {
     /// The end of the log at process start. Tokens from entries up to there expired with the
     /// previous process.
     log_end: Option<LogPosition>,
     leases: Arc<Leases>,
 }
 
-impl Results {
+impl ResultDispatcher {
     /// [`Self::set_recovered`] must be called before anything is applied.
     pub fn new(waiters: Arc<Waiters>, tokens: Arc<Tokens>) -> Arc<Self> {
-        Arc::new(Self { waiters, tokens, known: OnceLock::new() })
+        Arc::new(Self { waiters, tokens, recovered: OnceLock::new() })
     }
 
     /// Must be called between opening the store and starting consensus, with the end of the
     /// recovered log and this member's leases. Only the first call has an effect.
-    pub fn know(&self, log_end: Option<LogPosition>, leases: Arc<Leases>) {
-        let _ = self.known.set(Known { log_end, leases });
+    pub fn set_recovered(&self, log_end: Option<LogPosition>, leases: Arc<Leases>) {
+        let _ = self.recovered.set(Recovered { log_end, leases });
     }
 }
 
-impl ResultSink for Results {
+impl ResultSink for ResultDispatcher {
     fn applied(&self, origin: u64, sequence: u64, position: LogPosition, result: ApplyResult) {
-        if let Some(known) = self.known.get() {
+        if let Some(known) = self.recovered.get() {
             known.leases.observe(&result);
         }
         self.waiters.applied(origin, sequence, position, result);
     }
     fn token_changed(&self, position: LogPosition, change: TokenChange<'_>) {
-        let log_end = self.known.get().and_then(|known| known.log_end);
+        let log_end = self.recovered.get().and_then(|known| known.log_end);
         if log_end.is_none_or(|end| is_after(position, end)) {
-            self.tokens.changed(position, change);
+            self.tokens.apply_change(position, change);
         }
     }
     fn advanced(&self, applied: LogPosition) {
         self.waiters.advanced(applied);
     }
     fn installed(&self, applied: LogPosition) {
-        self.tokens.forget();
+        self.tokens.revoke_all();
         self.waiters.installed(applied);
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_that_took_the_place_of_a_lost_one_is_new() {
+    fn an_entry_that_overwrote_a_lost_one_is_new() {
         let at = |term, index| LogPosition { term, index };
         let end = at(2, 10);
         assert!(!is_after(at(1, 3), end) && !is_after(end, end));

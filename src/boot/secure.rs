@@ -1,21 +1,21 @@
 //! TLS setup: builds the acceptors for the ports and the dialer for peer connections from the
 //! flags.
 
-use crate::config::{Config, Generated, Side};
+use crate::config::{Config, AutoTls, SideTls};
 use crate::server::duties::certificates::Certificates;
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Acceptor, Connector, GenerateError, PairFiles, Settings, TlsError, generate};
 use std::sync::Arc;
 
 /// Schemes that mean TLS on client ports.
-pub const TLS_CLIENTS: &[&str] = &["https", "unixs"];
+pub const CLIENT_TLS_SCHEMES: &[&str] = &["https", "unixs"];
 /// Schemes that mean TLS on peer and metrics ports. There etcd uses plaintext on Unix sockets.
-pub const TLS_OTHERS: &[&str] = &["https"];
+pub const PEER_TLS_SCHEMES: &[&str] = &["https"];
 
 /// The TLS acceptors and the dialer. The certificate files are first read here, so that a mistake
 /// is reported before any port is bound.
 #[derive(Debug, Default)]
-pub struct Secured {
+pub struct TlsSetup {
     /// The acceptor for client ports.
     pub clients: Option<Arc<Acceptor>>,
     /// The acceptor for metrics ports. A scraper must connect from an address in its certificate,
@@ -30,14 +30,14 @@ pub struct Secured {
 /// Why TLS can't be set up.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
-pub enum SecureError {
+pub enum TlsSetupError {
     #[error("{error}")]
     Tls { side: &'static str, error: TlsError },
     #[error("{error}")]
     Generated { side: &'static str, error: GenerateError },
 }
 
-impl SecureError {
+impl TlsSetupError {
     /// Returns the message under which etcd logs the error.
     pub fn headline(&self) -> String {
         match self {
@@ -48,36 +48,36 @@ impl SecureError {
     }
 }
 
-impl Secured {
+impl TlsSetup {
     /// Returns the certificates that this member presents.
     pub fn certificates(&self) -> Certificates {
         // Metrics ports present the same certificate as client ports.
         let clients = self.clients.as_ref().or(self.metrics.as_ref()).map(|acceptor| ("client", acceptor.clone()));
         let peers = self.peers.as_ref().map(|acceptor| ("peer", acceptor.clone()));
-        Certificates { shown: clients.into_iter().chain(peers).collect(), calling: self.dialer.tls().cloned() }
+        Certificates { serving: clients.into_iter().chain(peers).collect(), dialing: self.dialer.tls().cloned() }
     }
 
     /// Reads or generates the certificates.
     ///
     /// # Errors
     /// The certificates are unusable, or can't be generated.
-    pub fn new(config: &Config) -> Result<Self, SecureError> {
+    pub fn new(config: &Config) -> Result<Self, TlsSetupError> {
         let security = &config.security;
         let has = |urls: &[url::Url], schemes: &[&str]| urls.iter().any(|url| schemes.contains(&url.scheme()));
-        let for_clients = has(&config.listen_client_urls, TLS_CLIENTS) || has(&config.listen_client_http_urls, TLS_CLIENTS);
-        let (for_metrics, for_peers) = (has(&config.listen_metrics_urls, TLS_OTHERS), has(&config.listen_peer_urls, TLS_OTHERS));
+        let for_clients = has(&config.listen_client_urls, CLIENT_TLS_SCHEMES) || has(&config.listen_client_http_urls, CLIENT_TLS_SCHEMES);
+        let (for_metrics, for_peers) = (has(&config.listen_metrics_urls, PEER_TLS_SCHEMES), has(&config.listen_peer_urls, PEER_TLS_SCHEMES));
         let clients = settings("client", &security.clients, for_clients || for_metrics)?;
         let peers = settings("peer", &security.peers, for_peers)?;
         let acceptor = |side, settings: &Settings, wanted: bool| {
             let acceptor = wanted.then(|| Acceptor::new(settings).map(Arc::new)).transpose();
-            acceptor.map_err(|error| SecureError::Tls { side, error })
+            acceptor.map_err(|error| TlsSetupError::Tls { side, error })
         };
         let metrics = Settings { check_addresses: true, ..clients.clone() };
         let mut dialer = Dialer::default();
         // Without settings the default dialer uses the system's trust store, which is loaded only
         // when an `https` URL is dialled.
         if (Settings { check_addresses: false, ..peers.clone() }) != Settings::default() {
-            let connector = Connector::new(&peers).map_err(|error| SecureError::Tls { side: "peer", error })?;
+            let connector = Connector::new(&peers).map_err(|error| TlsSetupError::Tls { side: "peer", error })?;
             dialer = Dialer::new(Arc::new(connector));
         }
         Ok(Self {
@@ -89,10 +89,10 @@ impl Secured {
     }
 }
 
-fn settings(side: &'static str, from: &Side, wanted: bool) -> Result<Settings, SecureError> {
+fn settings(side: &'static str, from: &SideTls, wanted: bool) -> Result<Settings, TlsSetupError> {
     let pair = match &from.generated {
-        Some(Generated { directory, hosts, valid_years }) if wanted => {
-            Some(generate(directory, hosts, *valid_years).map_err(|error| SecureError::Generated { side, error })?)
+        Some(AutoTls { directory, hosts, valid_years }) if wanted => {
+            Some(generate(directory, hosts, *valid_years).map_err(|error| TlsSetupError::Generated { side, error })?)
         }
         _ => from.settings.pair.clone(),
     };

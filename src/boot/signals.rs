@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Ctrl-C reaches all processes of a terminal, and a supervisor among them may forward it. Both
 /// signals arrive together, and count as one.
-const ONE_WISH: Duration = Duration::from_millis(200);
+const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The shutdown that signals have requested.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +18,7 @@ pub struct Signals {
     /// Cancelled by the first signal: shut down gracefully.
     pub stop: CancellationToken,
     /// Cancelled by the second signal: shut down without waiting.
-    pub hurry: CancellationToken,
+    pub force: CancellationToken,
     first: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -33,21 +33,21 @@ impl Signals {
             let (mut stream, signals) = (signal(kind).map_err(BootError::Signals)?, signals.clone());
             tokio::spawn(async move {
                 while stream.recv().await.is_some() {
-                    signals.came(kind.as_raw_value());
+                    signals.handle(kind.as_raw_value());
                 }
             });
         }
         Ok(signals)
     }
 
-    fn came(&self, signal: i32) {
+    fn handle(&self, signal: i32) {
         let first = *self.first.lock().get_or_insert_with(Instant::now);
         if !self.stop.is_cancelled() {
             tracing::info!(signal, "received signal; shutting down");
             self.stop.cancel();
-        } else if first.elapsed() >= ONE_WISH && !self.hurry.is_cancelled() {
+        } else if first.elapsed() >= DEBOUNCE_INTERVAL && !self.force.is_cancelled() {
             tracing::warn!(signal, "received another signal; shutting down without waiting for clients or other members");
-            self.hurry.cancel();
+            self.force.cancel();
         }
     }
 }
@@ -57,13 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_signal_hurries_unless_it_comes_with_the_first() {
+    fn the_second_signal_forces_shutdown_unless_it_comes_with_the_first() {
         let signals = Signals::default();
-        signals.came(2);
-        signals.came(15);
-        assert!(signals.stop.is_cancelled() && !signals.hurry.is_cancelled());
-        *signals.first.lock() = Instant::now().checked_sub(ONE_WISH);
-        signals.came(2);
-        assert!(signals.hurry.is_cancelled());
+        signals.handle(2);
+        signals.handle(15);
+        assert!(signals.stop.is_cancelled() && !signals.force.is_cancelled());
+        *signals.first.lock() = Instant::now().checked_sub(DEBOUNCE_INTERVAL);
+        signals.handle(2);
+        assert!(signals.force.is_cancelled());
     }
 }

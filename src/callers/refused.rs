@@ -1,7 +1,7 @@
 //! Requests rejected by an operator's limit: a counter per limit, and a log line that names the
 //! client.
 
-use super::{Caller, Cost};
+use super::{ClientConn, ClientCounter};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rusd_storage::apply::quoted;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// The limit that rejected a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("a limit is exceeded")]
-pub struct Exceeded {
+pub struct LimitExceeded {
     /// What it limits.
     pub kind: Kind,
     /// A key prefix, a user or an address.
@@ -22,20 +22,20 @@ pub struct Exceeded {
 /// Rejections per limit. An operator can keep creating new limits, so the map is cleared when it
 /// grows too large.
 #[derive(Debug, Default)]
-pub struct Refusals(Mutex<BTreeMap<Exceeded, u64>>);
+pub struct RejectionCounts(Mutex<BTreeMap<LimitExceeded, u64>>);
 
-impl Refusals {
+impl RejectionCounts {
     /// Number of requests that a limit has rejected.
-    pub fn of(&self, limit: &Exceeded) -> u64 {
+    pub fn of(&self, limit: &LimitExceeded) -> u64 {
         self.0.lock().get(limit).copied().unwrap_or_default()
     }
 
     /// All limits that have rejected a request, with their counts.
-    pub fn all(&self) -> Vec<(Exceeded, u64)> {
+    pub fn all(&self) -> Vec<(LimitExceeded, u64)> {
         self.0.lock().iter().map(|(limit, count)| (limit.clone(), *count)).collect()
     }
 
-    fn add(&self, limit: &Exceeded) {
+    fn add(&self, limit: &LimitExceeded) {
         let mut counts = self.0.lock();
         if let Some(count) = counts.get_mut(limit) {
             *count += 1;
@@ -48,11 +48,11 @@ impl Refusals {
     }
 }
 
-impl Caller {
+impl ClientConn {
     /// Records a rejected request. The logger suppresses repeated lines.
-    pub fn was_refused(&self, limit: &Exceeded) {
-        self.client().add(Cost::Refused, 1);
-        self.callers.refusals.add(limit);
+    pub fn record_rejection(&self, limit: &LimitExceeded) {
+        self.client().add(ClientCounter::Refused, 1);
+        self.stats.refusals.add(limit);
         let (client, user) = (&self.client().host, &self.client().user);
         tracing::warn!(limit = kind_name(limit.kind), of = quoted(&limit.name), client, user, "a limit refuses calls");
     }

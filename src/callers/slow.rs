@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Number of requests kept. Each takes a few hundred bytes.
-const KEPT: usize = 100;
+const MAX_SLOW_CALLS: usize = 100;
 
 /// A slow request.
 #[derive(Clone, Debug)]
@@ -13,7 +13,7 @@ pub struct SlowCall {
     /// When it finished.
     pub at: Instant,
     /// Its latency.
-    pub took: Duration,
+    pub latency: Duration,
     /// The address of its client.
     pub client: String,
     /// Its gRPC method path.
@@ -34,7 +34,7 @@ impl SlowCalls {
     pub(super) fn add(&self, call: SlowCall) {
         let mut calls = self.0.lock();
         calls.push_back(call);
-        if calls.len() > KEPT {
+        if calls.len() > MAX_SLOW_CALLS {
             calls.pop_front();
         }
     }
@@ -50,7 +50,7 @@ fn the_last_calls_are_remembered() {
     let calls = SlowCalls::default();
     let call = |method: String| SlowCall {
         at: Instant::now(),
-        took: Duration::from_secs(1),
+        latency: Duration::from_secs(1),
         client: "a:1".into(),
         method,
         content: String::new(),

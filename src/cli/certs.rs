@@ -11,21 +11,21 @@
 //! A key named by `--ca-key` implies that its certificate exists somewhere. No key is ever
 //! overwritten.
 
-use super::{FAILED, MISUSED, print, tell};
+use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use rusd_transport::tls::{Authority, Certificate, IssueError, Owner, PairFiles, PrivateKey};
+use rusd_transport::tls::{CertificateAuthority, Certificate, IssueError, Subject, PairFiles, PrivateKey};
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-const CA: &str = "ca";
+const CA_NAME: &str = "ca";
 /// Prefix of members' file names and common names, so that no member is mistaken for a user.
-const MEMBER: &str = "member-";
+const MEMBER_PREFIX: &str = "member-";
 /// A CA must outlive the certificates that it signs.
-const CA_DAYS: &str = "3650";
-const DAYS: &str = "365";
+const DEFAULT_CA_DAYS: &str = "3650";
+const DEFAULT_DAYS: &str = "365";
 
 pub fn command() -> Command {
     let days = |name: &'static str, default: &'static str, help: &'static str| {
@@ -42,8 +42,8 @@ pub fn command() -> Command {
         .arg(Arg::new("directory").value_name("DIR").required(true).value_parser(value_parser!(PathBuf)).help("Directory for certificates and keys"))
         .arg(several("member", "NAME=HOST,...", "Issue a certificate for a member, valid for these host names and IP addresses"))
         .arg(several("client", "NAME", "Issue a certificate for a client"))
-        .arg(days("days", DAYS, "Number of days until certificates expire"))
-        .arg(days("ca-days", CA_DAYS, "Number of days until a new CA certificate expires"))
+        .arg(days("days", DEFAULT_DAYS, "Number of days until certificates expire"))
+        .arg(days("ca-days", DEFAULT_CA_DAYS, "Number of days until a new CA certificate expires"))
         .arg(
             Arg::new("ca-key")
                 .long("ca-key")
@@ -74,40 +74,40 @@ enum CertsError {
         "missing CA certificate: {} exists, but {} does not. Copy it here from a member's --trusted-ca-file; a new CA would have a different name, so members would reject what it signs. If there never was a CA, move the first file away", found.display(), certificate.display()
     )]
     NoCertificate { certificate: PathBuf, found: PathBuf },
-    #[error("{} is for {}, not for {}; --renew reissues it", path.display(), described(.there), described(.wanted))]
-    Others { path: PathBuf, there: Owner, wanted: Owner },
+    #[error("{} is for {}, not for {}; --renew reissues it", path.display(), describe(.there), describe(.wanted))]
+    OwnerMismatch { path: PathBuf, there: Subject, wanted: Subject },
     #[error("no certificate in {} is signed by its CA", .0.display())]
-    Nothing(PathBuf),
+    NothingToRenew(PathBuf),
 }
 
 /// Issues certificates into a directory and collects the lines to print.
-struct Shop {
+struct Issuer {
     directory: PathBuf,
-    authority: Authority,
+    authority: CertificateAuthority,
     days: u32,
     renews: bool,
-    said: String,
+    output: String,
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let owners = match owners(matches) {
         Ok(owners) => owners,
         Err(sentence) => {
-            tell(&format!("Error: {sentence}\n"));
-            return ExitCode::from(MISUSED);
+            print_stderr(&format!("Error: {sentence}\n"));
+            return ExitCode::from(EXIT_USAGE);
         }
     };
-    match work(matches, &owners) {
+    match issue_all(matches, &owners) {
         Ok(said) => print(&said),
         Err(error) => {
-            tell(&format!("Error: {error}\n"));
-            ExitCode::from(FAILED)
+            print_stderr(&format!("Error: {error}\n"));
+            ExitCode::from(EXIT_FAILURE)
         }
     }
 }
 
 /// Parses `--member` and `--client` into certificate owners.
-fn owners(matches: &ArgMatches) -> Result<Vec<Owner>, String> {
+fn owners(matches: &ArgMatches) -> Result<Vec<Subject>, String> {
     let given = |name: &str| matches.get_many::<String>(name).into_iter().flatten().cloned().collect::<Vec<_>>();
     let mut owners = Vec::new();
     for member in given("member") {
@@ -123,17 +123,17 @@ fn owners(matches: &ArgMatches) -> Result<Vec<Owner>, String> {
         {
             return Err(format!("invalid host {wrong:?}; write it without scheme and port"));
         }
-        owners.push(Owner { name: format!("{MEMBER}{name}"), hosts });
+        owners.push(Subject { name: format!("{MEMBER_PREFIX}{name}"), hosts });
     }
-    owners.extend(given("client").into_iter().map(|name| Owner { name, hosts: Vec::new() }));
-    let is_bad = |name: &str| name.is_empty() || name == CA || name.starts_with('.') || name.contains(['/', '\0']);
+    owners.extend(given("client").into_iter().map(|name| Subject { name, hosts: Vec::new() }));
+    let is_bad = |name: &str| name.is_empty() || name == CA_NAME || name.starts_with('.') || name.contains(['/', '\0']);
     if let Some(bad) = owners.iter().find(|owner| is_bad(&owner.name)) {
         return Err(format!("{:?} is not usable as a file name; choose another one", bad.name));
     }
     Ok(owners)
 }
 
-fn work(matches: &ArgMatches, owners: &[Owner]) -> Result<String, CertsError> {
+fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsError> {
     let directory = matches.get_one::<PathBuf>("directory").cloned().expect("clap requires it");
     let days = |name: &str| matches.get_one::<u32>(name).copied().expect("it has a default");
     std::fs::create_dir_all(&directory).map_err(|error| CertsError::Io { path: directory.clone(), error })?;
@@ -146,28 +146,28 @@ fn work(matches: &ArgMatches, owners: &[Owner]) -> Result<String, CertsError> {
     if !files.certificate.exists() {
         let found = match brought {
             Some(key) => Some(key),
-            None => certificate_in(&directory)?,
+            None => first_certificate(&directory)?,
         };
         if let Some(found) = found {
             return Err(CertsError::NoCertificate { certificate: files.certificate, found });
         }
-        let key = key_in(&files.key)?;
-        write(&files.certificate, &Authority::create(&key, days("ca-days"))?)?;
+        let key = load_or_create_key(&files.key)?;
+        write(&files.certificate, &CertificateAuthority::create(&key, days("ca-days"))?)?;
         // Writing to a String can't fail.
         let _ = writeln!(said, "{}: created a new CA. Keep {} away from the members", files.certificate.display(), files.key.display());
     } else if !files.key.exists() {
         return Err(CertsError::NoKey { certificate: files.certificate, key: files.key });
     }
-    let authority = Authority::open(&files)?;
-    let mut shop = Shop { directory, authority, days: days("days"), renews: matches.get_flag("renew"), said };
-    let all = if owners.is_empty() && shop.renews { shop.signed()? } else { owners.to_vec() };
-    all.iter().try_for_each(|owner| shop.serve(owner))?;
-    Ok(shop.said)
+    let authority = CertificateAuthority::open(&files)?;
+    let mut shop = Issuer { directory, authority, days: days("days"), renews: matches.get_flag("renew"), output: said };
+    let all = if owners.is_empty() && shop.renews { shop.signed_owners()? } else { owners.to_vec() };
+    all.iter().try_for_each(|owner| shop.ensure_certificate(owner))?;
+    Ok(shop.output)
 }
 
-impl Shop {
+impl Issuer {
     /// Issues a certificate for an owner, if it has none or `--renew` is set.
-    fn serve(&mut self, wanted: &Owner) -> Result<(), CertsError> {
+    fn ensure_certificate(&mut self, wanted: &Subject) -> Result<(), CertsError> {
         let file = |end: &str| self.directory.join(format!("{}.{end}", wanted.name));
         let (certificate, key_file) = (file("crt"), file("key"));
         if certificate.exists() {
@@ -176,29 +176,29 @@ impl Shop {
             }
             if !self.renews {
                 let there = Certificate::of_file(&certificate).map_err(IssueError::from)?;
-                let owner = Owner::of(&there);
-                if !owner.is_like(wanted) {
-                    return Err(CertsError::Others { path: certificate, there: owner, wanted: wanted.clone() });
+                let owner = Subject::of(&there);
+                if !owner.is_equivalent(wanted) {
+                    return Err(CertsError::OwnerMismatch { path: certificate, there: owner, wanted: wanted.clone() });
                 }
-                let _ = writeln!(self.said, "{}: kept, valid until {}. --renew reissues it", certificate.display(), there.ends());
+                let _ = writeln!(self.output, "{}: kept, valid until {}. --renew reissues it", certificate.display(), there.not_after());
                 return Ok(());
             }
         }
-        write(&certificate, &self.authority.issue(wanted, &key_in(&key_file)?, self.days)?)?;
-        let ends = Certificate::of_file(&certificate).map_err(IssueError::from)?.ends();
-        let _ = writeln!(self.said, "{}: for {}, valid until {ends}", certificate.display(), described(wanted));
+        write(&certificate, &self.authority.issue(wanted, &load_or_create_key(&key_file)?, self.days)?)?;
+        let ends = Certificate::of_file(&certificate).map_err(IssueError::from)?.not_after();
+        let _ = writeln!(self.output, "{}: for {}, valid until {ends}", certificate.display(), describe(wanted));
         Ok(())
     }
 
     /// Returns the owners of all certificates in the directory that this CA signed and whose key is
     /// present.
-    fn signed(&self) -> Result<Vec<Owner>, CertsError> {
+    fn signed_owners(&self) -> Result<Vec<Subject>, CertsError> {
         let failed = |error| CertsError::Io { path: self.directory.clone(), error };
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.directory).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
             let is_pair = path.extension().is_some_and(|end| end == "crt") && path.with_extension("key").exists();
-            names.extend(path.file_stem().and_then(|name| name.to_str()).filter(|name| is_pair && *name != CA).map(str::to_owned));
+            names.extend(path.file_stem().and_then(|name| name.to_str()).filter(|name| is_pair && *name != CA_NAME).map(str::to_owned));
         }
         names.sort();
         let issuer = self.authority.certificate().subject();
@@ -206,19 +206,19 @@ impl Shop {
             let there = Certificate::of_file(&self.directory.join(format!("{name}.crt"))).ok()?;
             // A certificate with more in its subject was issued by another tool, so leave it alone.
             let is_ours = there.issuer() == issuer && there.subject() == format!("CN={name}");
-            is_ours.then(|| Owner::of(&there))
+            is_ours.then(|| Subject::of(&there))
         };
-        let owners: Vec<Owner> = names.iter().filter_map(owner).collect();
-        if owners.is_empty() { Err(CertsError::Nothing(self.directory.clone())) } else { Ok(owners) }
+        let owners: Vec<Subject> = names.iter().filter_map(owner).collect();
+        if owners.is_empty() { Err(CertsError::NothingToRenew(self.directory.clone())) } else { Ok(owners) }
     }
 }
 
-fn described(owner: &Owner) -> String {
+fn describe(owner: &Subject) -> String {
     if owner.hosts.is_empty() { format!("the client {}", owner.name) } else { owner.hosts.join(", ") }
 }
 
 /// Returns the first certificate of a directory, by name.
-fn certificate_in(directory: &Path) -> Result<Option<PathBuf>, CertsError> {
+fn first_certificate(directory: &Path) -> Result<Option<PathBuf>, CertsError> {
     let failed = |error| CertsError::Io { path: directory.to_owned(), error };
     let entries: Vec<std::fs::DirEntry> = std::fs::read_dir(directory).and_then(Iterator::collect).map_err(failed)?;
     let paths = entries.iter().map(std::fs::DirEntry::path);
@@ -226,7 +226,7 @@ fn certificate_in(directory: &Path) -> Result<Option<PathBuf>, CertsError> {
 }
 
 /// Loads a key, creating it if the file doesn't exist.
-fn key_in(path: &Path) -> Result<PrivateKey, CertsError> {
+fn load_or_create_key(path: &Path) -> Result<PrivateKey, CertsError> {
     if path.exists() {
         return Ok(PrivateKey::open(path)?);
     }
@@ -270,12 +270,12 @@ fn write(path: &Path, text: &str) -> Result<(), CertsError> {
 mod tests {
     use super::*;
 
-    fn read(words: &[&str]) -> Result<Vec<Owner>, String> {
+    fn read(words: &[&str]) -> Result<Vec<Subject>, String> {
         owners(&command().try_get_matches_from([&["certs", "pki"], words].concat()).expect("clap takes it"))
     }
 
     #[test]
-    fn a_key_is_written_as_a_whole_and_once() {
+    fn a_key_is_written_atomically_and_once() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("ca.key");
         // Simulate the leftover of a killed run.
@@ -288,10 +288,10 @@ mod tests {
     }
 
     #[test]
-    fn owners_are_read_as_people_write_them() {
+    fn owners_are_parsed_leniently() {
         let all = read(&["--member", "a=10.0.0.1, a.example,[::1]", "--client=root"]).expect("they are right");
         let hosts: Vec<String> = ["10.0.0.1", "a.example", "::1"].map(str::to_owned).to_vec();
-        assert_eq!(all, [Owner { name: "member-a".into(), hosts }, Owner { name: "root".into(), hosts: Vec::new() }]);
+        assert_eq!(all, [Subject { name: "member-a".into(), hosts }, Subject { name: "root".into(), hosts: Vec::new() }]);
         for (words, part) in [
             (&["--member=a"][..], "--member a=10.0.0.1,a.example"),
             (&["--member=a=http://a:2380"], "without scheme and port"),

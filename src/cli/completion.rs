@@ -21,10 +21,10 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 fn script(shell: Shell) -> String {
     let mut script = Vec::new();
-    let mut command = super::offered()
+    let mut command = super::visible_command()
         .mut_args(for_shells)
-        .mut_subcommand("grpc-proxy", |_| proxy::offered())
-        .mut_subcommand("status", |_| status::offered());
+        .mut_subcommand("grpc-proxy", |_| proxy::visible_command())
+        .mut_subcommand("status", |_| status::completion_command());
     // These accept member flags, although clap doesn't parse them.
     let flags: Vec<Arg> = command.get_arguments().cloned().collect();
     for name in ["doctor", "restore"] {
@@ -63,7 +63,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn every_shell_gets_all_flags_and_their_words() {
+    fn every_shell_gets_all_flags() {
         for shell in Shell::value_variants() {
             let script = script(*shell);
             for flag in flags::all() {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boolean_is_never_completed_with_a_word() {
+    fn a_boolean_is_never_completed_with_a_value() {
         let command = super::super::command().mut_args(for_shells);
         for flag in flags::all() {
             let takes_words = command.get_opts().any(|option| option.get_long() == Some(flag.name));

@@ -1,12 +1,12 @@
 //! `rusd doctor`: argument handling and output. It accepts a member's flags, so an operator can
 //! insert `doctor` into the unit's command line to diagnose it.
 
-use super::{FAILED, MISUSED, help, print};
+use super::{EXIT_FAILURE, EXIT_USAGE, help, print};
 use crate::boot;
 use crate::config::{Config, ConfigError, Flags, ParseError, flags};
 use crate::doctor::{self, Check, Finding, Level, Scope};
 use clap::{Arg, ArgMatches, Command};
-use rusd_network::REQUEST_BYTES_MAX;
+use rusd_network::MAX_REQUEST_BYTES;
 use serde_json::json;
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
@@ -38,29 +38,29 @@ enum Format {
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let given: Vec<String> = matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
-    let (format, arguments) = match split(given) {
+    let (format, arguments) = match extract_format(given) {
         Ok(split) => split,
         Err(word) => {
-            super::tell(&format!("rusd doctor: unknown output format -w {word}; use simple or json\n"));
-            return ExitCode::from(MISUSED);
+            super::print_stderr(&format!("rusd doctor: unknown output format -w {word}; use simple or json\n"));
+            return ExitCode::from(EXIT_USAGE);
         }
     };
     let environment: Vec<(String, String)> =
         std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
     let checks = match Flags::read(&arguments, &environment) {
-        Ok(flags) => examine(flags),
+        Ok(flags) => run_checks(flags),
         Err(ParseError::Help) => return print(&command().bin_name("rusd doctor").render_help().to_string()),
         Err(ParseError::Version) => return print(&super::version::text()),
-        Err(error) => Some(vec![unreadable(&error)]),
+        Err(error) => Some(vec![parse_error_check(&error)]),
     };
     match checks {
-        Some(checks) => tell(&checks, format),
-        None => ExitCode::from(FAILED),
+        Some(checks) => report(&checks, format),
+        None => ExitCode::from(EXIT_FAILURE),
     }
 }
 
 /// Extracts `-w` from the arguments, without mistaking another flag's value for it.
-fn split(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
+fn extract_format(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
     let (mut format, mut rest, mut words) = (Format::Simple, Vec::new(), given.into_iter());
     while let Some(word) = words.next() {
         let name = word.trim_start_matches('-').to_owned();
@@ -86,7 +86,7 @@ fn split(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
 }
 
 /// Reports flags that don't parse.
-fn unreadable(error: &ParseError) -> Check {
+fn parse_error_check(error: &ParseError) -> Check {
     let sentence = error.to_string();
     let advice = match error {
         ParseError::Conflict { variable } => Some(format!("`unset {variable}`, or remove the corresponding flag")),
@@ -99,7 +99,7 @@ fn unreadable(error: &ParseError) -> Check {
 }
 
 /// Suggests valid values for inconsistent flags.
-fn together(error: &ConfigError, flags: &Flags) -> String {
+fn remedy_for(error: &ConfigError, flags: &Flags) -> String {
     match error {
         ConfigError::ElectionTooShort(_, heartbeat) => format!("--election-timeout={}", heartbeat.saturating_mul(10).min(49_999)),
         ConfigError::ElectionTooLong(_) => {
@@ -109,7 +109,7 @@ fn together(error: &ConfigError, flags: &Flags) -> String {
             format!("--advertise-client-urls={}, or the URLs at which clients reach this member", flags.text("listen-client-urls"))
         }
         ConfigError::Bind(_) => "use an IP address of this host instead of its name, or 0.0.0.0 for all interfaces".into(),
-        ConfigError::RequestTooLarge(_) => format!("--max-request-bytes={REQUEST_BYTES_MAX}"),
+        ConfigError::RequestTooLarge(_) => format!("--max-request-bytes={MAX_REQUEST_BYTES}"),
         ConfigError::NoPairForClients(_) | ConfigError::NoPairForMetrics => {
             "--cert-file=FILE --key-file=FILE, or http instead of https".into()
         }
@@ -121,14 +121,14 @@ fn together(error: &ConfigError, flags: &Flags) -> String {
 }
 
 /// Runs the checks for a member with these flags; `None` if interrupted.
-fn examine(flags: Flags) -> Option<Vec<Check>> {
+fn run_checks(flags: Flags) -> Option<Vec<Check>> {
     let (running, flags) = doctor::flags_of_running(&flags).map_or((None, flags), |(process, flags)| (Some(process), flags));
     let (mut checks, config, scope) = match Config::new(&flags) {
         Ok(config) => (Vec::new(), config, Scope::All),
         Err(error) => {
             let directories = ["data-dir", "wal-dir", "name"].map(|name| format!("--{name}={}", flags.text(name)));
             let config = Flags::read(&directories, &[]).ok().and_then(|flags| Config::new(&flags).ok())?;
-            (vec![Check::wrong("flags", error.to_string(), together(&error, &flags))], config, Scope::Machine)
+            (vec![Check::wrong("flags", error.to_string(), remedy_for(&error, &flags))], config, Scope::Machine)
         }
     };
     if let Some(process) = running {
@@ -136,12 +136,12 @@ fn examine(flags: Flags) -> Option<Vec<Check>> {
         checks.push(Check { name: "flags", findings: vec![Finding::ok(text)] });
     }
     if io::stderr().is_terminal() {
-        super::tell("Running checks and measuring fsync latency. This takes a few seconds.\n");
+        super::print_stderr("Running checks and measuring fsync latency. This takes a few seconds.\n");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().ok()?;
     let found = runtime.block_on(async {
         let stop = boot::stop_signal().ok()?;
-        stop.run_until_cancelled(doctor::examine(flags, config, scope)).await
+        stop.run_until_cancelled(doctor::run_checks(flags, config, scope)).await
     });
     doctor::clean_up();
     // A thread may be blocked on a hung disk.
@@ -150,17 +150,17 @@ fn examine(flags: Flags) -> Option<Vec<Check>> {
     Some(checks)
 }
 
-fn tell(checks: &[Check], format: Format) -> ExitCode {
+fn report(checks: &[Check], format: Format) -> ExitCode {
     let level = checks.iter().map(Check::level).max().unwrap_or(Level::Ok);
     let text = match format {
         Format::Json => format!("{}\n", json!({"verdict": level, "checks": checks})),
-        Format::Simple => lines(checks),
+        Format::Simple => render_text(checks),
     };
     let written = print(&text);
-    if level == Level::Wrong { ExitCode::from(FAILED) } else { written }
+    if level == Level::Wrong { ExitCode::from(EXIT_FAILURE) } else { written }
 }
 
-fn lines(checks: &[Check]) -> String {
+fn render_text(checks: &[Check]) -> String {
     let mut text = String::new();
     let (mut looks, mut wrongs) = (0, 0);
     for (check, finding) in checks.iter().flat_map(|check| check.findings.iter().map(move |finding| (check, finding))) {
@@ -172,9 +172,9 @@ fn lines(checks: &[Check]) -> String {
         looks += usize::from(finding.level == Level::Look);
         wrongs += usize::from(finding.level == Level::Wrong);
         // Writing to a String can't fail.
-        let _ = writeln!(text, "{level:<5}  {:<12}  {}", check.name, harmless(&finding.text));
+        let _ = writeln!(text, "{level:<5}  {:<12}  {}", check.name, escape_controls(&finding.text));
         if let Some(next) = &finding.next {
-            let _ = writeln!(text, "{:21}-> {}", "", harmless(next));
+            let _ = writeln!(text, "{:21}-> {}", "", escape_controls(next));
         }
     }
     let verdict = match (wrongs, looks) {
@@ -188,7 +188,7 @@ fn lines(checks: &[Check]) -> String {
 
 /// Escapes control characters: names come from other hosts and could contain terminal escape
 /// sequences.
-fn harmless(text: &str) -> String {
+fn escape_controls(text: &str) -> String {
     text.chars().map(|letter| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() }).collect()
 }
 
@@ -196,7 +196,7 @@ fn harmless(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn words(line: &str) -> Vec<String> {
+    fn arguments(line: &str) -> Vec<String> {
         line.split(' ').map(str::to_owned).collect()
     }
 
@@ -208,25 +208,25 @@ mod tests {
             ("--name -w --data-dir=json", Format::Simple, "--name -w --data-dir=json"),
             ("--pre-vote -w=simple", Format::Simple, "--pre-vote"),
         ] {
-            assert_eq!(split(words(line)), Ok((format, words(rest))), "{line}");
+            assert_eq!(extract_format(arguments(line)), Ok((format, arguments(rest))), "{line}");
         }
-        assert_eq!(split(words("-w yaml")), Err("yaml".into()));
+        assert_eq!(extract_format(arguments("-w yaml")), Err("yaml".into()));
     }
 
     /// clap passes every argument through, however a flag is spelled.
     #[test]
-    fn every_word_reaches_the_reader_of_flags() {
+    fn every_argument_reaches_the_flag_parser() {
         for line in ["-heartbeat-interval 100 --name=x -w json", "--name x -h", "-w json -name x"] {
             let matches =
-                command().no_binary_name(true).try_get_matches_from(words(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
+                command().no_binary_name(true).try_get_matches_from(arguments(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
             let given: Vec<String> = matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
-            assert_eq!(given, words(line));
+            assert_eq!(given, arguments(line));
         }
     }
 
     #[test]
-    fn a_terminal_gets_no_orders() {
+    fn control_characters_are_escaped() {
         let check = Check::wrong("others", "\"\u{1b}[2J\" at http://a:1", "stop it\n");
-        assert_eq!(lines(&[check]), "error  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop it\\n\n\nErrors: 1.\n");
+        assert_eq!(render_text(&[check]), "error  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop it\\n\n\nErrors: 1.\n");
     }
 }

@@ -1,11 +1,11 @@
 //! `rusd gateway start`: the command line of the TCP proxy. Flags, messages and exit codes match
 //! `etcd gateway`.
 
-use super::proxy::{members, sought, start};
+use super::proxy::{members, endpoint_source, start};
 use super::{log_at, print};
 use crate::boot::notify;
 use crate::config::value;
-use crate::proxy::gateway::{Gateway, GatewayError};
+use crate::proxy::gateway::{TcpGateway, GatewayError};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -49,9 +49,9 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     };
     log_at("info");
     start(async |stop| {
-        let gateway = Gateway {
+        let gateway = TcpGateway {
             listen: matches.get_one::<String>("listen-addr").cloned().unwrap_or_default(),
-            members: sought(matches, "trusted-ca-file"),
+            members: endpoint_source(matches, "trusted-ca-file"),
             retry_delay: matches.get_one::<Duration>("retry-delay").copied().unwrap_or_default(),
         };
         let bound = gateway.bind().await?;

@@ -1,7 +1,7 @@
 //! `rusd help`, `--help`, and suggestions for mistyped arguments.
 
-use super::{print, tell};
-use crate::config::{Refusal, meant, value};
+use super::{print, print_stderr};
+use crate::config::{Diagnostic, meant, value};
 use std::process::ExitCode;
 
 /// Usage summary. It is also printed after an invalid flag.
@@ -39,7 +39,7 @@ pub fn usage() -> String {
 
 /// Writes the usage to stderr and the flags to stdout, as etcd does.
 pub fn show() -> ExitCode {
-    tell(&usage());
+    print_stderr(&usage());
     print(&format!("\n{}", flags(None)))
 }
 
@@ -59,9 +59,9 @@ fn flags(width: Option<usize>) -> String {
 
 /// Formats an invalid flag or value as etcd does: the error, then the usage. Service managers show
 /// only the last lines of output, so the error is repeated at the end, with a suggestion.
-pub fn misuse(refusal: &Refusal) -> String {
+pub fn usage_error(refusal: &Diagnostic) -> String {
     let advice = refusal.advice.as_ref().map(|advice| format!("; {advice}")).unwrap_or_default();
-    format!("{0}\n{1}\n{0}{advice}\n", refusal.sentence, usage())
+    format!("{0}\n{1}\n{0}{advice}\n", refusal.message, usage())
 }
 
 /// Returns a suggestion for an argument that is neither a flag nor a subcommand.
@@ -70,7 +70,7 @@ pub fn advice(sentence: &str) -> Option<String> {
     if value::boolean(word).is_some() {
         return Some(format!("a boolean flag takes its value after an equals sign, as in --pre-vote={word}"));
     }
-    let offered = super::offered();
+    let offered = super::visible_command();
     let name = meant::nearest(word, offered.get_subcommands().map(clap::Command::get_name).chain(["help"]));
     Some(name.map_or_else(|| "rusd --help shows all commands and flags".into(), |name| format!("did you mean rusd {name}?")))
 }
@@ -81,7 +81,7 @@ mod tests {
     use crate::config::flags::{self, FLAGS};
 
     #[test]
-    fn what_is_mistyped_is_recognized() {
+    fn typos_get_a_suggestion() {
         let advised = |word: &str| advice(&format!("{word:?} is not a valid flag"));
         assert_eq!(advised("verison").as_deref(), Some("did you mean rusd version?"));
         assert_eq!(advised("complete").as_deref(), Some("did you mean rusd completion?"));
@@ -91,10 +91,10 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_stands_first_and_last() {
-        let said = misuse(&Refusal::with("no", "write yes".to_owned()));
+    fn the_error_is_printed_first_and_last() {
+        let said = usage_error(&Diagnostic::with("no", "write yes".to_owned()));
         assert!(said.starts_with("no\nUsage:\n") && said.ends_with("\n\nno; write yes\n"), "{said}");
-        assert!(misuse(&"no".into()).ends_with("\nno\n"));
+        assert!(usage_error(&"no".into()).ends_with("\nno\n"));
     }
 
     /// Each flag has its own line in its group, followed by its complete help text.

@@ -17,7 +17,7 @@
 //!
 //! Requests go through the built-in `etcdctl`, so `ETCDCTL_*` variables locate the cluster.
 
-use super::{FAILED, member, print};
+use super::{EXIT_FAILURE, member, print};
 use crate::config::{Config, Flags};
 use crate::identity;
 use crate::identity::bootstrap::member_dir;
@@ -39,30 +39,30 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// How long to retry a membership change, which the cluster rejects right after another one. After
 /// that the orchestrator restarts this process.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A store that is only inspected needs no value cache.
 const MEMORY_BYTES: u64 = 64 << 20;
 /// How long a cluster may accept connections without responding. A member without data that gave up
 /// sooner would bootstrap a second cluster and be rejected.
-const BUSY: Duration = Duration::from_secs(30);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a TCP connection.
-const REACH: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum time between a member's removal and its rejoin. `keep` removes members whose pods are
 /// still running, and they must not rejoin before they are terminated.
-const LEAVING: Duration = Duration::from_secs(120);
+const REJOIN_DELAY: Duration = Duration::from_secs(120);
 
 /// Set to `true` by the chart, which guarantees that only one process has these flags: a member
 /// without data has lost it and may be replaced.
-const REPLACES: &str = "RUSD_JOIN_REPLACES";
+const REPLACES_VARIABLE: &str = "RUSD_JOIN_REPLACES";
 /// Set to `true` by the chart once the cluster has run. After that, not even losing all volumes
 /// bootstraps a new one.
-const FOUNDED: &str = "RUSD_FOUNDED";
+const BOOTSTRAPPED_VARIABLE: &str = "RUSD_FOUNDED";
 /// Marker file in the data directory of a member that started without finding a cluster. If a
 /// cluster does exist, it rejects the member, whose data is then worthless.
-const FOUNDING: &str = "FOUNDING";
+const BOOTSTRAP_MARKER: &str = "FOUNDING";
 /// Subdirectory of the data directory to which a removed member's data is moved.
-const ASIDE: &str = "member.removed";
+const REMOVED_DIR: &str = "member.removed";
 
 pub fn join_command() -> Command {
     Command::new("join")
@@ -87,51 +87,51 @@ pub fn keep_command() -> Command {
         .arg(Arg::new("names").value_name("NAME").num_args(1..).required(true).help("Members to keep."))
 }
 
-fn words(matches: &ArgMatches, name: &str) -> Vec<String> {
+fn arguments(matches: &ArgMatches, name: &str) -> Vec<String> {
     matches.get_many::<String>(name).into_iter().flatten().cloned().collect()
 }
 
 pub fn join(matches: &ArgMatches) -> ExitCode {
-    let flags = words(matches, "flags");
+    let flags = arguments(matches, "flags");
     let environment: Vec<(String, String)> =
         std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
     // Invalid flags are reported by `member::run`.
     if let Some(config) = Flags::read(&flags, &environment).ok().and_then(|flags| Config::new(&flags).ok())
         && let Err(sentence) = prepare_unless_stopped(config)
     {
-        super::tell(&format!("rusd join: {sentence}\n"));
-        return ExitCode::from(FAILED);
+        super::print_stderr(&format!("rusd join: {sentence}\n"));
+        return ExitCode::from(EXIT_FAILURE);
     }
     member::run(&flags, &environment, true)
 }
 
 pub fn keep(matches: &ArgMatches) -> ExitCode {
-    let names: BTreeSet<String> = words(matches, "names").into_iter().collect();
+    let names: BTreeSet<String> = arguments(matches, "names").into_iter().collect();
     match keep_only(&names) {
         Ok(()) => ExitCode::SUCCESS,
         Err(sentence) => {
-            super::tell(&format!("rusd keep: {sentence}\n"));
-            ExitCode::from(FAILED)
+            super::print_stderr(&format!("rusd keep: {sentence}\n"));
+            ExitCode::from(EXIT_FAILURE)
         }
     }
 }
 
 /// The caller terminates pods on success, so none of them may still be a voter.
 fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
-    let members = members_in_time()?;
+    let members = members_with_retry()?;
     for member in leaving(&members, names)? {
-        until_done(&["member", "remove", &format!("{:x}", member.id)], |members| members.iter().all(|other| other.id != member.id))
+        retry_until(&["member", "remove", &format!("{:x}", member.id)], |members| members.iter().all(|other| other.id != member.id))
             .map_err(|sentence| format!("failed to remove {}: {sentence}", pod(member)))?;
         print(&format!("removed {}\n", pod(member)));
     }
-    let members = members_in_time()?;
+    let members = members_with_retry()?;
     let left: Vec<&str> = leaving(&members, names)?.into_iter().map(pod).collect();
     if left.is_empty() { Ok(()) } else { Err(format!("{} rejoined in the meantime", left.join(", "))) }
 }
 
 /// One entry of `member list`.
 #[derive(Clone, Debug, Deserialize)]
-struct Listed {
+struct ListedMember {
     #[serde(rename = "ID")]
     id: u64,
     #[serde(default)]
@@ -144,7 +144,7 @@ struct Listed {
 
 /// Returns the name of a member's pod. An unstarted member has no name yet, but still counts as a
 /// voter.
-fn pod(member: &Listed) -> &str {
+fn pod(member: &ListedMember) -> &str {
     if !member.name.is_empty() {
         return &member.name;
     }
@@ -157,8 +157,8 @@ fn pod(member: &Listed) -> &str {
 ///
 /// # Errors
 /// No member would remain, so the names belong to another cluster.
-fn leaving<'m>(members: &'m [Listed], names: &BTreeSet<String>) -> Result<Vec<&'m Listed>, String> {
-    let (staying, mut leaving): (Vec<&Listed>, Vec<&Listed>) = members.iter().partition(|member| names.contains(pod(member)));
+fn leaving<'m>(members: &'m [ListedMember], names: &BTreeSet<String>) -> Result<Vec<&'m ListedMember>, String> {
+    let (staying, mut leaving): (Vec<&ListedMember>, Vec<&ListedMember>) = members.iter().partition(|member| names.contains(pod(member)));
     if staying.is_empty() {
         return Err("no member has one of these names, so nothing was removed; check the names and ETCDCTL_ENDPOINTS".into());
     }
@@ -184,7 +184,7 @@ async fn prepared_or_stopped(config: Config) -> Result<(), String> {
 
 fn prepare(config: &Config) -> Result<(), String> {
     set_aside_removed(config)?;
-    if has_data(config) { Ok(()) } else { take_place(config) }
+    if has_data(config) { Ok(()) } else { ensure_membership(config) }
 }
 
 fn is_true(variable: &str) -> bool {
@@ -195,24 +195,24 @@ fn is_true(variable: &str) -> bool {
 fn set_aside_removed(config: &Config) -> Result<(), String> {
     let member = member_dir(config);
     // Without the chart, the member reports its removal and exits.
-    let Some(mark) = fs::metadata(member.join("REMOVED")).ok().filter(|_| is_true(REPLACES)) else { return Ok(()) };
-    let age = mark.modified().ok().and_then(|at| at.elapsed().ok()).unwrap_or(LEAVING);
-    let rest = LEAVING.saturating_sub(age);
+    let Some(mark) = fs::metadata(member.join("REMOVED")).ok().filter(|_| is_true(REPLACES_VARIABLE)) else { return Ok(()) };
+    let age = mark.modified().ok().and_then(|at| at.elapsed().ok()).unwrap_or(REJOIN_DELAY);
+    let rest = REJOIN_DELAY.saturating_sub(age);
     if !rest.is_zero() {
-        super::tell(&format!(
+        super::print_stderr(&format!(
             "rusd join: {} was just removed; it will rejoin if its pod still exists in {} s\n",
             config.name,
             rest.as_secs()
         ));
         std::thread::sleep(rest);
     }
-    let aside = config.data_dir.join(ASIDE);
+    let aside = config.data_dir.join(REMOVED_DIR);
     let cleared = match fs::remove_dir_all(&aside) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => fs::rename(&member, &aside),
     };
     cleared.map_err(|error| format!("failed to move the removed member's data to {}: {error}", aside.display()))?;
-    super::tell(&format!("rusd join: {} was removed; moved its data to {} and rejoining as a new member\n", config.name, aside.display()));
+    super::print_stderr(&format!("rusd join: {} was removed; moved its data to {} and rejoining as a new member\n", config.name, aside.display()));
     Ok(())
 }
 
@@ -227,12 +227,12 @@ fn has_data(config: &Config) -> bool {
     if !holds_anything(&member) {
         return holds_anything(&successor);
     }
-    let mark = config.data_dir.join(FOUNDING);
+    let mark = config.data_dir.join(BOOTSTRAP_MARKER);
     // With --wal-dir part of the store is elsewhere, and only the member opens both parts.
     if !mark.exists() || config.wal_dir.is_some() {
         return true;
     }
-    if has_promised_nothing(&member) {
+    if has_no_raft_state(&member) {
         return false;
     }
     // Skip this check on later starts. If the removal fails, it just runs again.
@@ -241,9 +241,9 @@ fn has_data(config: &Config) -> bool {
 }
 
 /// Whether an initial member has never voted or applied an entry, so that its data can be ignored.
-fn has_promised_nothing(member: &Path) -> bool {
-    struct Nobody;
-    impl raft::ResultSink for Nobody {
+fn has_no_raft_state(member: &Path) -> bool {
+    struct NoopSink;
+    impl raft::ResultSink for NoopSink {
         fn applied(&self, _: u64, _: u64, _: LogPosition, _: ApplyResult) {}
         fn advanced(&self, _: LogPosition) {}
     }
@@ -256,16 +256,16 @@ fn has_promised_nothing(member: &Path) -> bool {
     let engine = engine::Options { newest_commit: true, ..engine::Options::default() };
     let options = raft::Options { memory_bytes: MEMORY_BYTES, engine, ..raft::Options::default() };
     // If the store doesn't open, the member reports why.
-    let Ok(opened) = raft::open(member, options, Arc::new(Nobody)) else { return false };
+    let Ok(opened) = raft::open(member, options, Arc::new(NoopSink)) else { return false };
     let is_untouched = !opened.has_vote && opened.state.applied().is_none();
     opened.engine.close().is_ok() && is_untouched
 }
 
 /// Adds or replaces this member, which has no data, if the cluster is running.
-fn take_place(config: &Config) -> Result<(), String> {
+fn ensure_membership(config: &Config) -> Result<(), String> {
     let name = &config.name;
     let Some(members) = find_cluster(config) else {
-        mark_founding(&config.data_dir);
+        mark_bootstrapping(&config.data_dir);
         return Ok(());
     };
     let urls: BTreeSet<String> = config.advertise_peer_urls.iter().cloned().collect();
@@ -280,12 +280,12 @@ fn take_place(config: &Config) -> Result<(), String> {
             "--initial-cluster doesn't name {name}, so it was not added. Use `helm upgrade` to change the number of members"
         ));
     }
-    if let Some(url) = config.advertise_peer_urls.iter().chain(&config.advertise_client_urls).find(|url| reach(url) == Reach::Listens) {
+    if let Some(url) = config.advertise_peer_urls.iter().chain(&config.advertise_client_urls).find(|url| probe(url) == Reachability::Listening) {
         return Err(format!("{name} is already running: {url} accepts connections. Check --data-dir; nothing was changed"));
     }
     if let Some(former) = former {
         let id = format!("{:x}", former.id);
-        if !is_true(REPLACES) {
+        if !is_true(REPLACES_VARIABLE) {
             return Err(format!(
                 "{name} is member {id} of the cluster, but {} is empty. Check --data-dir and that its disk is mounted. If the data is lost, remove the member first (etcdctl member remove {id})",
                 config.data_dir.display()
@@ -295,45 +295,45 @@ fn take_place(config: &Config) -> Result<(), String> {
         if let Some(url) = former.client_urls.iter().find(|url| is_healthy(url)) {
             return Err(format!("member {id} is healthy at {url}, so it was not replaced. Check --data-dir"));
         }
-        super::tell(&format!("rusd join: {name} has lost its data; replacing member {id}\n"));
-        until_done(&["member", "remove", &id], |members| members.iter().all(|member| member.id != former.id))?;
+        super::print_stderr(&format!("rusd join: {name} has lost its data; replacing member {id}\n"));
+        retry_until(&["member", "remove", &id], |members| members.iter().all(|member| member.id != former.id))?;
     }
     let urls_flag = format!("--peer-urls={}", config.advertise_peer_urls.join(","));
-    until_done(&["member", "add", name, &urls_flag], |members| members.iter().any(|member| member.peer_urls == urls))
+    retry_until(&["member", "add", name, &urls_flag], |members| members.iter().any(|member| member.peer_urls == urls))
 }
 
 /// Records that this member found no cluster. The marker is only used under the chart.
-fn mark_founding(data_dir: &Path) {
-    if is_true(REPLACES) {
+fn mark_bootstrapping(data_dir: &Path) {
+    if is_true(REPLACES_VARIABLE) {
         // If the directory isn't writable, the member reports that.
-        let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir).and_then(|()| fs::write(data_dir.join(FOUNDING), b""));
+        let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir).and_then(|()| fs::write(data_dir.join(BOOTSTRAP_MARKER), b""));
     }
 }
 
 /// Returns the members of the running cluster, or `None` if there appears to be none and this
 /// member may bootstrap it. A pod may start before its network and DNS are ready, which makes peers
 /// only seem absent.
-fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
+fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
     let own: Vec<&str> = config.advertise_client_urls.iter().map(|url| host_and_port(url)).collect();
     let endpoints = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:2379".into());
     let others: Vec<&str> = endpoints.split(',').filter(|url| !own.contains(&host_and_port(url))).collect();
     if others.is_empty() {
         return None;
     }
-    let has_run = is_true(FOUNDED) || config.data_dir.join(ASIDE).exists();
+    let has_run = is_true(BOOTSTRAPPED_VARIABLE) || config.data_dir.join(REMOVED_DIR).exists();
     let mut busy_since: Option<Instant> = None;
     let mut last_missing = "";
     loop {
-        let reached: Vec<Reach> = others.iter().map(|url| reach(url)).collect();
-        let missing = if reached.contains(&Reach::Listens) {
+        let reached: Vec<Reachability> = others.iter().map(|url| probe(url)).collect();
+        let missing = if reached.contains(&Reachability::Listening) {
             if let Ok(members) = members() {
                 return Some(members);
             }
-            if !has_run && busy_since.get_or_insert_with(Instant::now).elapsed() > BUSY {
+            if !has_run && busy_since.get_or_insert_with(Instant::now).elapsed() > BUSY_TIMEOUT {
                 return None;
             }
             "a quorum: some members accept connections, but the cluster doesn't respond"
-        } else if reached.iter().all(|reached| *reached == Reach::Nameless) {
+        } else if reached.iter().all(|reached| *reached == Reachability::Unresolved) {
             "the network: no other member's host name resolves"
         } else if has_run {
             "the other members: none accepts connections, and this cluster has run before, so a new one is not bootstrapped"
@@ -341,17 +341,17 @@ fn find_cluster(config: &Config) -> Option<Vec<Listed>> {
             return None;
         };
         if last_missing != missing {
-            super::tell(&format!("rusd join: {} has no data, and waits for {missing} ({endpoints})\n", config.name));
+            super::print_stderr(&format!("rusd join: {} has no data, and waits for {missing} ({endpoints})\n", config.name));
             last_missing = missing;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
 }
 
 /// Retries a membership change until the member list shows it. A failed request may still have
 /// taken effect.
-fn until_done(words: &[&str], is_done: impl Fn(&[Listed]) -> bool) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+fn retry_until(words: &[&str], is_done: impl Fn(&[ListedMember]) -> bool) -> Result<(), String> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let said = etcdctl(words, &[]);
         if said.is_ok() || members().is_ok_and(|members| is_done(&members)) {
@@ -360,22 +360,22 @@ fn until_done(words: &[&str], is_done: impl Fn(&[Listed]) -> bool) -> Result<(),
         if Instant::now() > deadline {
             return said.map(drop);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
 }
 
 /// Result of connecting to a URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reach {
-    Listens,
-    Silent,
+enum Reachability {
+    Listening,
+    Unreachable,
     /// The host name has no address, or DNS is unavailable.
-    Nameless,
+    Unresolved,
 }
 
-fn reach(url: &str) -> Reach {
-    let Ok(mut all) = host_and_port(url).to_socket_addrs() else { return Reach::Nameless };
-    if all.any(|address| TcpStream::connect_timeout(&address, REACH).is_ok()) { Reach::Listens } else { Reach::Silent }
+fn probe(url: &str) -> Reachability {
+    let Ok(mut all) = host_and_port(url).to_socket_addrs() else { return Reachability::Unresolved };
+    if all.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()) { Reachability::Listening } else { Reachability::Unreachable }
 }
 
 fn host_and_port(url: &str) -> &str {
@@ -383,24 +383,24 @@ fn host_and_port(url: &str) -> &str {
 }
 
 /// Returns the member list, which requires a quorum.
-fn members() -> Result<Vec<Listed>, String> {
+fn members() -> Result<Vec<ListedMember>, String> {
     #[derive(Deserialize)]
-    struct Answer {
-        members: Vec<Listed>,
+    struct MemberListResponse {
+        members: Vec<ListedMember>,
     }
     let answer = etcdctl(&["member", "list", "--write-out=json"], &[])?;
-    serde_json::from_str::<Answer>(&answer).map(|answer| answer.members).map_err(|error| error.to_string())
+    serde_json::from_str::<MemberListResponse>(&answer).map(|answer| answer.members).map_err(|error| error.to_string())
 }
 
 /// Requests the member list until the cluster responds or the timeout expires.
-fn members_in_time() -> Result<Vec<Listed>, String> {
-    let deadline = Instant::now() + PATIENCE;
+fn members_with_retry() -> Result<Vec<ListedMember>, String> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match members() {
             Err(sentence) if Instant::now() > deadline => {
                 return Err(format!("failed to list the members, so none can be removed safely: {sentence}"));
             }
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(RETRY_DELAY),
             members => return members,
         }
     }
@@ -422,14 +422,14 @@ mod tests {
 
     #[test]
     fn the_last_pods_leave_first_and_other_clusters_are_left_alone() {
-        let member = |id: u64, name: &str| Listed {
+        let member = |id: u64, name: &str| ListedMember {
             id,
             name: name.into(),
             peer_urls: [format!("https://etcd-{id}.peers:2380")].into(),
             client_urls: Vec::new(),
         };
         // The last member was added but never started. It still counts as a voter.
-        let members: Vec<Listed> = (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
+        let members: Vec<ListedMember> = (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
         let leaving = |kept: &[String]| {
             let kept: BTreeSet<String> = kept.iter().cloned().collect();
             leaving(&members, &kept).map(|leaving| leaving.iter().map(|member| member.id).collect::<Vec<_>>())
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_lies_in_the_data_dir_is_data() {
+    fn any_file_in_the_member_directory_counts_as_data() {
         let directory = tempfile::tempdir().expect("a directory");
         let config = Config::new(&Flags::read(&[format!("--data-dir={}", directory.path().display())], &[]).expect("it parses"));
         let config = config.expect("a config");

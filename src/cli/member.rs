@@ -1,12 +1,12 @@
 //! `rusd` without a subcommand: parses the flags, runs a member, and maps its errors to log lines
 //! and exit codes.
 
-use super::{FAILED, MISUSED, help, log_without_flags, print, refuse, tell, version};
+use super::{EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, reject_config, print_stderr, version};
 use crate::boot::{self, BootError};
-use crate::config::{Config, Flags, ParseError, Refusal, flags, meant};
+use crate::config::{Config, Flags, ParseError, Diagnostic, flags, meant};
 use crate::identity::bootstrap::BootstrapError;
 use crate::logging::{Logging, LoggingError};
-use crate::names::{FOR_PEOPLE, FOR_PROGRAMS};
+use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use std::process::ExitCode;
 
 /// Parses the flags and serves until the member exits. `is_orchestrated` is set by `rusd join`.
@@ -16,19 +16,19 @@ pub fn run(arguments: &[String], environment: &[(String, String)], is_orchestrat
         Err(ParseError::Help) => help::show(),
         Err(ParseError::Version) => print(&version::text()),
         Err(ParseError::Usage(refusal)) => {
-            tell(&help::misuse(&refusal));
-            ExitCode::from(MISUSED)
+            print_stderr(&help::usage_error(&refusal));
+            ExitCode::from(EXIT_USAGE)
         }
-        Err(ParseError::Config(Refusal { sentence, advice })) => refuse(&sentence, advice.or_else(|| help::advice(&sentence)).as_deref()),
-        Err(ParseError::Bare(Refusal { sentence, advice })) => {
+        Err(ParseError::Config(Diagnostic { message: sentence, advice })) => reject_config(&sentence, advice.or_else(|| help::advice(&sentence)).as_deref()),
+        Err(ParseError::Bare(Diagnostic { message: sentence, advice })) => {
             let advice = advice.map(|advice| format!("rusd: {advice}\n")).unwrap_or_default();
-            tell(&format!("{sentence}\n{advice}"));
-            ExitCode::from(FAILED)
+            print_stderr(&format!("{sentence}\n{advice}"));
+            ExitCode::from(EXIT_FAILURE)
         }
         Err(ref error @ ParseError::Conflict { ref variable }) => {
             log_without_flags();
             tracing::error!(fatal = true, environment_variable = variable, "{error}");
-            ExitCode::from(FAILED)
+            ExitCode::from(EXIT_FAILURE)
         }
     }
 }
@@ -38,20 +38,20 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
         Ok(logging) => {
             // As in etcd, errors in a configuration file go to stderr, wherever the file directs
             // the log.
-            if let Some(error) = Config::new(flags).err().filter(|error| flags.from_file && !error.ends_start()) {
-                return refuse(&error.to_string(), error.advice().as_deref());
+            if let Some(error) = Config::new(flags).err().filter(|error| flags.from_file && !error.is_startup_error()) {
+                return reject_config(&error.to_string(), error.advice().as_deref());
             }
             logging.install();
         }
         // etcd detects this value too late to report it like the others, but exits with the same
         // code.
         Err(error @ LoggingError::Level(_)) => {
-            tell(&format!("{error}; {}\n", meant::value("log-level", kind("log-level"), flags.text("log-level"))));
-            return ExitCode::from(MISUSED);
+            print_stderr(&format!("{error}; {}\n", meant::value("log-level", kind("log-level"), flags.text("log-level"))));
+            return ExitCode::from(EXIT_USAGE);
         }
         Err(error) => {
             let flag = if matches!(error, LoggingError::Logger(_)) { Some("logger") } else { None };
-            return refuse(&error.to_string(), flag.map(|flag| meant::value(flag, kind(flag), flags.text(flag))).as_deref());
+            return reject_config(&error.to_string(), flag.map(|flag| meant::value(flag, kind(flag), flags.text(flag))).as_deref());
         }
     }
     for notice in &flags.notices {
@@ -62,11 +62,11 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
     }
     let config = match Config::new(flags) {
         Ok(config) => Config { is_orchestrated, ..config },
-        Err(error) if error.ends_start() => {
+        Err(error) if error.is_startup_error() => {
             tracing::error!(fatal = true, %error, advice = error.advice(), "discovery failed");
-            return ExitCode::from(FAILED);
+            return ExitCode::from(EXIT_FAILURE);
         }
-        Err(error) => return refuse(&error.to_string(), error.advice().as_deref()),
+        Err(error) => return reject_config(&error.to_string(), error.advice().as_deref()),
     };
     warn_of_defaults(flags, &config);
     raise_file_limit();
@@ -76,9 +76,9 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
             match error {
                 // etcd logs this message for every startup failure.
                 BootError::Port(ref port) => {
-                    tracing::error!(target: FOR_PROGRAMS, fatal = true, flag = port.flag, %error, advice = port.advice(), "discovery failed");
+                    tracing::error!(target: STRUCTURED_LOG_TARGET, fatal = true, flag = port.flag, %error, advice = port.advice(), "discovery failed");
                     let advice = port.advice().map(|advice| format!(": {advice}")).unwrap_or_default();
-                    tracing::error!(target: FOR_PEOPLE, fatal = true, "{error}{advice}");
+                    tracing::error!(target: HUMAN_LOG_TARGET, fatal = true, "{error}{advice}");
                 }
                 BootError::Bootstrap(BootstrapError::Unreadable { ref path, .. }) => {
                     tracing::error!(fatal = true, dir = %path.display(), %error, "failed to list data directory");
@@ -101,7 +101,7 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
                 }
                 _ => tracing::error!(fatal = true, %error, "the member exits after a fatal error"),
             }
-            ExitCode::from(FAILED)
+            ExitCode::from(EXIT_FAILURE)
         }
     }
 }
@@ -113,14 +113,14 @@ fn kind(flag: &str) -> flags::FlagKind {
 fn warn_of_defaults(flags: &Flags, config: &Config) {
     if Some(flags.text("name")) == flags::find("name").map(|flag| flag.default) {
         tracing::warn!(
-            target: FOR_PROGRAMS,
+            target: STRUCTURED_LOG_TARGET,
             name = config.name,
             "it isn't recommended to use default name, please set a value for --name. \
              Note that etcd might run into issue when multiple members have the same default name"
         );
     }
     if flags.text("data-dir").is_empty() {
-        tracing::warn!(target: FOR_PROGRAMS, data_dir = %config.data_dir.display(), "'data-dir' was empty; using default");
+        tracing::warn!(target: STRUCTURED_LOG_TARGET, data_dir = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
     // etcd treats any other value as `basic`, so it must not prevent startup.
     if !["", "basic", "extensive"].contains(&flags.text("metrics")) {

@@ -1,7 +1,7 @@
 //! `rusd add` and `rusd replace`: guided membership changes. `rusd-ctl` implements them, with
 //! `etcdctl`'s flags and variables; this file declares them for help and completion.
 
-use super::undo::{arguments, typed, words};
+use super::undo::{arguments, raw_arguments, positionals};
 use clap::{ArgMatches, Command};
 use rusd_ctl::members::{add, add_flags, replace, replace_flags};
 use std::process::ExitCode;
@@ -14,7 +14,7 @@ pub fn add_command() -> Command {
             "Prints the settings to start the new member with, then reports progress. A member that never starts does not count\ntoward the quorum. If the command is interrupted, run it again to resume.\n\nrusd add d --peer-urls=https://10.0.0.4:2380",
         )
         .args(arguments(add_flags()))
-        .arg(words())
+        .arg(positionals())
 }
 
 pub fn replace_command() -> Command {
@@ -25,15 +25,15 @@ pub fn replace_command() -> Command {
             "MEMBER is a name, an ID or a peer URL. The command changes nothing while that member responds, the cluster has no\nquorum or other members are also down; it prints what to do first.\n\nThen start the member with an empty data directory and its usual flags; it receives all data from its peers. The\ncommand waits for that and reports progress.\n\nrusd replace c --endpoints=http://10.0.0.1:2379",
         )
         .args(arguments(replace_flags()))
-        .arg(words())
+        .arg(positionals())
 }
 
 pub fn run_add(_: &ArgMatches) -> ExitCode {
-    add(typed(1), std::env::vars_os().collect())
+    add(raw_arguments(1), std::env::vars_os().collect())
 }
 
 pub fn run_replace(_: &ArgMatches) -> ExitCode {
-    replace(typed(1), std::env::vars_os().collect())
+    replace(raw_arguments(1), std::env::vars_os().collect())
 }
 
 #[cfg(test)]
@@ -42,7 +42,7 @@ mod tests {
 
     /// clap sees the arguments first, so it must accept everything that `rusd-ctl` does.
     #[test]
-    fn what_etcdctl_takes_is_taken() {
+    fn etcdctl_syntax_is_accepted() {
         for (command, words) in [
             (add_command(), &["add", "d", "--peer-urls=http://d:2380", "--learner", "--wait=false", "--endpoints=a:1,b:2"][..]),
             (replace_command(), &["replace", "--user=root:x", "c", "--also-down", "d,e", "--wait"]),

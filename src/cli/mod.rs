@@ -35,14 +35,14 @@ mod version;
 use rusd_gocompat::DurationError;
 use crate::config::{Flags, arguments, meant};
 use crate::logging::Logging;
-use crate::names::{FOR_PEOPLE, FOR_PROGRAMS};
+use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use clap::{ArgMatches, Command};
 use std::error::Error;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-const FAILED: u8 = 1;
-const MISUSED: u8 = 2;
+const EXIT_FAILURE: u8 = 1;
+const EXIT_USAGE: u8 = 2;
 
 /// A subcommand's clap definition and the function that runs it. clap adds `help` itself.
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> ExitCode);
@@ -72,7 +72,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
 /// Entry point of the binary.
 pub fn main() -> ExitCode {
     signals::ignore();
-    if utl::is_called() {
+    if utl::is_invoked_as_etcdutl() {
         return utl::main(1);
     }
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
@@ -91,7 +91,7 @@ fn command() -> Command {
 }
 
 /// The clap definition without hidden subcommands, for completion and suggestions.
-fn offered() -> Command {
+fn visible_command() -> Command {
     let offered = SUBCOMMANDS.iter().map(|(command, _)| command()).filter(|command| !command.is_hide_set());
     arguments::command().bin_name("rusd").subcommands(offered)
 }
@@ -107,9 +107,9 @@ fn run(arguments: &[String]) -> ExitCode {
             // An error means that stderr is closed, so there is nowhere to report it.
             let _ = error.print();
             if let Some(wrong) = error.source().and_then(|source| source.downcast_ref::<DurationError>()) {
-                tell(&format!("rusd: {}\n", meant::period(wrong.text())));
+                print_stderr(&format!("rusd: {}\n", meant::period(wrong.text())));
             }
-            let misused = if matches!(arguments[0].as_str(), "gateway" | "grpc-proxy") { FAILED } else { MISUSED };
+            let misused = if matches!(arguments[0].as_str(), "gateway" | "grpc-proxy") { EXIT_FAILURE } else { EXIT_USAGE };
             return ExitCode::from(if error.use_stderr() { misused } else { 0 });
         }
     };
@@ -134,15 +134,15 @@ fn start_first(arguments: &[String]) -> Vec<String> {
 fn print(text: &str) -> ExitCode {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            tell(&format!("rusd: can't write to stdout: {error}\n"));
-            ExitCode::from(FAILED)
+            print_stderr(&format!("rusd: can't write to stdout: {error}\n"));
+            ExitCode::from(EXIT_FAILURE)
         }
         _ => ExitCode::SUCCESS,
     }
 }
 
 /// Prints to stderr. `eprint!` would panic on a broken pipe and change the exit code.
-fn tell(text: &str) {
+fn print_stderr(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
@@ -160,12 +160,12 @@ fn log_at(level: &str) {
 
 /// Reports an invalid configuration, both as a human-readable message and as etcd's structured log
 /// line.
-fn refuse(sentence: &str, advice: Option<&str>) -> ExitCode {
+fn reject_config(sentence: &str, advice: Option<&str>) -> ExitCode {
     log_without_flags();
-    tracing::warn!(target: FOR_PROGRAMS, error = sentence, advice, "failed to verify flags");
+    tracing::warn!(target: STRUCTURED_LOG_TARGET, error = sentence, advice, "failed to verify flags");
     let advice = advice.map(|advice| format!("; {advice}")).unwrap_or_default();
-    tracing::warn!(target: FOR_PEOPLE, "{sentence}{advice}");
-    ExitCode::from(FAILED)
+    tracing::warn!(target: HUMAN_LOG_TARGET, "{sentence}{advice}");
+    ExitCode::from(EXIT_FAILURE)
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `rusd history` and `rusd diff`: past revisions of keys in a running cluster. `rusd-ctl`
 //! implements them, with `etcdctl`'s flags and variables.
 
-use super::undo::{arguments, typed, words};
+use super::undo::{arguments, raw_arguments, positionals};
 use clap::{ArgMatches, Command};
 use rusd_ctl::undo::{diff, diff_flags, history, history_flags};
 use std::process::ExitCode;
@@ -14,11 +14,11 @@ pub fn history_command() -> Command {
             "Shows each change with its revision, its time (if a rusd member has recorded it), version, size, lease and a line\ndiff against the previous value. Revisions before the last compaction exist only in backups.\n\nrusd history /config/limit --limit=5\nrusd undo /config/limit --to-revision=1234",
         )
         .args(arguments(history_flags()))
-        .arg(words())
+        .arg(positionals())
 }
 
 pub fn run_history(_: &ArgMatches) -> ExitCode {
-    history(typed(1), std::env::vars_os().collect())
+    history(raw_arguments(1), std::env::vars_os().collect())
 }
 
 pub fn diff_command() -> Command {
@@ -29,15 +29,15 @@ pub fn diff_command() -> Command {
             "Shows the keys under PREFIX that were created, changed or deleted between the two revisions, with a line diff of\ntheir values. --to defaults to the current revision.\n\nrusd diff --from=1234 --to=1300 /config/\nrusd diff --before=5m --keys-only --prefix=",
         )
         .args(arguments(diff_flags()))
-        .arg(words())
+        .arg(positionals())
 }
 
 pub fn run_diff(_: &ArgMatches) -> ExitCode {
-    diff(typed(1), std::env::vars_os().collect())
+    diff(raw_arguments(1), std::env::vars_os().collect())
 }
 
 #[test]
-fn what_etcdctl_takes_is_taken() {
+fn etcdctl_syntax_is_accepted() {
     for words in [&["history", "a", "--limit", "5", "-wjson", "--endpoints=a:1,b:2"][..], &["history", "--user=root:x", "--", "-a"]] {
         let parsed = history_command().try_get_matches_from(words);
         assert!(parsed.is_ok(), "{words:?}: {}", parsed.expect_err("it isn't taken"));

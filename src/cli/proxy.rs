@@ -1,13 +1,13 @@
 //! `rusd grpc-proxy start`, and the code that it shares with `gateway.rs`. The flags match `etcd
 //! grpc-proxy`; unsupported ones are rejected with a suggested alternative.
 
-use super::{FAILED, log_at, member, print, tell};
+use super::{EXIT_FAILURE, log_at, member, print, print_stderr};
 use crate::boot;
 use crate::config::{self, Config, Flags, arguments, flags, value};
-use crate::proxy::calls::{Proxy, ProxyError, listen_address};
-use crate::proxy::endpoints::Sought;
+use crate::proxy::calls::{GrpcProxy, ProxyError, listen_address};
+use crate::proxy::endpoints::EndpointSource;
 use crate::proxy::namespace::Namespace;
-use crate::proxy::ways::Questions;
+use crate::proxy::ways::KeepaliveConfig;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_transport::tls::{Certificate, Settings};
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Client-facing flags: the name here, the equivalent member flag, and a help text if the member's
 /// doesn't fit.
-const LIKE_MEMBERS: &[(&str, &str, &str)] = &[
+const MEMBER_FLAGS: &[(&str, &str, &str)] = &[
     ("cert-file", "cert-file", ""),
     ("key-file", "key-file", ""),
     ("trusted-ca-file", "trusted-ca-file", ""),
@@ -46,7 +46,7 @@ const LIKE_MEMBERS: &[(&str, &str, &str)] = &[
 ];
 
 /// Flags for unsupported features, each with an alternative.
-const NOT_BUILT: &[(&str, &str)] = &[
+const UNSUPPORTED_FLAGS: &[(&str, &str)] = &[
     ("resolver-prefix", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
     ("resolver-ttl", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
     ("experimental-leasing-prefix", "the proxy doesn't cache keys, so remove this flag"),
@@ -94,15 +94,15 @@ pub fn members() -> [Arg; 4] {
 }
 
 /// Parses the flags that locate the members. `trusted_ca` names the CA file flag.
-pub fn sought(matches: &ArgMatches, trusted_ca: &str) -> Sought {
+pub fn endpoint_source(matches: &ArgMatches, trusted_ca: &str) -> EndpointSource {
     let text = |name: &str| matches.get_one::<String>(name).cloned().unwrap_or_default();
     let endpoints: Vec<String> = matches.get_many("endpoints").into_iter().flatten().cloned().collect();
-    Sought {
+    EndpointSource {
         // An empty flag means no endpoints, as in etcd.
         endpoints: if endpoints == [""] { Vec::new() } else { endpoints },
         domain: text("discovery-srv"),
         cluster: text("discovery-srv-name"),
-        takes_any: is_on(matches, "insecure-discovery"),
+        allows_insecure: is_on(matches, "insecure-discovery"),
         trusted_ca: matches.get_one::<PathBuf>(trusted_ca).cloned(),
     }
 }
@@ -121,8 +121,8 @@ pub fn start<E: ToString>(work: impl AsyncFnOnce(CancellationToken) -> Result<()
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tell(&format!("{error}\n"));
-            ExitCode::from(FAILED)
+            print_stderr(&format!("{error}\n"));
+            ExitCode::from(EXIT_FAILURE)
         }
     }
 }
@@ -130,11 +130,11 @@ pub fn start<E: ToString>(work: impl AsyncFnOnce(CancellationToken) -> Result<()
 pub fn command() -> Command {
     let not_built =
         |(name, _): &(&'static str, &'static str)| Arg::new(*name).long(*name).num_args(0..=1).default_missing_value("true").hide(true);
-    offered().mut_subcommand("start", |start| start.args(NOT_BUILT.iter().map(not_built)))
+    visible_command().mut_subcommand("start", |start| start.args(UNSUPPORTED_FLAGS.iter().map(not_built)))
 }
 
 /// The command without its unsupported flags, which completion must not offer.
-pub fn offered() -> Command {
+pub fn visible_command() -> Command {
     let like_member = |(name, member, help): &(&'static str, &'static str, &'static str)| {
         let flag = flags::find(member).unwrap_or_else(|| panic!("--{member} is not in the table"));
         let argument = arguments::argument(flag).id(*name).long(*name);
@@ -191,7 +191,7 @@ pub fn offered() -> Command {
             "Interval at which to refresh the member list and balance over all members. With 0s only --endpoints are used.",
         ))
         .arg(switch("permit-without-stream", "Send keepalive pings to members even when no RPC is open."))
-        .args(LIKE_MEMBERS.iter().map(like_member))
+        .args(MEMBER_FLAGS.iter().map(like_member))
         .arg(switch("debug", "Log at debug level."));
     Command::new("grpc-proxy").about("Run a gRPC proxy that gives clients one address for all members").subcommand(start)
 }
@@ -208,8 +208,8 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     })
 }
 
-fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<Proxy, ProxyError> {
-    for &(flag, instead) in NOT_BUILT {
+fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<GrpcProxy, ProxyError> {
+    for &(flag, instead) in UNSUPPORTED_FLAGS {
         // These values leave the feature disabled.
         if matches.get_one::<String>(flag).is_some_and(|text| !matches!(text.as_str(), "" | "0" | "0s" | "false")) {
             return Err(ProxyError::NotBuilt { flag, instead });
@@ -218,11 +218,11 @@ fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<Proxy, ProxyError> 
     let text = |name: &str| matches.get_one::<String>(name).cloned().unwrap_or_default();
     let time = |name: &str| matches.get_one::<Duration>(name).copied().unwrap_or_default();
     let bytes = |name: &str| matches.get_one::<u32>(name).map_or(usize::MAX, |bytes| *bytes as usize);
-    Ok(Proxy {
-        clients: Config::new(&of_member(matches, listen)?)?,
-        members: sought(matches, "cacert"),
-        to_members: to_members(matches)?,
-        questions: Questions {
+    Ok(GrpcProxy {
+        clients: Config::new(&member_flags(matches, listen)?)?,
+        members: endpoint_source(matches, "cacert"),
+        upstream_tls: to_members(matches)?,
+        keepalive: KeepaliveConfig {
             interval: time("dial-keepalive-time"),
             timeout: time("dial-keepalive-timeout"),
             when_idle: is_on(matches, "permit-without-stream"),
@@ -236,7 +236,7 @@ fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<Proxy, ProxyError> 
 }
 
 /// Translates the proxy's client-facing flags into the equivalent member flags.
-fn of_member(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, ProxyError> {
+fn member_flags(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, ProxyError> {
     let given = |name: &str| matches.get_many::<String>(name).and_then(Iterator::last).map_or("", String::as_str);
     let has_tls = ["cert-file", "key-file", "trusted-ca-file"].iter().any(|name| !given(name).is_empty());
     let scheme = if has_tls || value::boolean(given("auto-tls")) == Some(true) { "https" } else { "http" };
@@ -246,7 +246,7 @@ fn of_member(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, ProxyErr
         "--advertise-client-urls=http://proxy:1".into(),
     ];
     let likewise =
-        LIKE_MEMBERS.iter().filter(|(name, ..)| !given(name).is_empty()).map(|(name, member, _)| format!("--{member}={}", given(name)));
+        MEMBER_FLAGS.iter().filter(|(name, ..)| !given(name).is_empty()).map(|(name, member, _)| format!("--{member}={}", given(name)));
     Ok(Flags::read(&fixed.into_iter().chain(likewise).collect::<Vec<_>>(), &[])?)
 }
 
@@ -264,7 +264,7 @@ fn to_members(matches: &ArgMatches) -> Result<Option<Settings>, ProxyError> {
     if trusts_anybody {
         tracing::warn!("--insecure-skip-tls-verify is set, so member certificates are not verified; use it for tests only");
     }
-    let settings = Settings { pair, trusted_ca: path("cacert"), trusts_anybody, ..Settings::default() };
+    let settings = Settings { pair, trusted_ca: path("cacert"), insecure_skip_verify: trusts_anybody, ..Settings::default() };
     Ok(Some(settings).filter(|settings| *settings != Settings::default()))
 }
 
@@ -272,7 +272,7 @@ fn to_members(matches: &ArgMatches) -> Result<Option<Settings>, ProxyError> {
 mod tests {
     use super::*;
 
-    fn read(arguments: &[&str]) -> Result<Proxy, ProxyError> {
+    fn read(arguments: &[&str]) -> Result<GrpcProxy, ProxyError> {
         let matches = command().try_get_matches_from([&["grpc-proxy", "start"], arguments].concat()).expect("clap takes it");
         proxy(matches.subcommand().expect("start").1, "127.0.0.1:5".parse().expect("an address"))
     }
@@ -282,14 +282,14 @@ mod tests {
         let plain = read(&["--metrics-addr=http://127.0.0.1:6"]).expect("it is built").clients;
         assert_eq!((plain.listen_client_urls[0].as_str(), plain.listen_metrics_urls.len()), ("http://127.0.0.1:5/", 1));
         let secure = read(&["--auto-tls", "--grpc-keepalive-min-time=7s", "--tls-min-version=TLS1.3"]).expect("it is built").clients;
-        assert_eq!((secure.listen_client_urls[0].scheme(), secure.keep_alive.questions_apart), ("https", Duration::from_secs(7)));
+        assert_eq!((secure.listen_client_urls[0].scheme(), secure.keep_alive.min_ping_interval), ("https", Duration::from_secs(7)));
         assert!(secure.security.clients.generated.is_some_and(|pair| pair.directory.starts_with("default.proxy")));
         assert!(!secure.security.clients.settings.versions.tls12);
     }
 
     #[test]
-    fn what_is_not_built_is_refused_unless_it_asks_for_nothing() {
-        for (flag, instead) in NOT_BUILT {
+    fn unsupported_flags_are_rejected_unless_disabled() {
+        for (flag, instead) in UNSUPPORTED_FLAGS {
             assert_eq!(read(&[&format!("--{flag}=5")]).expect_err(flag).to_string(), format!("only etcd's proxy has --{flag}: {instead}"));
             assert!(read(&[&format!("--{flag}=0")]).is_ok(), "{flag}");
         }

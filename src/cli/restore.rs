@@ -5,18 +5,18 @@
 //! It is deliberately not a member flag: left in a unit file, that would some day restore again and
 //! lose every write since. A restored member starts as after any restart.
 
-use super::{FAILED, MISUSED, help, log_without_flags, print, tell};
+use super::{EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, print_stderr};
 use crate::backup::high_water::HighWater;
 use crate::backup::restore::Restore;
 use crate::backup::takeover::TakeOver;
 use crate::config::{Config, Discovery, Flags, ParseError};
-use crate::identity::Stored;
+use crate::identity::StoredIdentity;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// More revisions than a cluster will have used since any backup worth restoring.
-const BUMP: &str = "1000000000";
+const DEFAULT_REVISION_BUMP: &str = "1000000000";
 
 pub fn command() -> Command {
     Command::new("restore")
@@ -30,7 +30,7 @@ pub fn command() -> Command {
                 .long("bump-revision")
                 .value_name("N")
                 .value_parser(value_parser!(i64).range(0..))
-                .default_value(BUMP)
+                .default_value(DEFAULT_REVISION_BUMP)
                 .help("Amount to add to the revision, so that clients notice that their caches are stale; 0 if there are no such clients"),
         )
         .arg(
@@ -62,8 +62,8 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
     let config = match Flags::read(&given, &environment) {
         Ok(flags) => Config::new(&flags)
-            .map_err(|error| with(error.to_string(), error.advice()))
-            .and_then(|config| refuse_missing_data_dir(&flags, &config).map(|()| config)),
+            .map_err(|error| with_advice(error.to_string(), error.advice()))
+            .and_then(|config| check_data_dir(&flags, &config).map(|()| config)),
         Err(ParseError::Help) => return print(&command().bin_name("rusd restore").render_help().to_string()),
         Err(ParseError::Version) => return print(&super::version::text()),
         Err(error) => {
@@ -72,31 +72,31 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
                 ParseError::Usage(refusal) | ParseError::Config(refusal) | ParseError::Bare(refusal) => refusal.advice.clone(),
                 _ => None,
             };
-            Err(with(sentence.clone(), advice.or_else(|| help::advice(&sentence))))
+            Err(with_advice(sentence.clone(), advice.or_else(|| help::advice(&sentence))))
         }
     };
-    match config.and_then(|config| refuse_unknown(&config).and_then(|()| refuse_forced(&config)).map(|()| config)) {
+    match config.and_then(|config| check_members_known(&config).and_then(|()| check_not_forced(&config)).map(|()| config)) {
         Ok(config) => restore(matches, &config),
         Err(sentence) => {
-            tell(&format!("Error: {sentence}\n"));
-            ExitCode::from(MISUSED)
+            print_stderr(&format!("Error: {sentence}\n"));
+            ExitCode::from(EXIT_USAGE)
         }
     }
 }
 
-fn with(sentence: String, advice: Option<String>) -> String {
+fn with_advice(sentence: String, advice: Option<String>) -> String {
     advice.map_or_else(|| sentence.clone(), |advice| format!("{sentence}; {advice}"))
 }
 
 /// The default data directory is relative to the current directory, which is rarely the member's.
 /// It is accepted only if it holds a member.
-fn refuse_missing_data_dir(flags: &Flags, config: &Config) -> Result<(), String> {
+fn check_data_dir(flags: &Flags, config: &Config) -> Result<(), String> {
     if !flags.text("data-dir").is_empty() {
         return Ok(());
     }
     let default = absolute(&config.data_dir);
     if config.data_dir.join("member").exists() {
-        tell(&format!("Warning: neither --data-dir nor ETCD_DATA_DIR is set; restoring the member in {}\n", default.display()));
+        print_stderr(&format!("Warning: neither --data-dir nor ETCD_DATA_DIR is set; restoring the member in {}\n", default.display()));
         return Ok(());
     }
     Err(format!(
@@ -110,9 +110,9 @@ fn absolute(path: &Path) -> PathBuf {
 }
 
 /// All members must be listed up front: one that came later would bootstrap its own cluster.
-fn refuse_unknown(config: &Config) -> Result<(), String> {
-    if let Some(refusal) = &config.initial_cluster_refusal {
-        return Err(with(refusal.sentence.clone(), refusal.advice.clone()));
+fn check_members_known(config: &Config) -> Result<(), String> {
+    if let Some(refusal) = &config.initial_cluster_error {
+        return Err(with_advice(refusal.message.clone(), refusal.advice.clone()));
     }
     match config.discovery {
         Discovery::Flags => Ok(()),
@@ -123,7 +123,7 @@ fn refuse_unknown(config: &Config) -> Result<(), String> {
 /// `--force-new-cluster` may be left over from an earlier recovery. The first member to start with
 /// it would remove the others, which still have a quorum: a split brain in which both clusters
 /// accept writes.
-fn refuse_forced(config: &Config) -> Result<(), String> {
+fn check_not_forced(config: &Config) -> Result<(), String> {
     if config.force_new_cluster && config.initial_cluster.len() > 1 {
         return Err(
             "with --force-new-cluster this member would remove the others at its next start. Remove the flag from its configuration and from this command".into()
@@ -150,8 +150,8 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
     let (restored, aside) = match restore.in_place(&place, matches.get_flag("other-members")) {
         Ok(done) => done,
         Err(error) => {
-            tell(&format!("Error: {error}. Nothing was changed\n"));
-            return ExitCode::from(FAILED);
+            print_stderr(&format!("Error: {error}. Nothing was changed\n"));
+            return ExitCode::from(EXIT_FAILURE);
         }
     };
     let names: Vec<&str> = restore.cluster.iter().map(|(name, _)| &name[..]).collect();
@@ -164,7 +164,7 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         None => "",
     };
     let aside = aside.map(|aside| format!("Moved the previous data to {}.\n", aside.display())).unwrap_or_default();
-    let next = match Stored::of_new_cluster(name, &restore.cluster, &restore.token) {
+    let next = match StoredIdentity::of_new_cluster(name, &restore.cluster, &restore.token) {
         // Equal history IDs prove equal files, and equal cluster IDs prove equal member lists.
         Some(stored) if names.len() > 1 => format!(
             "Restore every member from the same file, and start them as usual if all report the same IDs: history {:x}, cluster {:x}.",
@@ -186,7 +186,7 @@ mod tests {
     /// Member flags are passed through unchanged; only arguments before the file belong to this
     /// command.
     #[test]
-    fn flags_behind_the_file_are_the_members() {
+    fn flags_after_the_file_are_member_flags() {
         let read = |line: &str| {
             let matches =
                 command().no_binary_name(true).try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));

@@ -9,13 +9,13 @@
 //! | all others | ignored |
 
 /// Signals whose default action would terminate the process.
-const WITHOUT_EFFECT: [libc::c_int; 9] =
+const IGNORED_SIGNALS: [libc::c_int; 9] =
     [libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF, libc::SIGXCPU, libc::SIGXFSZ, libc::SIGIO, libc::SIGPWR];
 
 /// Ignores those signals. Must run before any handler is installed for one of them: profiling uses
 /// SIGPROF.
 pub fn ignore() {
-    for signal in WITHOUT_EFFECT.into_iter().chain(libc::SIGRTMIN()..=libc::SIGRTMAX()) {
+    for signal in IGNORED_SIGNALS.into_iter().chain(libc::SIGRTMIN()..=libc::SIGRTMAX()) {
         // SAFETY: ignoring a signal runs no code. The call fails harmlessly for reserved signals.
         #[allow(unsafe_code)]
         unsafe {

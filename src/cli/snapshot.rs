@@ -2,14 +2,14 @@
 //! `etcdutl` where it has the same command, and `etcdctl get`.
 
 use rusd_gocompat::format_size;
-use super::{log_without_flags, print, tell, undo};
+use super::{log_without_flags, print, print_stderr, undo};
 use crate::backup::inspect::{InspectError, Inspected, inspect};
 use crate::backup::keys::{self, KeysError};
 use crate::backup::restore::Restore;
 use crate::backup::status::{Prefix, Status};
 use crate::config::urls;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use rusd_ctl::undo::{Backup, Kept, Wanted, get_flags, snapshot_get};
+use rusd_ctl::undo::{Backup, BackupKey, BackupQuery, get_flags, snapshot_get};
 use rusd_storage::KeyValue;
 use std::error::Error;
 use std::fmt::Write;
@@ -97,27 +97,27 @@ fn get() -> Command {
             "FILE is a snapshot or a stopped member's data directory, from rusd or etcd.\n\nWith --put, the keys are compared with the cluster's, shown, and written after confirmation, as in rusd undo.\n\nrusd snapshot get backup.db --prefix=/config/ --keys-only\nrusd snapshot get backup.db --prefix=/config/ --put --endpoints=http://10.0.0.1:2379",
         )
         .args(undo::arguments(get_flags()))
-        .arg(undo::words())
+        .arg(undo::positionals())
 }
 
 /// Opens a backup for `rusd-ctl`, which doesn't know the file formats.
-fn open(wanted: &Wanted) -> Result<Backup, Box<dyn Error + Send + Sync>> {
-    let Wanted { path, key, range_end, revision } = wanted;
+fn open(wanted: &BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>> {
+    let BackupQuery { path, key, range_end, revision } = wanted;
     let found = keys::find(path, key, range_end, *revision)?;
     tell_of_log(found.to_apply);
     Ok(Backup { revision: found.revision, keys: Box::new(found.keys.map(kept)) })
 }
 
-fn kept(found: Result<KeyValue, KeysError>) -> Result<Kept, Box<dyn Error + Send + Sync>> {
+fn kept(found: Result<KeyValue, KeysError>) -> Result<BackupKey, Box<dyn Error + Send + Sync>> {
     let KeyValue { key, value, create_revision, mod_revision, version, lease } = found?;
-    Ok(Kept { key: key.into(), value: value.into(), create_revision, mod_revision, version, lease })
+    Ok(BackupKey { key: key.into(), value: value.into(), create_revision, mod_revision, version, lease })
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     log_without_flags();
     let (name, matches) = matches.subcommand().expect("clap requires one");
     if name == "get" {
-        return snapshot_get(undo::typed(2), std::env::vars_os().collect(), open);
+        return snapshot_get(undo::raw_arguments(2), std::env::vars_os().collect(), open);
     }
     let files: Vec<&PathBuf> = matches.get_many("file").into_iter().flatten().collect();
     let [file] = files[..] else {
@@ -131,7 +131,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 }
 
 fn fail(code: u8, sentence: &str) -> ExitCode {
-    tell(&format!("Error: {sentence}\n"));
+    print_stderr(&format!("Error: {sentence}\n"));
     ExitCode::from(code)
 }
 
@@ -180,7 +180,7 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
 /// A member's log may end with entries that aren't committed yet.
 fn tell_of_log(to_apply: u64) {
     if to_apply > 0 {
-        tell(&format!("The log has {to_apply} more entries, which the member may apply at its next start.\n"));
+        print_stderr(&format!("The log has {to_apply} more entries, which the member may apply at its next start.\n"));
     }
 }
 

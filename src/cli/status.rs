@@ -12,7 +12,7 @@ pub fn command() -> Command {
 }
 
 /// The command with its flags declared, for shell completion.
-pub fn offered() -> Command {
+pub fn completion_command() -> Command {
     let flags = rusd_ctl::status::flags().map(|(name, letter, takes_value, help)| {
         let flag = Arg::new(name).long(name).help(help).action(if takes_value { ArgAction::Set } else { ArgAction::SetTrue });
         let flag = if name == "write-out" { flag.value_parser(["simple", "json"]) } else { flag };

@@ -1,7 +1,7 @@
 //! `rusd top`: live view of a cluster's space usage and load. `rusd-ctl` implements it, with
 //! `etcdctl`'s flags and variables.
 
-use super::undo::{arguments, typed, words};
+use super::undo::{arguments, raw_arguments, positionals};
 use clap::{ArgMatches, Command};
 use rusd_ctl::top::{flags, top};
 use std::process::ExitCode;
@@ -14,14 +14,14 @@ pub fn command() -> Command {
             "Shows members with their lag and latency, the largest key prefixes, clients and slow requests. For etcd it shows only\nmembers. A user who may not read all keys must give a PREFIX, and clients are shown only to the root role.\n\nKeys: q quits, up and down select a prefix, enter opens it, backspace goes back, s and c change the sort order.\n\nrusd top --sort=growth\nrusd top /registry/ --once -w json | jq '.prefixes[:3]'",
         )
         .args(arguments(flags()))
-        .arg(words())
+        .arg(positionals())
         // Listed for shell completion.
         .mut_arg("sort", |sort| sort.value_parser(["size", "growth", "writes"]))
         .mut_arg("sort-clients", |sort| sort.value_parser(["calls", "bytes", "written", "watches", "refused"]))
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {
-    top(typed(1), std::env::vars_os().collect())
+    top(raw_arguments(1), std::env::vars_os().collect())
 }
 
 #[test]

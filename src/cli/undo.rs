@@ -2,7 +2,7 @@
 //! with `etcdctl`'s flags and variables; this file declares them for help and completion.
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use rusd_ctl::Listed;
+use rusd_ctl::FlagInfo;
 use rusd_ctl::undo::{undo, undo_flags};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -15,38 +15,38 @@ pub fn command() -> Command {
             "The cluster keeps old revisions until the next compaction; anything older is only in backups (rusd snapshot get).\nWithout --to-revision or --before, the most recent deletes are listed, each with the revision before it.\n\nThe differences between the current and the old state are shown and applied after confirmation. A key that is modified\nconcurrently is skipped. Keys created since that revision are kept unless --delete-new is given.\n\nLeases: a key is restored with its lease if that is still alive. If the lease has expired, the key is skipped, because\nit would never expire; --with-expired restores it without a lease. Keys now attached to another lease are skipped.\nVersions: a deleted key restarts at version 1. Every write gets a new revision, never the old one, so that watchers\nand Kubernetes notice it. In Kubernetes, restore owners together with their dependents.\n\nrusd undo --prefix=/config/ --to-revision=1234\nrusd undo --prefix=/config/ --before=5m --dry-run",
         )
         .args(arguments(undo_flags()))
-        .arg(words())
+        .arg(positionals())
 }
 
 /// The positional arguments.
-pub fn words() -> Arg {
+pub fn positionals() -> Arg {
     Arg::new("words").num_args(0..).hide(true).value_parser(value_parser!(OsString))
 }
 
 /// Declares `rusd-ctl`'s flags to clap for help and completion, accepting Go's flag syntax.
-pub fn arguments(flags: impl Iterator<Item = Listed>) -> impl Iterator<Item = Arg> {
+pub fn arguments(flags: impl Iterator<Item = FlagInfo>) -> impl Iterator<Item = Arg> {
     flags.map(|flag| {
         let default = if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
         let argument = Arg::new(flag.name).long(flag.name).help(format!("{}{default}", flag.help)).action(ArgAction::Append);
         let argument = argument.value_parser(value_parser!(OsString));
-        let argument = match flag.takes {
+        let argument = match flag.value_name {
             Some(value) => argument.value_name(value).allow_hyphen_values(true),
             None => {
                 argument.num_args(0..=1).require_equals(true).default_missing_value("true").hide_possible_values(true).value_name("BOOL")
             }
         };
-        let argument = if let Some(letter) = flag.letter { argument.short(letter) } else { argument };
-        if flag.is_common { argument.help_heading("Connection and output (as in etcdctl)") } else { argument }
+        let argument = if let Some(letter) = flag.shorthand { argument.short(letter) } else { argument };
+        if flag.is_global { argument.help_heading("Connection and output (as in etcdctl)") } else { argument }
     })
 }
 
 /// Returns the raw arguments after the first `count`, since keys need not be UTF-8.
-pub fn typed(count: usize) -> Vec<OsString> {
+pub fn raw_arguments(count: usize) -> Vec<OsString> {
     std::env::args_os().skip(1 + count).collect()
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {
-    undo(typed(1), std::env::vars_os().collect())
+    undo(raw_arguments(1), std::env::vars_os().collect())
 }
 
 #[cfg(test)]
@@ -55,7 +55,7 @@ mod tests {
 
     /// clap sees the arguments first, so it must accept everything that `rusd-ctl` does.
     #[test]
-    fn what_etcdctl_takes_is_taken() {
+    fn etcdctl_syntax_is_accepted() {
         for args in [
             &["--prefix=/a/", "--to-revision=5", "--endpoints=a:1,b:2", "--endpoints", "c:3"][..],
             &["--prefix", "-x", "-wjson", "-y", "--hex=false"],

@@ -8,7 +8,7 @@ use crate::backup::restore::{Restore, RestoreError};
 use crate::backup::{hash, migrate, rewrite};
 use crate::config::urls;
 use clap::{Arg, ArgMatches, Command};
-use rusd_ctl::utl::{self, Files, Hash, Patience, Status};
+use rusd_ctl::utl::{self, DataFiles, Hash, LockTimeout, Status};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -24,7 +24,7 @@ pub fn run(_: &ArgMatches) -> ExitCode {
 }
 
 /// Whether the binary was invoked as `etcdutl`, through a link.
-pub fn is_called() -> bool {
+pub fn is_invoked_as_etcdutl() -> bool {
     let name = std::env::args_os().next().unwrap_or_default();
     Path::new(&name).file_name().is_some_and(|name| name == utl::NAME)
 }
@@ -33,16 +33,16 @@ pub fn is_called() -> bool {
 pub fn main(skipped: usize) -> ExitCode {
     log_at("info");
     let words: Vec<OsString> = std::env::args_os().skip(skipped).collect();
-    utl::main::<OurFiles>(words.into_iter(), std::env::vars_os())
+    utl::main::<LocalFiles>(words.into_iter(), std::env::vars_os())
 }
 
-struct OurFiles;
+struct LocalFiles;
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-impl Files for OurFiles {
+impl DataFiles for LocalFiles {
     fn restore(order: &utl::Restore) -> Result<(), String> {
         let peers = urls::parse_list(&order.peer_urls).map_err(text)?;
         let restore = Restore {
@@ -80,16 +80,16 @@ impl Files for OurFiles {
         })
     }
 
-    fn hash(file: &Path, revision: i64, patience: Patience) -> Result<Hash, String> {
+    fn hash(file: &Path, revision: i64, patience: LockTimeout) -> Result<Hash, String> {
         let (hash, hash_revision, compact_revision) = hash::of(file, revision, patience).map_err(text)?;
         Ok(Hash { hash, hash_revision, compact_revision })
     }
 
-    fn defragment(data_dir: &Path, patience: Patience) -> Result<(), String> {
+    fn defragment(data_dir: &Path, patience: LockTimeout) -> Result<(), String> {
         rewrite::defragment(data_dir, patience).map_err(text)
     }
 
-    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, patience: Patience) -> Result<(), String> {
+    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, patience: LockTimeout) -> Result<(), String> {
         migrate::run(data_dir, target, forced, patience).map_err(text)
     }
 }

@@ -21,7 +21,7 @@ pub fn text() -> String {
         "aarch64" => "arm64",
         other => other,
     };
-    let commit = Commit::of_program();
+    let commit = Commit::current();
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (rusd is written in Rust)\nGo OS/Arch: {}/{arch}\nrusd Version: {}\n\
          Commit Date: {}\n",

@@ -39,7 +39,7 @@ impl Addresses {
     /// Rejects ports that can't be bound. etcd detects these after all other checks.
     pub(super) fn check_ports(&self) -> Result<(), ConfigError> {
         let bound = [&self.listen_peer, &self.listen_client, &self.listen_http, &self.listen_metrics];
-        if let Some(port) = bound.into_iter().flatten().find_map(Address::impossible_port) {
+        if let Some(port) = bound.into_iter().flatten().find_map(Address::invalid_port) {
             return Err(ConfigError::ImpossiblePort(port.into()));
         }
         match self.listen_http.iter().find(|address| self.listen_client.contains(address)) {
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_listens_everywhere_advertises_an_address() {
+    fn a_wildcard_listener_advertises_the_default_host() {
         let mut advertise = urls::parse_list(DEFAULT_PEER_URL).expect("a list");
         let listen = urls::parse_list("http://0.0.0.0:1234").expect("a list");
         replace_default_host(&listen, &mut advertise, DEFAULT_PEER_URL, "10.1.2.3");

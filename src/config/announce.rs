@@ -3,7 +3,7 @@
 //! without effect are omitted.
 
 use super::{Config, Discovery, Retention, flags, urls};
-use crate::names::{Commit, FOR_PEOPLE, FOR_PROGRAMS};
+use crate::names::{Commit, HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use url::Url;
 
 /// etcd warns about a limit above this. A request is buffered several times and delays those behind
@@ -13,22 +13,22 @@ const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
 impl Config {
     /// Logs the configuration. `etcd_version` is the etcd version that this member is compatible
     /// with.
-    pub fn announce(&self, etcd_version: &str) {
+    pub fn log_effective(&self, etcd_version: &str) {
         let gates = self.gates.iter().map(|(name, on)| format!("{name}={on}")).collect::<Vec<_>>().join(",");
         let data_dir = std::path::absolute(&self.data_dir).unwrap_or_else(|_| self.data_dir.clone());
         tracing::info!(
-            target: FOR_PEOPLE,
+            target: HUMAN_LOG_TARGET,
             "starting rusd {}, compatible with etcd {etcd_version}; member {:?}, data in {}",
             env!("CARGO_PKG_VERSION"),
             self.name,
             data_dir.display()
         );
         tracing::info!(
-            target: FOR_PROGRAMS,
+            target: STRUCTURED_LOG_TARGET,
             etcd_version,
             rusd_version = env!("CARGO_PKG_VERSION"),
-            git_sha = Commit::of_program().short(),
-            commit_date = Commit::of_program().dated(),
+            git_sha = Commit::current().short(),
+            commit_date = Commit::current().dated(),
             name = self.name,
             data_dir = %self.data_dir.display(),
             force_new_cluster = self.force_new_cluster,

@@ -12,8 +12,8 @@
 //! Only the first error is reported, even if it is an invalid value. clap therefore validates
 //! values while parsing, with `given::check`, which also validates variables and files.
 
-use super::error::{ParseError, Refusal};
-use super::flags::{self, Class, FLAGS, Flag, FlagKind, GATES};
+use super::error::{ParseError, Diagnostic};
+use super::flags::{self, Support, FLAGS, Flag, FlagKind, GATES};
 use super::given::{self, Flags};
 use super::meant;
 use rusd_gocompat::quote;
@@ -31,12 +31,12 @@ pub fn command() -> Command {
 
 /// Returns the clap definition of one flag. Some subcommands reuse member flags.
 pub fn argument(flag: &'static Flag) -> Arg {
-    readable(flag.name, flag.kind).help(help(flag)).value_name(value_name(flag.kind)).value_hint(hint(flag.kind))
+    parse_only_argument(flag.name, flag.kind).help(help(flag)).value_name(value_name(flag.kind)).value_hint(hint(flag.kind))
 }
 
 /// Defines only what clap needs to parse a flag, since every startup builds all of them.
-fn readable(name: &'static str, kind: FlagKind) -> Arg {
-    let argument = Arg::new(name).long(name).action(ArgAction::Append).value_parser(Checked { name, kind });
+fn parse_only_argument(name: &'static str, kind: FlagKind) -> Arg {
+    let argument = Arg::new(name).long(name).action(ArgAction::Append).value_parser(ValueChecker { name, kind });
     match kind {
         FlagKind::Bool => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
         _ => argument,
@@ -48,9 +48,9 @@ fn help(flag: &Flag) -> String {
     let gates = || GATES.iter().map(|(name, on)| format!("{name}={on}")).collect::<Vec<_>>().join(", ");
     let gates = if flag.kind == FlagKind::Gates { format!(" The defaults are {}.", gates()) } else { String::new() };
     let default = if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
-    let state = match flag.class {
-        Class::Built => "",
-        Class::NoMeaning => " [accepted, has no effect]",
+    let state = match flag.support {
+        Support::Implemented => "",
+        Support::NoEffect => " [accepted, has no effect]",
     };
     format!("{}{gates}{default}{state}", flag.help)
 }
@@ -82,7 +82,7 @@ fn hint(kind: FlagKind) -> ValueHint {
 
 /// Validates a value as etcd does, failing with [`InvalidValue`].
 #[derive(Clone, Copy)]
-struct Checked {
+struct ValueChecker {
     name: &'static str,
     kind: FlagKind,
 }
@@ -105,7 +105,7 @@ impl InvalidValue {
     }
 }
 
-impl Checked {
+impl ValueChecker {
     fn check(self, text: &str) -> Result<String, InvalidValue> {
         let (name, text) = (self.name, text.to_owned());
         match given::check(name, &text) {
@@ -116,7 +116,7 @@ impl Checked {
     }
 }
 
-impl TypedValueParser for Checked {
+impl TypedValueParser for ValueChecker {
     type Value = String;
 
     fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<String, clap::Error> {
@@ -138,9 +138,9 @@ impl TypedValueParser for Checked {
 /// Applies all flags of a command line. Returns the first non-flag argument.
 pub(super) fn read(arguments: &[String], flags: &mut Flags) -> Result<Option<String>, ParseError> {
     let (words, rest) = for_clap(arguments);
-    let known = flags::all().map(|flag| (flag.name, flag.kind)).chain(flags::all_old());
-    let command = Command::new("rusd").no_binary_name(true).args(known.map(|(name, kind)| readable(name, kind)));
-    let matches = command.try_get_matches_from(&words).map_err(|error| in_gos_words(&error, words.last()))?;
+    let known = flags::all().map(|flag| (flag.name, flag.kind)).chain(flags::all_legacy());
+    let command = Command::new("rusd").no_binary_name(true).args(known.map(|(name, kind)| parse_only_argument(name, kind)));
+    let matches = command.try_get_matches_from(&words).map_err(|error| to_go_error(&error, words.last()))?;
     for (name, text) in in_order(&matches) {
         flags.set(name, text).map_err(|error| ParseError::Usage(error.into()))?;
     }
@@ -180,21 +180,21 @@ fn for_clap(arguments: &[String]) -> (Vec<String>, Result<Option<String>, ParseE
 
 /// Translates a clap error into Go's message. An unknown name or a missing value is always in the
 /// last argument.
-fn in_gos_words(error: &clap::Error, last: Option<&String>) -> ParseError {
+fn to_go_error(error: &clap::Error, last: Option<&String>) -> ParseError {
     let name = last.map_or("", |word| word.trim_start_matches('-'));
     match error.kind() {
         ErrorKind::DisplayHelp => ParseError::Help,
-        ErrorKind::UnknownArgument => ParseError::Usage(Refusal::with(format!("flag provided but not defined: -{name}"), unknown(name))),
+        ErrorKind::UnknownArgument => ParseError::Usage(Diagnostic::with(format!("flag provided but not defined: -{name}"), suggest_flag(name))),
         ErrorKind::InvalidValue => ParseError::Usage(format!("flag needs an argument: -{name}").into()),
         _ => ParseError::Usage(match error.source().and_then(|source| source.downcast_ref::<InvalidValue>()) {
-            Some(invalid) => Refusal::with(invalid, invalid.advice()),
+            Some(invalid) => Diagnostic::with(invalid, invalid.advice()),
             None => error.to_string().into(),
         }),
     }
 }
 
 /// Suggests the intended flag for an unknown one, or its replacement.
-fn unknown(name: &str) -> Option<String> {
+fn suggest_flag(name: &str) -> Option<String> {
     if matches!(name, "discovery" | "discovery-proxy") {
         return Some(
             "etcd 3.7 has removed v2 discovery: use --discovery-token and --discovery-endpoints, or --discovery-srv".into(),
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mistyped_is_recognized() {
+    fn typos_get_a_suggestion() {
         for (argument, advice) in [
             ("--listen-client-url=x", Some("did you mean --listen-client-urls?")),
             ("--datadir", Some("did you mean --data-dir?")),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_mistake_counts() {
+    fn the_first_error_is_reported() {
         for (line, expected) in [
             ("--heartbeat-interval=x --nope", "invalid value \"x\" for flag -heartbeat-interval: parse error"),
             ("--nope --heartbeat-interval=x", "flag provided but not defined: -nope"),
@@ -299,7 +299,7 @@ mod tests {
         ] {
             let arguments: Vec<String> = line.split(' ').map(Into::into).collect();
             match read(&arguments, &mut Flags::default()) {
-                Err(ParseError::Usage(refusal)) => assert_eq!(refusal.sentence, expected, "{line}"),
+                Err(ParseError::Usage(refusal)) => assert_eq!(refusal.message, expected, "{line}"),
                 other => panic!("{line}: {other:?}"),
             }
         }

@@ -53,7 +53,7 @@ pub struct Registry {
     /// `--discovery-insecure-transport`.
     pub insecure_transport: bool,
     /// `--discovery-insecure-skip-tls-verify`.
-    pub trusts_anybody: bool,
+    pub skip_verify: bool,
     /// `--discovery-cert`.
     pub certificate: Option<PathBuf>,
     /// `--discovery-key`.
@@ -76,7 +76,7 @@ impl fmt::Debug for Registry {
 }
 
 /// Returns `--initial-cluster`. Discovery overrides its default.
-pub(super) fn listed(flags: &Flags) -> &str {
+pub(super) fn initial_cluster_flag(flags: &Flags) -> &str {
     let text = flags.text("initial-cluster");
     let has = |name: &str| !flags.text(name).is_empty();
     let is_discovered = has("discovery-srv") || !endpoints(flags).is_empty();
@@ -106,7 +106,7 @@ impl Discovery {
     /// Parses the flags and rejects conflicting ones, in etcd's order.
     pub(super) fn new(flags: &Flags) -> Result<Self, ConfigError> {
         let (domain, token, endpoints) = (flags.text("discovery-srv"), flags.text("discovery-token"), endpoints(flags));
-        let ways = [!listed(flags).is_empty(), !domain.is_empty(), !endpoints.is_empty()];
+        let ways = [!initial_cluster_flag(flags).is_empty(), !domain.is_empty(), !endpoints.is_empty()];
         if ways.into_iter().filter(|is_set| *is_set).count() > 1 {
             return Err(ConfigError::SeveralClusters);
         }
@@ -126,7 +126,7 @@ impl Discovery {
 
 fn registry(flags: &Flags, endpoints: Vec<String>) -> Registry {
     let text = |name: &str| Some(flags.text(name)).filter(|text| !text.is_empty());
-    let only_in_file = |name: &str| flags.only_in_files.get(name).filter(|text| !text.is_empty()).cloned();
+    let only_in_file = |name: &str| flags.file_only.get(name).filter(|text| !text.is_empty()).cloned();
     let login = match (text("discovery-user"), text("discovery-password")) {
         (Some(name), Some(password)) => Some((name, password)),
         (Some(both), None) => both.split_once(':').filter(|(name, password)| !name.is_empty() && !password.is_empty()),
@@ -143,7 +143,7 @@ fn registry(flags: &Flags, endpoints: Vec<String>) -> Registry {
         keepalive_time: flags.duration("discovery-keepalive-time"),
         keepalive_timeout: flags.duration("discovery-keepalive-timeout"),
         insecure_transport: flags.boolean("discovery-insecure-transport"),
-        trusts_anybody: flags.boolean("discovery-insecure-skip-tls-verify"),
+        skip_verify: flags.boolean("discovery-insecure-skip-tls-verify"),
         certificate: text("discovery-cert").map(PathBuf::from),
         key: text("discovery-key").map(PathBuf::from),
         trusted_ca: text("discovery-cacert").map(PathBuf::from),
@@ -156,7 +156,7 @@ fn registry(flags: &Flags, endpoints: Vec<String>) -> Registry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{config, refusal};
+    use crate::config::tests::{config, error_message};
 
     const REGISTRY: [&str; 2] = ["--discovery-token=t", "--discovery-endpoints=b:1,a:1,b:1"];
 
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_may_stand_on_either_side() {
+    fn the_password_may_be_in_either_flag() {
         for (flags, expected) in [
             (&["--discovery-user=u:p:q"][..], Some(("u", "p:q"))),
             (&["--discovery-user=u:v", "--discovery-password=p"], Some(("u:v", "p"))),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_names_nobody_before_it_is_asked() {
+    fn a_domain_has_no_members_before_the_lookup() {
         let config = config(&["--name=x", "--discovery-srv=rusd.test", "--discovery-srv-name=two"]).expect("a config");
         assert_eq!((config.initial_cluster, config.initial_cluster_token.as_str()), (vec![], "etcd-cluster"));
         let Discovery::Domain(domain) = config.discovery else { panic!("{:?}", config.discovery) };
@@ -198,15 +198,15 @@ mod tests {
     }
 
     #[test]
-    fn only_one_way_may_be_chosen() {
+    fn only_one_method_may_be_chosen() {
         let several = "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"";
-        assert_eq!(refusal(&[&REGISTRY[..], &["--discovery-srv=x"]].concat()), several);
-        assert_eq!(refusal(&["--discovery-srv=x", "--initial-cluster=default=http://localhost:2380"]), several);
+        assert_eq!(error_message(&[&REGISTRY[..], &["--discovery-srv=x"]].concat()), several);
+        assert_eq!(error_message(&["--discovery-srv=x", "--initial-cluster=default=http://localhost:2380"]), several);
         assert!(config(&["--discovery-srv=x", "--initial-cluster="]).is_ok());
-        assert_eq!(refusal(&["--discovery-token=t"]), "both --discovery-token and --discovery-endpoints must be set");
-        assert_eq!(refusal(&["--discovery-endpoints="]), "both --discovery-token and --discovery-endpoints must be set");
+        assert_eq!(error_message(&["--discovery-token=t"]), "both --discovery-token and --discovery-endpoints must be set");
+        assert_eq!(error_message(&["--discovery-endpoints="]), "both --discovery-token and --discovery-endpoints must be set");
         assert_eq!(
-            refusal(&["--discovery-token=t", "--discovery-endpoints=a,,b"]),
+            error_message(&["--discovery-token=t", "--discovery-endpoints=a,,b"]),
             "--discovery-endpoints must not contain empty endpoints"
         );
     }

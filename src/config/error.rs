@@ -5,33 +5,33 @@ use super::meant;
 use rusd_gocompat::quote;
 use super::urls::UrlError;
 use rusd_gocompat::DurationError;
-use rusd_network::REQUEST_BYTES_MAX;
+use rusd_network::MAX_REQUEST_BYTES;
 use rusd_transport::tls::{Suites, UnknownSuite};
 
 /// An error message with an optional suggestion.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{sentence}")]
-pub struct Refusal {
+#[error("{message}")]
+pub struct Diagnostic {
     /// The error, in etcd's wording where it has one.
-    pub sentence: String,
+    pub message: String,
     /// The remedy, appended to the message: `write 8589934592`.
     pub advice: Option<String>,
 }
 
-impl Refusal {
+impl Diagnostic {
     /// Creates a diagnostic with advice.
     pub fn with(sentence: impl ToString, advice: impl Into<Option<String>>) -> Self {
-        Self { sentence: sentence.to_string(), advice: advice.into() }
+        Self { message: sentence.to_string(), advice: advice.into() }
     }
 }
 
-impl From<String> for Refusal {
+impl From<String> for Diagnostic {
     fn from(sentence: String) -> Self {
-        Self { sentence, advice: None }
+        Self { message: sentence, advice: None }
     }
 }
 
-impl From<&str> for Refusal {
+impl From<&str> for Diagnostic {
     fn from(sentence: &str) -> Self {
         sentence.to_owned().into()
     }
@@ -49,13 +49,13 @@ pub enum ParseError {
     /// Go's `flag` would reject this: the message and the usage are printed, and the exit code is
     /// 2.
     #[error("{0}")]
-    Usage(Refusal),
+    Usage(Diagnostic),
     /// Invalid configuration. The exit code is 1.
     #[error("{0}")]
-    Config(Refusal),
+    Config(Diagnostic),
     /// Invalid configuration that etcd prints as plain text rather than logs. The exit code is 1.
     #[error("{0}")]
-    Bare(Refusal),
+    Bare(Diagnostic),
     /// A flag and its environment variable are both set. The exit code is 1.
     #[error(
         "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))"
@@ -101,7 +101,7 @@ pub enum ConfigError {
     ElectionTooShort(u64, u64),
     #[error("--election-timeout[{0}ms] is too long, and should be set less than 50000ms")]
     ElectionTooLong(u64),
-    #[error("--max-request-bytes[{0}] is too large, and should be {max} at most: larger requests can't be replicated", max = REQUEST_BYTES_MAX)]
+    #[error("--max-request-bytes[{0}] is too large, and should be {max} at most: larger requests can't be replicated", max = MAX_REQUEST_BYTES)]
     RequestTooLarge(u64),
     #[error("--compact-hash-check-time must be >0 (set to {0})")]
     CompactHashCheckTime(String),
@@ -153,7 +153,7 @@ impl ConfigError {
             Self::Cluster(error) => error.text().and_then(|text| meant::address("initial-cluster", text)).map(|url| format!("write {url}")),
             Self::ElectionTooShort(_, heartbeat) => {
                 let election = heartbeat.saturating_mul(10);
-                (election <= super::ELECTION_MAX_MS).then(|| format!("write --election-timeout={election}"))
+                (election <= super::MAX_ELECTION_TIMEOUT_MS).then(|| format!("write --election-timeout={election}"))
             }
             Self::NoCompactionMode => word("auto-compaction-mode", ""),
             Self::CompactionMode(text) => word("auto-compaction-mode", text),
@@ -166,15 +166,15 @@ impl ConfigError {
 
     /// Whether etcd detects this error only during startup, in which case it reports it
     /// differently.
-    pub fn ends_start(&self) -> bool {
+    pub fn is_startup_error(&self) -> bool {
         let found_late = matches!(
             self,
             Self::Cluster(_) | Self::ImpossiblePort(_) | Self::CompactionRetention(_) | Self::SameForHttp(_) | Self::MaxLearners
         );
-        found_late || self.is_of_certificates()
+        found_late || self.is_tls_error()
     }
 
-    fn is_of_certificates(&self) -> bool {
+    fn is_tls_error(&self) -> bool {
         matches!(
             self,
             Self::Suite(_)

@@ -13,10 +13,10 @@
 mod advice;
 mod types;
 
-use super::error::{ParseError, Refusal};
+use super::error::{ParseError, Diagnostic};
 use super::flags::{self, Flag, FlagKind};
 use super::given::Flags;
-use super::text::system_text;
+use super::text::os_error_text;
 use super::{meant, yaml};
 use serde_json::{Map, Value};
 use std::path::Path;
@@ -50,13 +50,13 @@ pub enum FileError {
     Value { error: String },
     /// Another variant, with a suggestion.
     #[error("{error}")]
-    Meant { error: Box<FileError>, advice: String },
+    WithAdvice { error: Box<FileError>, advice: String },
 }
 
 impl FileError {
-    fn meant(self, advice: Option<String>) -> Self {
+    fn with_advice(self, advice: Option<String>) -> Self {
         match advice {
-            Some(advice) => Self::Meant { error: self.into(), advice },
+            Some(advice) => Self::WithAdvice { error: self.into(), advice },
             None => self,
         }
     }
@@ -66,10 +66,10 @@ impl From<FileError> for ParseError {
     /// etcd validates URLs in a separate step and prints those errors as plain text.
     fn from(error: FileError) -> Self {
         let (error, advice) = match error {
-            FileError::Meant { error, advice } => (*error, Some(advice)),
+            FileError::WithAdvice { error, advice } => (*error, Some(advice)),
             error => (error, None),
         };
-        let refusal = Refusal::with(&error, advice);
+        let refusal = Diagnostic::with(&error, advice);
         if matches!(error, FileError::Url { .. }) { Self::Bare(refusal) } else { Self::Config(refusal) }
     }
 }
@@ -96,7 +96,7 @@ const CHECKED_FIRST: [&str; 8] = [
 
 /// Reads the file.
 pub(super) fn read(path: &Path) -> Result<Flags, FileError> {
-    let bytes = std::fs::read(path).map_err(|error| FileError::Open(path.display().to_string(), system_text(&error)))?;
+    let bytes = std::fs::read(path).map_err(|error| FileError::Open(path.display().to_string(), os_error_text(&error)))?;
     let mut flags = parse(&bytes)?;
     flags.note(
         false,
@@ -156,7 +156,7 @@ fn set(flags: &mut Flags, flag: &Flag, text: &str) -> Result<(), FileError> {
         FlagKind::OneOf(_) if flag.name == "initial-cluster-state" => FileError::ClusterState(text.into()),
         _ => FileError::Value { error },
     };
-    flags.set(flag.name, text).map_err(|error| refused(error).meant(Some(meant::value(flag.name, flag.kind, text))))
+    flags.set(flag.name, text).map_err(|error| refused(error).with_advice(Some(meant::value(flag.name, flag.kind, text))))
 }
 
 /// The keys of the two TLS blocks. Other keys are ignored there, even if valid elsewhere.
@@ -215,7 +215,7 @@ fn read_client_names(flags: &mut Flags, value: &Value, field: String) -> Result<
     };
     // A name may contain a comma or be empty.
     if !names.is_empty() {
-        flags.only_in_files.insert(CLIENT_NAMES, names.join("\n"));
+        flags.file_only.insert(CLIENT_NAMES, names.join("\n"));
     }
     Ok(())
 }
@@ -278,7 +278,7 @@ fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), F
     };
     if !value.is_null() {
         let text = value.as_str().ok_or_else(|| wrong(outer, "string"))?;
-        file.flags.only_in_files.insert(only_in_files, text.into());
+        file.flags.file_only.insert(only_in_files, text.into());
     }
     Ok(())
 }
@@ -286,14 +286,14 @@ fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), F
 /// Reads one flag. `field` is the Go field path of a nested key.
 fn read_flag(file: &mut Contents, name: &str, value: &Value, field: Option<String>) -> Result<(), FileError> {
     let Some(flag) = flags::find(name) else {
-        let advice = advice::known_key(name, field.is_some());
+        let advice = advice::suggest_key(name, field.is_some());
         file.flags.note_with(true, "ignoring unknown key in the configuration file", name, advice);
         return Ok(());
     };
     // A key without a value is unset, as in etcd's sample file.
     let text = text(flag, value).map_err(|found| {
         let error = FileError::Kind { found, field: field.unwrap_or_else(|| go_field(flag)), kind: go_type(flag) };
-        error.meant(advice::in_a_file(flag, value))
+        error.with_advice(advice::suggest_value(flag, value))
     })?;
     file.values.extend(text.map(|text| (flag, text)));
     Ok(())
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_mistake_is_that_which_etcd_finds_first() {
+    fn errors_are_found_in_etcds_order() {
         let refusal = |text: &str| parse(text).expect_err(text).to_string();
         assert!(refusal("advertise-client-urls: foo\nname: 5").ends_with("configYAML.Config.name of type string"));
         assert!(refusal("advertise-client-urls: foo\nfeature-gates: x").contains("missing bool value"));
@@ -351,12 +351,12 @@ mod tests {
     fn a_block_has_only_its_own_keys() {
         let flags = parse("client-transport-security: {force-new-cluster: true, data-dir: x, allowed-cn: [a, b]}\n").expect("YAML");
         assert!(!flags.boolean("force-new-cluster") && !flags.is_set("data-dir"));
-        assert_eq!(flags.only_in_files[CLIENT_NAMES], "a\nb");
+        assert_eq!(flags.file_only[CLIENT_NAMES], "a\nb");
         assert!(parse("client-transport-security: {allowed-cn: a}\n").is_err());
     }
 
     #[test]
-    fn only_clients_with_these_names_are_let_in() {
+    fn allowed_cn_restricts_clients() {
         use rusd_transport::tls::Allowed;
         let allowed = |names: &str| {
             let flags = parse(&format!("client-transport-security: {{allowed-cn: {names}}}\n")).expect("YAML");
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_a_block_counts_only_there() {
+    fn block_keys_are_ignored_at_the_top_level() {
         let flags = parse(
             "client-cert-auth: true\ncert-file: x\npeer-cert-file: x\nsocket-reuse-port: true\nsocket-options: {reuse-address: true}\n\
              peer-transport-security: {skip-client-san-verification: true}\n",
@@ -390,12 +390,12 @@ mod tests {
         let texts = ["token", "endpoints", "request-timeout", "cacert", "insecure-transport", "user", "srv-name"];
         let texts = texts.map(|name| flags.text(&format!("discovery-{name}")));
         assert_eq!(texts, ["t", "b,a", "1000000000ns", "ca", "false", "u", "x"]);
-        assert_eq!((&flags.only_in_files["discovery-server-name"][..], &flags.only_in_files["discovery-user-token"][..]), ("s", "jwt"));
+        assert_eq!((&flags.file_only["discovery-server-name"][..], &flags.file_only["discovery-user-token"][..]), ("s", "jwt"));
         assert!(flags.notices.iter().any(|notice| notice.subject == "discovery-token"));
     }
 
     #[test]
-    fn a_bad_file_is_refused_in_gos_words() {
+    fn a_bad_file_is_rejected_with_gos_messages() {
         let refusal = |text: &str| parse(text).expect_err(text).to_string();
         let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
         assert!(refusal("name: [").starts_with("error converting YAML to JSON: yaml: "));
@@ -436,7 +436,7 @@ mod tests {
         assert_eq!(refusal("feature-gates: LeaseCheckpoin=true"), "unrecognized feature gate: LeaseCheckpoin");
         let url = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: foo";
         let ParseError::Bare(refusal) = ParseError::from(parse("listen-peer-urls: foo").expect_err("no URL")) else { panic!("{url}") };
-        assert_eq!(refusal.sentence, url);
+        assert_eq!(refusal.message, url);
         assert_eq!(parse("peer-transport-security:\n  cert-file: x\n").expect("YAML").text("peer-cert-file"), "x");
         assert_eq!(parse("quota-backend-bytes: 1e9").expect("a whole number").int("quota-backend-bytes"), 1_000_000_000);
     }

@@ -11,8 +11,8 @@ mod old;
 mod operation;
 mod security;
 
-use old::{DEPRECATED, OLD};
-pub use old::{GATES, Old};
+use old::{DEPRECATED, LEGACY_FLAGS};
+pub use old::{GATES, LegacyFlag};
 
 /// The type of a flag's value; the names follow Go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,11 +50,11 @@ pub enum FlagKind {
 
 /// Whether a flag has an effect in rusd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum Support {
     /// The flag works.
-    Built,
+    Implemented,
     /// The flag tunes files or transactions that only etcd has. It is accepted and logged.
-    NoMeaning,
+    NoEffect,
 }
 
 /// One row of the table.
@@ -67,7 +67,7 @@ pub struct Flag {
     /// etcd's default.
     pub default: &'static str,
     /// Whether it has an effect.
-    pub class: Class,
+    pub support: Support,
     /// One or two sentences for `--help`: what it does, in which unit, and when to change it.
     pub help: &'static str,
 }
@@ -78,25 +78,25 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 }
 
 /// Finds a legacy flag.
-pub fn find_old(name: &str) -> Option<Old> {
-    OLD.iter().find(|(old, _)| *old == name).map(|(_, what)| *what)
+pub fn find_legacy(name: &str) -> Option<LegacyFlag> {
+    LEGACY_FLAGS.iter().find(|(old, _)| *old == name).map(|(_, what)| *what)
 }
 
 /// Returns the value type of a current or legacy flag.
 pub fn kind(name: &str) -> Option<FlagKind> {
-    find(name).map(|flag| flag.kind).or_else(|| find_old(name).map(old_kind))
+    find(name).map(|flag| flag.kind).or_else(|| find_legacy(name).map(legacy_kind))
 }
 
 /// All legacy flags.
-pub fn all_old() -> impl Iterator<Item = (&'static str, FlagKind)> {
-    OLD.iter().map(|(name, old)| (*name, old_kind(*old)))
+pub fn all_legacy() -> impl Iterator<Item = (&'static str, FlagKind)> {
+    LEGACY_FLAGS.iter().map(|(name, old)| (*name, legacy_kind(*old)))
 }
 
-fn old_kind(old: Old) -> FlagKind {
+fn legacy_kind(old: LegacyFlag) -> FlagKind {
     match old {
-        Old::Renamed(now) => find(now).expect("the table's test follows every rename").kind,
-        Old::Gate(_) => FlagKind::Bool,
-        Old::Gone(kind) => kind,
+        LegacyFlag::Renamed(now) => find(now).expect("the table's test follows every rename").kind,
+        LegacyFlag::Gate(_) => FlagKind::Bool,
+        LegacyFlag::Removed(kind) => kind,
     }
 }
 
@@ -115,8 +115,8 @@ pub fn environment_name(name: &str) -> String {
     format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
 }
 
-const fn flag(name: &'static str, kind: FlagKind, default: &'static str, class: Class, help: &'static str) -> Flag {
-    Flag { name, kind, default, class, help }
+const fn flag(name: &'static str, kind: FlagKind, default: &'static str, class: Support, help: &'static str) -> Flag {
+    Flag { name, kind, default, support: class, help }
 }
 
 /// Every flag of etcd 3.7, grouped as in its help, and rusd's own.
@@ -130,7 +130,7 @@ pub const FLAGS: &[(&str, &[Flag])] = &[
     ("Distributed tracing", operation::TRACING),
     ("Features", operation::FEATURES),
     ("Unsafe feature", operation::UNSAFE),
-    ("rusd", operation::OWN),
+    ("rusd", operation::RUSD_ONLY),
     ("Other", operation::OTHER),
 ];
 
@@ -147,12 +147,12 @@ mod tests {
             assert_eq!(crate::config::value::check(flag.kind, flag.default), Ok(()), "{}", flag.name);
         }
         assert_eq!(seen.len(), 122);
-        for (name, old) in OLD {
+        for (name, old) in LEGACY_FLAGS {
             assert!(seen.insert(name), "{name} is there twice");
             match old {
-                Old::Renamed(now) => assert!(find(now).is_some(), "{name} points to {now}"),
-                Old::Gate(gate) => assert!(GATES.iter().any(|(known, _)| known == gate), "{name} points to {gate}"),
-                Old::Gone(_) => {}
+                LegacyFlag::Renamed(now) => assert!(find(now).is_some(), "{name} points to {now}"),
+                LegacyFlag::Gate(gate) => assert!(GATES.iter().any(|(known, _)| known == gate), "{name} points to {gate}"),
+                LegacyFlag::Removed(_) => {}
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Flag values from the command line, the environment or a file: validated strings by flag name,
 //! plus notices to log.
 
-use super::flags::{self, Class, FlagKind, Old};
+use super::flags::{self, Support, FlagKind, LegacyFlag};
 use super::value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub struct Flags {
     given: BTreeMap<&'static str, String>,
     gates: BTreeMap<&'static str, bool>,
     /// Settings that only a file can express, under flag-like names.
-    pub(super) only_in_files: BTreeMap<&'static str, String>,
+    pub(super) file_only: BTreeMap<&'static str, String>,
     /// Whether the values come from a file.
     pub from_file: bool,
     /// Notices about the values.
@@ -34,9 +34,9 @@ pub struct Flags {
 
 /// Validates a value for a current or legacy flag. The error is Go's, without the flag's name.
 pub(super) fn check(name: &str, text: &str) -> Result<(), String> {
-    match flags::find_old(name) {
+    match flags::find_legacy(name) {
         // etcd ignores such a flag, whatever its value.
-        Some(Old::Gone(FlagKind::Bool)) => Ok(()),
+        Some(LegacyFlag::Removed(FlagKind::Bool)) => Ok(()),
         _ => value::check(flags::kind(name).ok_or("flag is not defined")?, text),
     }
 }
@@ -45,7 +45,7 @@ impl Flags {
     /// Stores a value if it passes [`check`].
     pub(super) fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
         check(name, text)?;
-        let Some(flag) = flags::find(name) else { return self.set_old(name, text) };
+        let Some(flag) = flags::find(name) else { return self.set_legacy(name, text) };
         if flag.kind == FlagKind::Gates {
             self.set_gates(text)?;
         }
@@ -71,28 +71,28 @@ impl Flags {
         Ok(())
     }
 
-    fn set_old(&mut self, name: &str, text: &str) -> Result<(), String> {
-        match flags::find_old(name) {
-            Some(Old::Renamed(now)) => {
+    fn set_legacy(&mut self, name: &str, text: &str) -> Result<(), String> {
+        match flags::find_legacy(name) {
+            Some(LegacyFlag::Renamed(now)) => {
                 self.set(now, text)?;
                 self.note(true, &format!("this flag has been renamed to --{now}"), name);
             }
-            Some(Old::Gate(gate)) => {
+            Some(LegacyFlag::Gate(gate)) => {
                 self.gates.insert(gate, value::boolean(text) == Some(true));
                 self.note(true, &format!("this flag has been replaced by the feature gate {gate}"), name);
             }
-            Some(Old::Gone(_)) | None => self.note(true, "flag is no longer supported - ignoring", name),
+            Some(LegacyFlag::Removed(_)) | None => self.note(true, "flag is no longer supported - ignoring", name),
         }
         Ok(())
     }
 
     /// Adds a notice for each given flag that is deprecated or has no effect.
-    pub(super) fn note_classes(&mut self) {
+    pub(super) fn note_deprecated_and_ignored(&mut self) {
         for flag in flags::all() {
             if let Some(sentence) = flags::deprecation(flag.name).filter(|_| self.given.contains_key(flag.name)) {
                 self.note(true, sentence, flag.name);
             }
-            if flag.class == Class::NoMeaning && self.given.contains_key(flag.name) {
+            if flag.support == Support::NoEffect && self.given.contains_key(flag.name) {
                 self.note(false, "this flag tunes etcd's internals and has no effect in rusd", flag.name);
             }
         }

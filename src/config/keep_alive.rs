@@ -4,7 +4,7 @@ use super::Flags;
 use std::time::Duration;
 
 /// grpc-go's minimum ping interval.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The effective `--grpc-keepalive-*` values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,13 +14,13 @@ pub struct KeepAlive {
     /// A client that doesn't acknowledge a ping, or accepts no data, for this long is disconnected.
     pub timeout: Duration,
     /// Minimum interval between pings from a client with open RPCs.
-    pub questions_apart: Duration,
+    pub min_ping_interval: Duration,
 }
 
 impl Default for KeepAlive {
     /// grpc-go's defaults, which apply where etcd sets no value.
     fn default() -> Self {
-        Self { interval: Duration::from_secs(2 * 60 * 60), timeout: Duration::from_secs(20), questions_apart: Duration::from_secs(5 * 60) }
+        Self { interval: Duration::from_secs(2 * 60 * 60), timeout: Duration::from_secs(20), min_ping_interval: Duration::from_secs(5 * 60) }
     }
 }
 
@@ -31,10 +31,10 @@ impl KeepAlive {
         let [interval, timeout, apart] = ["interval", "timeout", "min-time"].map(|name| flags.duration(&format!("grpc-keepalive-{name}")));
         let mut chosen = Self::default();
         if !interval.is_zero() && !timeout.is_zero() {
-            (chosen.interval, chosen.timeout) = (interval.max(INTERVAL_MIN), timeout);
+            (chosen.interval, chosen.timeout) = (interval.max(MIN_INTERVAL), timeout);
         }
         if !apart.is_zero() {
-            chosen.questions_apart = apart;
+            chosen.min_ping_interval = apart;
         }
         chosen
     }
@@ -55,7 +55,7 @@ mod tests {
         ] {
             let given: Vec<String> = arguments.iter().map(ToString::to_string).collect();
             let chosen = KeepAlive::new(&Flags::read(&given, &[]).expect("they parse"));
-            let seconds = (chosen.interval.as_secs_f64(), chosen.timeout.as_secs_f64(), chosen.questions_apart.as_secs_f64());
+            let seconds = (chosen.interval.as_secs_f64(), chosen.timeout.as_secs_f64(), chosen.min_ping_interval.as_secs_f64());
             assert_eq!(seconds, expected, "{arguments:?}");
         }
     }

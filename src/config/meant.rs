@@ -5,7 +5,7 @@
 //! passes the check that rejected the original. If the intent is unclear, the suggestion describes
 //! the expected format instead.
 
-use super::flags::{self, FlagKind, GATES, Old};
+use super::flags::{self, FlagKind, GATES, LegacyFlag};
 use super::urls::{self, has_port};
 use super::value;
 use rusd_gocompat::format_nanos;
@@ -13,9 +13,9 @@ use std::net::Ipv6Addr;
 
 /// Minimum Jaro-Winkler similarity for a suggestion. `listen-client-urls` is suggested for
 /// `listen-client-url`, but `log` isn't for `h`.
-const ALIKE: f64 = 0.9;
+const MIN_SIMILARITY: f64 = 0.9;
 /// A unique prefix of this length also matches: `quota` can only be `quota-backend-bytes`.
-const BEGIN_MIN: usize = 4;
+const MIN_PREFIX_LEN: usize = 4;
 
 /// Returns the known name closest to an unknown one.
 pub fn nearest<T: AsRef<str>>(unknown: &str, known: impl IntoIterator<Item = T>) -> Option<String> {
@@ -23,9 +23,9 @@ pub fn nearest<T: AsRef<str>>(unknown: &str, known: impl IntoIterator<Item = T>)
     for name in known {
         let name = name.as_ref();
         let likeness = strsim::jaro_winkler(unknown, name);
-        if likeness >= ALIKE {
+        if likeness >= MIN_SIMILARITY {
             alike.push((likeness, name.to_owned()));
-        } else if unknown.len() >= BEGIN_MIN && name.starts_with(unknown) {
+        } else if unknown.len() >= MIN_PREFIX_LEN && name.starts_with(unknown) {
             begun.push(name.to_owned());
         }
     }
@@ -35,12 +35,12 @@ pub fn nearest<T: AsRef<str>>(unknown: &str, known: impl IntoIterator<Item = T>)
 
 /// Suggests a replacement for an invalid flag value.
 pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
-    let flag = match flags::find_old(flag) {
-        Some(Old::Renamed(now)) => now,
+    let flag = match flags::find_legacy(flag) {
+        Some(LegacyFlag::Renamed(now)) => now,
         _ => flag,
     };
     let meant = match kind {
-        FlagKind::Bool => truth(text).map(|on| on.to_string()),
+        FlagKind::Bool => lenient_bool(text).map(|on| on.to_string()),
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => Unit::of(flag).number(text).map(|number| number.to_string()),
         FlagKind::Duration => duration(text),
         FlagKind::Urls | FlagKind::Origins => addresses(flag, text),
@@ -50,16 +50,16 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
     };
     match meant.filter(|meant| meant != text && value::check(kind, meant).is_ok()) {
         Some(meant) => format!("write {meant}"),
-        None => form(flag, kind).into(),
+        None => expected_format(flag, kind).into(),
     }
 }
 
 /// Suggests the closest of the allowed values, or lists them all.
 pub fn word(text: &str, words: &[&str]) -> String {
-    let small = nearest(&bare(text).to_lowercase(), words.iter().map(|word| word.to_lowercase()));
+    let small = nearest(&unquote(text).to_lowercase(), words.iter().map(|word| word.to_lowercase()));
     match small.and_then(|small| words.iter().find(|word| word.to_lowercase() == small)) {
         Some(word) => format!("write {word}"),
-        None => format!("write {}", either(words)),
+        None => format!("write {}", or_list(words)),
     }
 }
 
@@ -68,7 +68,7 @@ pub fn period(text: &str) -> String {
     value("", FlagKind::Duration, text)
 }
 
-fn either(words: &[&str]) -> String {
+fn or_list(words: &[&str]) -> String {
     match words {
         [before @ .., last] if !before.is_empty() => format!("{} or {last}", before.join(", ")),
         _ => words.concat(),
@@ -76,7 +76,7 @@ fn either(words: &[&str]) -> String {
 }
 
 /// Describes the format that a flag expects.
-fn form(flag: &str, kind: FlagKind) -> &'static str {
+fn expected_format(flag: &str, kind: FlagKind) -> &'static str {
     match kind {
         FlagKind::Bool => "write true or false",
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => match Unit::of(flag) {
@@ -85,7 +85,7 @@ fn form(flag: &str, kind: FlagKind) -> &'static str {
             Unit::Millis => "it takes a number of milliseconds, such as 100",
             Unit::Secs => "it takes a number of seconds, such as 300",
             Unit::Years => "it takes a number of years, such as 1",
-            Unit::Pieces => "it takes a whole number, such as 10",
+            Unit::Count => "it takes a whole number, such as 10",
         },
         FlagKind::Duration => "it takes a time with its unit, such as 500ms, 30s, 10m or 24h",
         FlagKind::Gates => "it takes names with true or false, such as InitialCorruptCheck=true",
@@ -104,14 +104,14 @@ enum Unit {
     Millis,
     Secs,
     Years,
-    Pieces,
+    Count,
 }
 
 const MILLI: f64 = 1e6;
 const SECOND: f64 = 1e9;
 const DAY: f64 = 86_400.0 * SECOND;
 /// 2^53, above which an `f64` can't represent every integer.
-const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 impl Unit {
     fn of(flag: &str) -> Self {
@@ -121,13 +121,13 @@ impl Unit {
             "heartbeat-interval" | "election-timeout" => Self::Millis,
             "auth-token-ttl" => Self::Secs,
             "self-signed-cert-validity" => Self::Years,
-            _ => Self::Pieces,
+            _ => Self::Count,
         }
     }
 
     /// Converts a quantity with a unit suffix to an integer in this unit.
     fn number(self, text: &str) -> Option<i64> {
-        let (number, unit) = amount(bare(text))?;
+        let (number, unit) = amount(unquote(text))?;
         let (has_unit, rest) = (!unit.is_empty(), unit.trim());
         let factor = match self {
             _ if !has_unit => 1.0,
@@ -136,19 +136,19 @@ impl Unit {
             Self::Millis => nanos(rest)? / MILLI,
             Self::Secs => nanos(rest)? / SECOND,
             Self::Years => nanos(rest)? / (365.0 * DAY),
-            Self::Pieces => match rest {
+            Self::Count => match rest {
                 "k" => 1e3,
                 "m" => 1e6,
                 _ => return None,
             },
         };
         let whole = number * factor;
-        (whole.fract() == 0.0 && whole.abs() < EXACT_MAX).then_some(whole as i64)
+        (whole.fract() == 0.0 && whole.abs() < MAX_EXACT_INTEGER).then_some(whole as i64)
     }
 }
 
 /// Strips the quotes and whitespace that shells and unit files leave around a value.
-fn bare(text: &str) -> &str {
+fn unquote(text: &str) -> &str {
     text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'' | '`'))
 }
 
@@ -194,7 +194,7 @@ fn nanos(unit: &str) -> Option<f64> {
 
 /// Converts a duration to Go's syntax: `1 day 2h` is `26h`. A bare number means seconds.
 fn duration(text: &str) -> Option<String> {
-    let (mut rest, mut sum) = (bare(text).to_lowercase(), 0.0);
+    let (mut rest, mut sum) = (unquote(text).to_lowercase(), 0.0);
     while !rest.is_empty() {
         let (number, tail) = amount(&rest)?;
         let end = tail.find(|letter: char| letter.is_ascii_digit() || letter.is_whitespace()).unwrap_or(tail.len());
@@ -211,8 +211,8 @@ fn duration(text: &str) -> Option<String> {
     Some(short.strip_suffix("h0m").map_or(short.clone(), |short| format!("{short}h")))
 }
 
-fn truth(text: &str) -> Option<bool> {
-    match bare(text).to_lowercase().as_str() {
+fn lenient_bool(text: &str) -> Option<bool> {
+    match unquote(text).to_lowercase().as_str() {
         "true" | "yes" | "y" | "on" | "enable" | "enabled" | "1" => Some(true),
         "false" | "no" | "n" | "off" | "disable" | "disabled" | "0" => Some(false),
         _ => None,
@@ -221,14 +221,14 @@ fn truth(text: &str) -> Option<bool> {
 
 /// Repairs URLs written as `host:port`, with a path, or with another scheme.
 fn addresses(flag: &str, text: &str) -> Option<String> {
-    let parts = bare(text).split([',', ';', ' ']).filter(|part| !part.is_empty());
+    let parts = unquote(text).split([',', ';', ' ']).filter(|part| !part.is_empty());
     let all = parts.map(|part| address(flag, part)).collect::<Option<Vec<_>>>()?.join(",");
     let read = urls::parse_list(&all).ok().filter(|read| !read.is_empty())?;
     // Listen URLs need an IP address, so a suggested host name would be rejected next.
-    (!is_bound(flag) || urls::check_bind(&read).is_ok()).then_some(all)
+    (!is_listen_flag(flag) || urls::check_bind(&read).is_ok()).then_some(all)
 }
 
-fn is_bound(flag: &str) -> bool {
+fn is_listen_flag(flag: &str) -> bool {
     flag.starts_with("listen")
 }
 
@@ -249,8 +249,8 @@ pub fn address(flag: &str, text: &str) -> Option<String> {
     let host = match host {
         "" => return None,
         _ if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
-        _ if is_bound(flag) && host.bytes().all(|byte| byte.is_ascii_digit()) => format!("0.0.0.0:{host}"),
-        _ if is_bound(flag) && host.starts_with(':') => format!("0.0.0.0{host}"),
+        _ if is_listen_flag(flag) && host.bytes().all(|byte| byte.is_ascii_digit()) => format!("0.0.0.0:{host}"),
+        _ if is_listen_flag(flag) && host.starts_with(':') => format!("0.0.0.0{host}"),
         _ if has_port(host) => host.into(),
         _ => format!("{host}:{port}"),
     };
@@ -277,9 +277,9 @@ fn gates(text: &str) -> Option<String> {
     let gate = |pair: &str| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, "true"));
         let found = known().find(|known| known.eq_ignore_ascii_case(name.trim())).map(str::to_owned);
-        Some(format!("{}={}", found.or_else(|| nearest(name.trim(), known()))?, truth(value)?))
+        Some(format!("{}={}", found.or_else(|| nearest(name.trim(), known()))?, lenient_bool(value)?))
     };
-    let gates: Option<Vec<_>> = bare(text).split(',').filter(|pair| !pair.is_empty()).map(gate).collect();
+    let gates: Option<Vec<_>> = unquote(text).split(',').filter(|pair| !pair.is_empty()).map(gate).collect();
     gates.filter(|gates| !gates.is_empty()).map(|gates| gates.join(","))
 }
 
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_in_another_way_is_understood() {
+    fn other_notations_are_translated() {
         for (flag, text, meant) in [
             ("quota-backend-bytes", "8GB", "8589934592"),
             ("quota-backend-bytes", "\"8 GiB\"", "8589934592"),
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_can_not_be_understood_is_told_what_there_is() {
+    fn unrecognized_values_get_the_expected_format() {
         for (flag, text, said) in [
             ("initial-cluster-state", "foo", "write new or existing"),
             ("log-level", "loud", "write debug, info, warn, error, panic or fatal"),
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_is_recognized_by_its_letters_or_its_beginning() {
+    fn a_name_is_matched_by_similarity_or_prefix() {
         let flags = || flags::all().map(|flag| flag.name);
         for (unknown, known) in [
             ("listen-client-url", Some("listen-client-urls")),
@@ -377,7 +377,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_text_is_too_odd(text in "\\PC{0,12}") {
+        fn suggestions_are_valid_for_any_input(text in "\\PC{0,12}") {
             for flag in flags::all() {
                 let said = advice(flag.name, &text);
                 if let (Some(meant), false) = (said.strip_prefix("write "), matches!(flag.kind, FlagKind::Bool | FlagKind::OneOf(_) | FlagKind::Word(_) | FlagKind::SomeOf(_))) {

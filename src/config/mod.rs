@@ -33,19 +33,19 @@ pub mod urls;
 pub mod value;
 mod yaml;
 
-pub use backups::Backups;
+pub use backups::BackupConfig;
 pub use discovery::{Discovery, Domain, Registry};
-pub use error::{ConfigError, ParseError, Refusal};
+pub use error::{ConfigError, ParseError, Diagnostic};
 pub use given::{Flags, Notice};
 pub use keep_alive::KeepAlive;
 pub use retention::Retention;
 pub use rotation::{Rotation, RotationError};
-pub use security::{Generated, Security, Side, pair};
-pub use spans::Tracing;
-pub use ui::{Ui, Visitors};
+pub use security::{AutoTls, Security, SideTls, pair};
+pub use spans::TracingConfig;
+pub use ui::{UiConfig, UiAccess};
 
 use addresses::Addresses;
-use rusd_network::REQUEST_BYTES_MAX;
+use rusd_network::MAX_REQUEST_BYTES;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,22 +56,22 @@ const DEFAULT_NAME: &str = "default";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// etcd's maxElectionMs.
-const ELECTION_MAX_MS: u64 = 50_000;
+const MAX_ELECTION_TIMEOUT_MS: u64 = 50_000;
 /// etcd's snapshot count when the flag is 0.
-const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
+const DEFAULT_SNAPSHOT_COUNT: u64 = 10_000;
 /// Entries that etcd keeps after a snapshot when the flag is 0.
-const CATCH_UP_DEFAULT: u64 = 5_000;
+const DEFAULT_CATCHUP_ENTRIES: u64 = 5_000;
 /// etcd's token TTL when the flag is 0.
-const TOKEN_TTL_SECS: u64 = 300;
+const DEFAULT_TOKEN_TTL_SECS: u64 = 300;
 /// etcd's compaction batch size, and the delay between batches, when the flags are 0.
-const COMPACTION_BATCH: usize = 1000;
-const COMPACTION_PAUSE: Duration = Duration::from_millis(10);
+const DEFAULT_COMPACTION_BATCH: usize = 1000;
+const DEFAULT_COMPACTION_SLEEP: Duration = Duration::from_millis(10);
 /// etcd's threshold for logging slow requests when the flag is 0.
-const UNARY_REQUEST: Duration = Duration::from_millis(300);
+const DEFAULT_SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
 /// etcd's minimum for `--raft-read-timeout` and `--raft-write-timeout`.
-const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+const MIN_PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// etcd's quota when the flag is 0.
-const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// The validated configuration of a member. Defaults match etcd's.
 #[derive(Clone, Debug)]
@@ -96,7 +96,7 @@ pub struct Config {
     /// `--metrics=extensive`.
     pub extensive_metrics: bool,
     /// `--enable-pprof`.
-    pub profiles: bool,
+    pub enable_pprof: bool,
     /// `--enable-grpc-gateway`.
     pub gateway: bool,
     /// `--cors`; `*` stands for all origins, and so does an empty list.
@@ -113,7 +113,7 @@ pub struct Config {
     /// this member with a discovery service.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// Why `--initial-cluster` is invalid. This matters only at the first start.
-    pub initial_cluster_refusal: Option<Refusal>,
+    pub initial_cluster_error: Option<Diagnostic>,
     /// `--initial-cluster-token`, or `--discovery-token`.
     pub initial_cluster_token: String,
     /// How the members of a new cluster find each other.
@@ -136,7 +136,7 @@ pub struct Config {
     /// The feature gate `InitialCorruptCheck`.
     pub initial_corrupt_check: bool,
     /// The feature gate `StopGRPCServiceOnDefrag`.
-    pub leaves_to_defragment: bool,
+    pub stop_grpc_on_defrag: bool,
     /// `--heartbeat-interval`.
     pub heartbeat_interval: Duration,
     /// `--election-timeout`.
@@ -161,7 +161,7 @@ pub struct Config {
     /// The effective `--grpc-keepalive-*` values.
     pub keep_alive: KeepAlive,
     /// Distributed tracing settings; `None` if tracing is disabled.
-    pub tracing: Option<Tracing>,
+    pub tracing: Option<TracingConfig>,
     /// `--max-learners`.
     pub max_learners: usize,
     /// `--strict-reconfig-check`.
@@ -198,7 +198,7 @@ pub struct Config {
     /// `--bcrypt-cost`.
     pub bcrypt_cost: u64,
     /// Scheduled backups.
-    pub backups: Backups,
+    pub backups: BackupConfig,
     /// `--rusd-take-over`: whether to wait for an etcd running on the data directory to exit.
     pub take_over: bool,
     /// `--rusd-take-over-user`: name and password.
@@ -206,7 +206,7 @@ pub struct Config {
     /// `--rusd-memory-budget`: how many bytes of values may stay in memory.
     pub memory_budget_bytes: u64,
     /// Web UI settings.
-    pub ui: Ui,
+    pub ui: UiConfig,
 }
 
 /// A user name and password. `Debug` omits the password.
@@ -229,14 +229,14 @@ impl Config {
     pub fn new(flags: &Flags) -> Result<Self, ConfigError> {
         let addresses = Addresses::new(flags)?;
         let discovery = Discovery::new(flags)?;
-        check_times(flags)?;
+        check_raft_timing(flags)?;
         Addresses::check_given(flags)?;
         check_rest(flags)?;
         let name = flags.text("name").to_owned();
         let data_dir = if flags.text("data-dir").is_empty() { format!("{name}.etcd") } else { flags.text("data-dir").to_owned() };
         let size = |name: &str| usize::try_from(flags.uint(name)).unwrap_or(usize::MAX);
         let count = |name: &str| usize::try_from(flags.int(name)).unwrap_or(0);
-        let tracing = Tracing::new(flags)?;
+        let tracing = TracingConfig::new(flags)?;
         let founders = initial_cluster(flags, &discovery, &name, &addresses.advertise_peer);
         let security = Security::new(flags, &addresses, Path::new(&data_dir))?;
         addresses.check_ports()?;
@@ -250,7 +250,7 @@ impl Config {
             listen_client_http_urls: only_urls(&addresses.listen_http),
             listen_metrics_urls: only_urls(&addresses.listen_metrics),
             extensive_metrics: flags.text("metrics") == "extensive",
-            profiles: flags.boolean("enable-pprof"),
+            enable_pprof: flags.boolean("enable-pprof"),
             gateway: flags.boolean("enable-grpc-gateway"),
             cors: match flags.text("cors") {
                 "*" => vec!["*".into()],
@@ -259,7 +259,7 @@ impl Config {
             host_whitelist: flags.text("host-whitelist").split(',').map(String::from).collect(),
             peer_local_address: addresses.peer_address().filter(|_| flags.gate("SetMemberLocalAddr")),
             socket_reuse_port: flags.boolean("socket-reuse-port"),
-            initial_cluster_refusal: founders.as_ref().err().map(|error| Refusal::with(error, error.advice())),
+            initial_cluster_error: founders.as_ref().err().map(|error| Diagnostic::with(error, error.advice())),
             initial_cluster: founders.unwrap_or_default(),
             initial_cluster_token: match &discovery {
                 Discovery::Registry(registry) => registry.token.clone(),
@@ -274,14 +274,14 @@ impl Config {
             compact_hash_check: flags.gate("CompactHashCheck"),
             gates: flags::GATES.iter().map(|(name, _)| (*name, flags.gate(name))).collect(),
             initial_corrupt_check: flags.gate("InitialCorruptCheck"),
-            leaves_to_defragment: flags.gate("StopGRPCServiceOnDefrag"),
+            stop_grpc_on_defrag: flags.gate("StopGRPCServiceOnDefrag"),
             heartbeat_interval: Duration::from_millis(flags.uint("heartbeat-interval")),
             election_timeout: Duration::from_millis(flags.uint("election-timeout")),
             pre_vote: flags.boolean("pre-vote"),
             early_election: flags.boolean("initial-election-tick-advance"),
-            peer_timeout: flags.duration("raft-read-timeout").max(flags.duration("raft-write-timeout")).max(PEER_TIMEOUT_MIN),
-            snapshot_count: or_default(flags.uint("snapshot-count"), SNAPSHOT_COUNT_DEFAULT),
-            snapshot_catchup_entries: or_default(flags.uint("snapshot-catchup-entries"), CATCH_UP_DEFAULT),
+            peer_timeout: flags.duration("raft-read-timeout").max(flags.duration("raft-write-timeout")).max(MIN_PEER_TIMEOUT),
+            snapshot_count: or_default(flags.uint("snapshot-count"), DEFAULT_SNAPSHOT_COUNT),
+            snapshot_catchup_entries: or_default(flags.uint("snapshot-catchup-entries"), DEFAULT_CATCHUP_ENTRIES),
             max_request_bytes: size("max-request-bytes"),
             max_txn_ops: size("max-txn-ops"),
             max_concurrent_streams: or_default(u32::try_from(flags.uint("max-concurrent-streams")).unwrap_or(u32::MAX), u32::MAX),
@@ -292,25 +292,25 @@ impl Config {
             quota_bytes: quota(flags.int("quota-backend-bytes")),
             watch_progress_notify_interval: progress_interval(flags.duration("watch-progress-notify-interval")),
             compaction_batch_limit: match flags.int("compaction-batch-limit") {
-                0 => COMPACTION_BATCH,
+                0 => DEFAULT_COMPACTION_BATCH,
                 keys => usize::try_from(keys).unwrap_or(usize::MAX),
             },
             warning_apply_duration: flags.duration("warning-apply-duration"),
             warning_unary_request_duration: match rusd_gocompat::parse_duration(flags.text("warning-unary-request-duration")) {
-                Ok(0) => UNARY_REQUEST,
+                Ok(0) => DEFAULT_SLOW_REQUEST_THRESHOLD,
                 _ => flags.duration("warning-unary-request-duration"),
             },
             defrag_threshold_megabytes: flags.uint("bootstrap-defrag-threshold-megabytes"),
             downgrade_check_time: flags.duration("downgrade-check-time"),
-            compaction_sleep_interval: or_default(flags.duration("compaction-sleep-interval"), COMPACTION_PAUSE),
+            compaction_sleep_interval: or_default(flags.duration("compaction-sleep-interval"), DEFAULT_COMPACTION_SLEEP),
             auto_compaction: auto_compaction(flags)?,
             wal_dir: Some(flags.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from),
             lock_memory: flags.boolean("memory-mlock"),
             unsafe_no_fsync: flags.boolean("unsafe-no-fsync"),
             auth_token: flags.text("auth-token").into(),
-            auth_token_ttl: Duration::from_secs(or_default(flags.uint("auth-token-ttl"), TOKEN_TTL_SECS)),
+            auth_token_ttl: Duration::from_secs(or_default(flags.uint("auth-token-ttl"), DEFAULT_TOKEN_TTL_SECS)),
             bcrypt_cost: flags.uint("bcrypt-cost"),
-            backups: Backups::new(flags),
+            backups: BackupConfig::new(flags),
             take_over: flags.boolean("rusd-take-over"),
             take_over_user: flags
                 .text("rusd-take-over-user")
@@ -320,7 +320,7 @@ impl Config {
                 0 => crate::allowance::memory_bytes() / 4,
                 bytes => bytes,
             },
-            ui: Ui::new(flags),
+            ui: UiConfig::new(flags),
             name,
         })
     }
@@ -342,7 +342,7 @@ fn initial_cluster(flags: &Flags, discovery: &Discovery, name: &str, advertised:
     if matches!(discovery, Discovery::Registry(_)) {
         return Ok(vec![(name.into(), urls::texts(advertised))]);
     }
-    let text = discovery::listed(flags);
+    let text = discovery::initial_cluster_flag(flags);
     let default = flags::find("initial-cluster").map_or("", |flag| flag.default);
     if name != DEFAULT_NAME && text == default {
         let name = if name.is_empty() { DEFAULT_NAME } else { name };
@@ -354,20 +354,20 @@ fn initial_cluster(flags: &Flags, discovery: &Discovery, name: &str, advertised:
     Ok(urls::parse_cluster(text)?)
 }
 
-fn check_times(flags: &Flags) -> Result<(), ConfigError> {
+fn check_raft_timing(flags: &Flags) -> Result<(), ConfigError> {
     let (heartbeat, election) = (flags.uint("heartbeat-interval"), flags.uint("election-timeout"));
     match (heartbeat, election) {
         (0, _) => Err(ConfigError::ZeroTime("heartbeat-interval")),
         (_, 0) => Err(ConfigError::ZeroTime("election-timeout")),
         _ if heartbeat.saturating_mul(5) > election => Err(ConfigError::ElectionTooShort(election, heartbeat)),
-        _ if election > ELECTION_MAX_MS => Err(ConfigError::ElectionTooLong(election)),
+        _ if election > MAX_ELECTION_TIMEOUT_MS => Err(ConfigError::ElectionTooLong(election)),
         _ => Ok(()),
     }
 }
 
 fn check_rest(flags: &Flags) -> Result<(), ConfigError> {
     let request_bytes = flags.uint("max-request-bytes");
-    if request_bytes > REQUEST_BYTES_MAX as u64 {
+    if request_bytes > MAX_REQUEST_BYTES as u64 {
         return Err(ConfigError::RequestTooLarge(request_bytes));
     }
     let mode = flags.text("auto-compaction-mode");
@@ -401,7 +401,7 @@ fn or_default<T: Default + PartialEq>(flag: T, default: T) -> T {
 /// Returns the quota. 0 means etcd's 2 GiB, and a negative number means no quota.
 fn quota(flag: i64) -> Option<u64> {
     match u64::try_from(flag) {
-        Ok(0) => Some(QUOTA_DEFAULT_BYTES),
+        Ok(0) => Some(DEFAULT_QUOTA_BYTES),
         Ok(bytes) => Some(bytes),
         Err(_) => None,
     }
@@ -422,12 +422,12 @@ mod tests {
         Config::new(&Flags::read(&arguments, &[]).expect("they parse"))
     }
 
-    pub(super) fn refusal(arguments: &[&str]) -> String {
+    pub(super) fn error_message(arguments: &[&str]) -> String {
         config(arguments).expect_err("refused").to_string()
     }
 
     #[test]
-    fn without_flags_all_is_as_with_etcd() {
+    fn defaults_match_etcd() {
         let config = config(&[]).expect("the defaults");
         assert_eq!((config.name.as_str(), config.data_dir.as_os_str()), ("default", "default.etcd".as_ref()));
         assert_eq!(config.initial_cluster, [("default".to_owned(), vec![DEFAULT_PEER_URL.to_owned()])]);
@@ -445,29 +445,29 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_contradict_each_other_are_refused_in_etcds_words() {
+    fn inconsistent_flags_are_rejected_with_etcds_messages() {
         assert_eq!(
-            refusal(&["--listen-client-urls=http://127.0.0.1:1"]),
+            error_message(&["--listen-client-urls=http://127.0.0.1:1"]),
             "--advertise-client-urls is required when --listen-client-urls is set explicitly"
         );
-        assert_eq!(refusal(&["--listen-peer-urls=http://foo:1"]), "expected IP in URL for binding (http://foo:1)");
+        assert_eq!(error_message(&["--listen-peer-urls=http://foo:1"]), "expected IP in URL for binding (http://foo:1)");
         assert_eq!(
-            refusal(&["--heartbeat-interval=300"]),
+            error_message(&["--heartbeat-interval=300"]),
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]"
         );
-        assert_eq!(refusal(&["--election-timeout=50001"]), "--election-timeout[50001ms] is too long, and should be set less than 50000ms");
+        assert_eq!(error_message(&["--election-timeout=50001"]), "--election-timeout[50001ms] is too long, and should be set less than 50000ms");
         assert!(config(&["--max-request-bytes=33554432"]).is_ok());
         assert_eq!(
-            refusal(&["--max-request-bytes=33554433"]),
+            error_message(&["--max-request-bytes=33554433"]),
             "--max-request-bytes[33554433] is too large, and should be 33554432 at most: larger requests can't be replicated"
         );
         let founders =
-            |argument| config(&[argument]).expect("a restart doesn't need it").initial_cluster_refusal.expect("refused").sentence;
+            |argument| config(&[argument]).expect("a restart doesn't need it").initial_cluster_error.expect("refused").message;
         assert_eq!(founders("--name=a,b"), "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ");
-        assert_eq!(refusal(&["--auto-compaction-mode=x"]), "unknown auto-compaction-mode \"x\"");
+        assert_eq!(error_message(&["--auto-compaction-mode=x"]), "unknown auto-compaction-mode \"x\"");
         assert!(founders("--initial-cluster=a").contains("URL scheme must be http"));
         let error = config(&["--auto-compaction-retention=1d"]).expect_err("refused");
-        assert!(error.ends_start());
+        assert!(error.is_startup_error());
         assert_eq!(error.to_string(), "error parsing CompactionRetention: time: unknown unit \"d\" in duration \"1d\"");
     }
 

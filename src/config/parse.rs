@@ -1,11 +1,11 @@
 //! Parses the command line, the environment or a file into [`Flags`] with etcd's precedence: a file
 //! overrides everything else, and setting both a flag and its variable is an error.
 
-use super::error::{ParseError, Refusal};
-use super::flags::{self, Flag, Old};
+use super::error::{ParseError, Diagnostic};
+use super::flags::{self, Flag, LegacyFlag};
 use super::given::Flags;
 use rusd_gocompat::quote;
-use super::{PEER_TIMEOUT_MIN, arguments, file, meant};
+use super::{MIN_PEER_TIMEOUT, arguments, file, meant};
 use std::path::Path;
 
 impl Flags {
@@ -26,13 +26,13 @@ impl Flags {
             None => {
                 read_environment(&mut flags, environment)?;
                 for name in ["raft-read-timeout", "raft-write-timeout"] {
-                    if flags.duration(name) < PEER_TIMEOUT_MIN {
-                        flags.note(false, &format!("{name} increased to minimum value: {PEER_TIMEOUT_MIN:?}"), name);
+                    if flags.duration(name) < MIN_PEER_TIMEOUT {
+                        flags.note(false, &format!("{name} increased to minimum value: {MIN_PEER_TIMEOUT:?}"), name);
                     }
                 }
             }
         }
-        flags.note_classes();
+        flags.note_deprecated_and_ignored();
         Ok(flags)
     }
 }
@@ -54,7 +54,7 @@ fn read_environment(flags: &mut Flags, environment: &[(String, String)]) -> Resu
         }
     }
     // Current names take precedence over legacy ones left in a manifest.
-    others.into_iter().try_for_each(|(name, text)| set_old_variable(flags, name, text))
+    others.into_iter().try_for_each(|(name, text)| set_legacy_variable(flags, name, text))
 }
 
 fn set_variable(flags: &mut Flags, flag: &Flag, variable: &str, text: &str) -> Result<(), ParseError> {
@@ -63,16 +63,16 @@ fn set_variable(flags: &mut Flags, flag: &Flag, variable: &str, text: &str) -> R
     Ok(())
 }
 
-fn set_old_variable(flags: &mut Flags, variable: &str, text: &str) -> Result<(), ParseError> {
+fn set_legacy_variable(flags: &mut Flags, variable: &str, text: &str) -> Result<(), ParseError> {
     let bare = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
-    let counts = match flags::find_old(&bare) {
+    let counts = match flags::find_legacy(&bare) {
         None => false,
-        Some(Old::Renamed(now)) => !flags.is_set(now),
-        Some(Old::Gate(gate)) => !flags.is_gate_set(gate),
-        Some(Old::Gone(_)) => true,
+        Some(LegacyFlag::Renamed(now)) => !flags.is_set(now),
+        Some(LegacyFlag::Gate(gate)) => !flags.is_gate_set(gate),
+        Some(LegacyFlag::Removed(_)) => true,
     };
     if text.is_empty() || !counts {
-        let advice = if text.is_empty() { None } else { known_variable(&bare) };
+        let advice = if text.is_empty() { None } else { suggest_variable(&bare) };
         flags.note_with(true, "unrecognized environment variable", variable, advice);
         return Ok(());
     }
@@ -80,14 +80,14 @@ fn set_old_variable(flags: &mut Flags, variable: &str, text: &str) -> Result<(),
 }
 
 /// Suggests the intended variable for an unknown one, ignoring the common `ETCD_` prefix.
-fn known_variable(bare: &str) -> Option<String> {
+fn suggest_variable(bare: &str) -> Option<String> {
     let name = meant::nearest(bare, flags::all().map(|flag| flag.name).filter(|name| *name != "version"))?;
     Some(format!("did you mean {}?", flags::environment_name(&name)))
 }
 
 fn invalid(flag: &str, variable: &str, text: &str, error: &str) -> ParseError {
     let advice = flags::kind(flag).map(|kind| meant::value(flag, kind, text));
-    ParseError::Config(Refusal::with(format!("invalid value {} for {variable}: {error}", quote(text)), advice))
+    ParseError::Config(Diagnostic::with(format!("invalid value {} for {variable}: {error}", quote(text)), advice))
 }
 
 #[cfg(test)]
@@ -103,7 +103,7 @@ mod tests {
 
     fn usage(arguments: &[&str]) -> String {
         match read(arguments, &[]) {
-            Err(ParseError::Usage(refusal)) => refusal.sentence,
+            Err(ParseError::Usage(refusal)) => refusal.message,
             other => panic!("{other:?}"),
         }
     }
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_gos_words() {
+    fn errors_have_gos_messages() {
         assert_eq!(usage(&["--nope"]), "flag provided but not defined: -nope");
         assert_eq!(usage(&["--heartbeat-interval=x"]), "invalid value \"x\" for flag -heartbeat-interval: parse error");
         assert_eq!(usage(&["--heartbeat-interval"]), "flag needs an argument: -heartbeat-interval");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_fills_in_but_never_beside_a_flag() {
+    fn a_variable_applies_but_conflicts_with_its_flag() {
         let flags = read(&[], &[("ETCD_NAME", "x"), ("ETCD_DATA_DIR", ""), ("ETCD_WHAT", "1"), ("HOME", "/")]).expect("flags");
         assert_eq!((flags.text("name"), flags.is_set("data-dir")), ("x", false));
         assert!(flags.notices.iter().any(|notice| notice.warn && notice.subject == "ETCD_WHAT"));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn old_variables_never_count_beside_todays() {
+    fn current_names_override_legacy_variables() {
         let (old, new) = ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL");
         for environment in [[(old, "10m"), (new, "5s")], [(new, "5s"), (old, "10m")]] {
             assert_eq!(read(&[], &environment).expect("flags").text("watch-progress-notify-interval"), "5s");

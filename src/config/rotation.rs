@@ -20,9 +20,9 @@ pub struct Rotation {
     pub compress: bool,
 }
 
-const MEGABYTE: u64 = 1 << 20;
+const MIB: u64 = 1 << 20;
 /// etcd's default for `maxsize`.
-const MEGABYTES_MAX: u64 = 100;
+const DEFAULT_MAX_MIB: u64 = 100;
 
 /// Why a rotation configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +41,7 @@ pub enum RotationError {
 impl Rotation {
     /// Parses the flag. As in Go, keys are case-insensitive and unknown ones are ignored.
     pub fn read(text: &str) -> Result<Self, RotationError> {
-        let read: Value = serde_json::from_str(text).map_err(|error| RotationError::Syntax(in_gos_words(&error, text)))?;
+        let read: Value = serde_json::from_str(text).map_err(|error| RotationError::Syntax(to_go_error(&error, text)))?;
         let object = match read {
             Value::Null => Map::new(),
             Value::Object(object) => object,
@@ -49,11 +49,11 @@ impl Rotation {
         };
         let megabytes = number(&object, "maxsize")?;
         Ok(Self {
-            bytes_max: if megabytes == 0 { MEGABYTES_MAX } else { megabytes }.saturating_mul(MEGABYTE),
+            bytes_max: if megabytes == 0 { DEFAULT_MAX_MIB } else { megabytes }.saturating_mul(MIB),
             days_max: u32::try_from(number(&object, "maxage")?).unwrap_or(u32::MAX),
             files_max: usize::try_from(number(&object, "maxbackups")?).unwrap_or(usize::MAX),
-            local_time: switch(&object, "localtime")?,
-            compress: switch(&object, "compress")?,
+            local_time: boolean(&object, "localtime")?,
+            compress: boolean(&object, "compress")?,
         })
     }
 }
@@ -76,7 +76,7 @@ fn number(object: &Map<String, Value>, key: &'static str) -> Result<u64, Rotatio
     }
 }
 
-fn switch(object: &Map<String, Value>, key: &'static str) -> Result<bool, RotationError> {
+fn boolean(object: &Map<String, Value>, key: &'static str) -> Result<bool, RotationError> {
     match find(object, key) {
         Value::Null => Ok(false),
         Value::Bool(on) => Ok(*on),
@@ -85,7 +85,7 @@ fn switch(object: &Map<String, Value>, key: &'static str) -> Result<bool, Rotati
 }
 
 /// Translates a syntax error into Go's message, which names the invalid character and its context.
-fn in_gos_words(error: &serde_json::Error, text: &str) -> String {
+fn to_go_error(error: &serde_json::Error, text: &str) -> String {
     if error.classify() == Category::Eof {
         return "unexpected end of JSON input".into();
     }
@@ -130,7 +130,7 @@ mod tests {
 
     /// All messages were recorded from etcd 3.7.1.
     #[test]
-    fn mistakes_are_told_in_gos_words() {
+    fn errors_have_gos_messages() {
         let refusal = |text: &str| Rotation::read(text).expect_err(text).to_string();
         for (text, rest) in [
             (r#"{"maxsize": true"#, "unexpected end of JSON input"),

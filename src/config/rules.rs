@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// Go's result for one sample.
 #[derive(serde::Deserialize)]
-struct Answer {
+struct GoResult {
     sample: String,
     #[serde(default)]
     value: Value,
@@ -13,7 +13,7 @@ struct Answer {
     error: String,
 }
 
-fn answers(format: &str) -> Vec<Answer> {
+fn results(format: &str) -> Vec<GoResult> {
     let path = format!("{}/tests/rules/{format}.json", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{path}: {error}"))
@@ -21,16 +21,16 @@ fn answers(format: &str) -> Vec<Answer> {
 
 /// Checks that a parser returns what Go returns, including errors.
 pub fn check(format: &str, read: impl Fn(&str) -> Result<Value, String>) {
-    check_but(format, &[], read);
+    check_except(format, &[], read);
 }
 
 /// The same, except for samples that are deliberately parsed differently.
-pub fn check_but(format: &str, others: &[&str], read: impl Fn(&str) -> Result<Value, String>) {
+pub fn check_except(format: &str, others: &[&str], read: impl Fn(&str) -> Result<Value, String>) {
     let mut wrong = Vec::new();
-    for answer in answers(format).into_iter().filter(|answer| !others.contains(&answer.sample.as_str())) {
+    for answer in results(format).into_iter().filter(|answer| !others.contains(&answer.sample.as_str())) {
         let expected = if answer.error.is_empty() { Ok(answer.value) } else { Err(answer.error) };
         let found = read(&answer.sample);
-        if found.as_ref().map_err(|error| begin(error)) != expected.as_ref().map_err(|error| begin(error)) {
+        if found.as_ref().map_err(|error| comparable_prefix(error)) != expected.as_ref().map_err(|error| comparable_prefix(error)) {
             wrong.push(format!("{:?}\n  we: {found:?}\n  Go: {expected:?}", answer.sample));
         }
     }
@@ -38,7 +38,7 @@ pub fn check_but(format: &str, others: &[&str], read: impl Fn(&str) -> Result<Va
 }
 
 /// Cuts off the end of errors that depends on Go's types.
-fn begin(error: &str) -> &str {
+fn comparable_prefix(error: &str) -> &str {
     ["ParseAddr(", "invalid map key", "unsupported map key"]
         .iter()
         .find_map(|part| Some(&error[..error.find(part)? + part.len()]))
@@ -46,8 +46,8 @@ fn begin(error: &str) -> &str {
 }
 
 /// Checks that a parser accepts exactly the samples that Go accepts.
-pub fn check_taken(format: &str, takes: impl Fn(&str) -> bool) {
-    let differs = |answer: &Answer| takes(&answer.sample) != answer.error.is_empty();
-    let wrong: Vec<String> = answers(format).into_iter().filter(differs).map(|answer| answer.sample).collect();
+pub fn check_accepted(format: &str, takes: impl Fn(&str) -> bool) {
+    let differs = |answer: &GoResult| takes(&answer.sample) != answer.error.is_empty();
+    let wrong: Vec<String> = results(format).into_iter().filter(differs).map(|answer| answer.sample).collect();
     assert!(wrong.is_empty(), "{format}: {wrong:?}");
 }

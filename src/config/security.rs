@@ -10,23 +10,23 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     /// TLS for clients and metrics scrapers.
-    pub clients: Side,
+    pub clients: SideTls,
     /// TLS between members.
-    pub peers: Side,
+    pub peers: SideTls,
 }
 
 /// TLS configuration of the client side or the peer side.
 #[derive(Clone, Debug, Default)]
-pub struct Side {
+pub struct SideTls {
     /// Settings from the flags.
     pub settings: Settings,
     /// The self-signed certificate generated at the first start (`--auto-tls`, `--peer-auto-tls`).
-    pub generated: Option<Generated>,
+    pub generated: Option<AutoTls>,
 }
 
 /// A self-signed certificate and key to generate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Generated {
+pub struct AutoTls {
     /// The directory in which it is kept.
     pub directory: PathBuf,
     /// The hosts that it is valid for.
@@ -35,7 +35,7 @@ pub struct Generated {
     pub valid_years: u64,
 }
 
-impl Side {
+impl SideTls {
     /// Whether a certificate and key are configured or will be generated.
     pub fn has_pair(&self) -> bool {
         self.settings.pair.is_some() || self.generated.is_some()
@@ -48,8 +48,8 @@ impl Security {
         let client_urls = || addresses.listen_client.iter().chain(&addresses.listen_http);
         let for_clients = client_urls().chain(&addresses.listen_metrics).any(needs_tls);
         let for_peers = addresses.listen_peer.iter().any(needs_tls);
-        let mut clients = Side { settings: settings(flags, &common, CLIENT, for_clients)?, generated: None };
-        let mut peers = Side { settings: settings(flags, &common, PEER, for_peers)?, generated: None };
+        let mut clients = SideTls { settings: settings(flags, &common, CLIENT, for_clients)?, generated: None };
+        let mut peers = SideTls { settings: settings(flags, &common, PEER, for_peers)?, generated: None };
         let years = flags.uint("self-signed-cert-validity");
         clients.generate(flags.boolean("auto-tls"), "client", || (data_dir.join("fixtures/client"), hosts(client_urls()), years));
         peers.generate(flags.boolean("peer-auto-tls"), "peer", || {
@@ -60,7 +60,7 @@ impl Security {
     }
 }
 
-impl Side {
+impl SideTls {
     /// Enables auto TLS if it is requested and no certificate is given. As in etcd, it then
     /// overrides all other settings.
     fn generate(&mut self, wanted: bool, side: &'static str, pair: impl FnOnce() -> (PathBuf, Vec<String>, u64)) {
@@ -71,16 +71,16 @@ impl Side {
             tracing::warn!("ignoring {side} auto TLS since certs given");
             return;
         }
-        if self.settings.asks_for_certificates() {
+        if self.settings.requires_client_cert() {
             tracing::warn!(
                 side,
                 "auto TLS disables client certificate authentication: the CA file and client-cert-auth have no effect"
             );
         }
         let (directory, hosts, valid_years) = pair();
-        self.generated = Some(Generated { directory, hosts, valid_years });
+        self.generated = Some(AutoTls { directory, hosts, valid_years });
         let Settings { versions, suites, .. } = std::mem::take(&mut self.settings);
-        self.settings = Settings { trusts_anybody: true, versions, suites, ..Settings::default() };
+        self.settings = Settings { insecure_skip_verify: true, versions, suites, ..Settings::default() };
     }
 }
 
@@ -92,26 +92,26 @@ fn hosts<'a>(urls: impl Iterator<Item = &'a Address>) -> Vec<String> {
 }
 
 /// The names of one side's flags.
-struct Names {
+struct FlagNames {
     prefix: &'static str,
     checks_addresses: bool,
     allowed_hosts: &'static str,
     revoked: &'static str,
 }
 
-const CLIENT: Names =
-    Names { prefix: "", checks_addresses: false, allowed_hosts: "client-cert-allowed-hostname", revoked: "client-crl-file" };
-const PEER: Names =
-    Names { prefix: "peer-", checks_addresses: true, allowed_hosts: "peer-cert-allowed-hostname", revoked: "peer-crl-file" };
+const CLIENT: FlagNames =
+    FlagNames { prefix: "", checks_addresses: false, allowed_hosts: "client-cert-allowed-hostname", revoked: "client-crl-file" };
+const PEER: FlagNames =
+    FlagNames { prefix: "peer-", checks_addresses: true, allowed_hosts: "peer-cert-allowed-hostname", revoked: "peer-crl-file" };
 
 /// Reads the settings of one side. `needed` is whether any URL uses TLS; if none does, etcd skips
 /// cross-validation.
-fn settings(flags: &Flags, common: &Settings, names: Names, needed: bool) -> Result<Settings, ConfigError> {
+fn settings(flags: &Flags, common: &Settings, names: FlagNames, needed: bool) -> Result<Settings, ConfigError> {
     let named = |rest: &str| format!("{}{rest}", names.prefix);
     let path = |name: &str| Some(flags.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from);
     let list = |text: &str| -> Vec<String> { text.split(',').filter(|text| !text.is_empty()).map(str::to_owned).collect() };
     let allowed_names = match names.prefix {
-        "" => flags.only_in_files.get(file::CLIENT_NAMES).map(|text| text.split('\n').map(str::to_owned).collect()).unwrap_or_default(),
+        "" => flags.file_only.get(file::CLIENT_NAMES).map(|text| text.split('\n').map(str::to_owned).collect()).unwrap_or_default(),
         _ => list(flags.text("peer-cert-allowed-cn")),
     };
     let pair = |certificate: &str, key: &str| match pair(path(certificate), path(key)) {
@@ -178,12 +178,12 @@ pub(super) fn needs_tls(address: &Address) -> bool {
 
 /// Fails if a URL requires TLS and there is no certificate. Warns about plaintext URLs when TLS is
 /// configured.
-fn check_urls(clients: &Side, peers: &Side, addresses: &Addresses) -> Result<(), ConfigError> {
+fn check_urls(clients: &SideTls, peers: &SideTls, addresses: &Addresses) -> Result<(), ConfigError> {
     for address in addresses.listen_client.iter().chain(&addresses.listen_http) {
         if needs_tls(address) && !clients.has_pair() {
             return Err(ConfigError::NoPairForClients(address.text.clone()));
         }
-        warn_of_plain(address, &clients.settings, "--client-cert-auth");
+        warn_if_plaintext(address, &clients.settings, "--client-cert-auth");
     }
     for address in &addresses.listen_metrics {
         if needs_tls(address) && !clients.has_pair() {
@@ -194,12 +194,12 @@ fn check_urls(clients: &Side, peers: &Side, addresses: &Addresses) -> Result<(),
         if needs_tls(address) && !is_unix(address.url.scheme()) && !peers.has_pair() {
             return Err(ConfigError::NoPairForPeers(address.url.authority().to_owned()));
         }
-        warn_of_plain(address, &peers.settings, "--peer-client-cert-auth");
+        warn_if_plaintext(address, &peers.settings, "--peer-client-cert-auth");
     }
     Ok(())
 }
 
-fn warn_of_plain(address: &Address, settings: &Settings, flag: &str) {
+fn warn_if_plaintext(address: &Address, settings: &Settings, flag: &str) {
     if needs_tls(address) {
         return;
     }
@@ -214,7 +214,7 @@ fn warn_of_plain(address: &Address, settings: &Settings, flag: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{config, refusal};
+    use crate::config::tests::{config, error_message};
 
     const HTTPS: &[&str] = &["--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://127.0.0.1:1"];
 
@@ -234,7 +234,7 @@ mod tests {
         ];
         let Security { clients, peers } = config(&[HTTPS, &arguments].concat()).expect("a config").security;
         let pair = |certificate: &str, key: &str| Some(PairFiles { certificate: certificate.into(), key: key.into() });
-        assert_eq!((&clients.settings.pair, clients.settings.asks_for_certificates()), (&pair("c", "k"), true));
+        assert_eq!((&clients.settings.pair, clients.settings.requires_client_cert()), (&pair("c", "k"), true));
         assert_eq!((peers.settings.pair, peers.settings.client_pair), (pair("pc", "pk"), pair("pcc", "pck")));
         assert_eq!(peers.settings.allowed, Allowed::CommonNames(vec!["a".into(), "b".into()]));
         assert_eq!(
@@ -244,25 +244,25 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_refused_in_etcds_words() {
+    fn errors_have_etcds_messages() {
         let url = "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:1 with HTTPS scheme";
-        assert_eq!(refusal(HTTPS), url);
-        assert!(config(HTTPS).expect_err("refused").ends_start());
-        assert_eq!(refusal(&[HTTPS, &["--cert-file=c"]].concat()), "KeyFile and CertFile must both be present[key: , cert: c]");
+        assert_eq!(error_message(HTTPS), url);
+        assert!(config(HTTPS).expect_err("refused").is_startup_error());
+        assert_eq!(error_message(&[HTTPS, &["--cert-file=c"]].concat()), "KeyFile and CertFile must both be present[key: , cert: c]");
         assert_eq!(
-            refusal(&["--listen-peer-urls=https://127.0.0.1:1"]),
+            error_message(&["--listen-peer-urls=https://127.0.0.1:1"]),
             "cannot listen on TLS for 127.0.0.1:1: KeyFile and CertFile are not presented"
         );
         assert_eq!(
-            refusal(&["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"]),
+            error_message(&["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"]),
             "min version (TLS1.3) is greater than max version (TLS1.2)"
         );
         let suite = "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
-        assert_eq!(refusal(&["--tls-min-version=TLS1.3", suite]), "cipher suites cannot be configured when only TLS1.3 is enabled");
-        assert_eq!(refusal(&["--cipher-suites=x"]), "unexpected TLS cipher suite \"x\"");
+        assert_eq!(error_message(&["--tls-min-version=TLS1.3", suite]), "cipher suites cannot be configured when only TLS1.3 is enabled");
+        assert_eq!(error_message(&["--cipher-suites=x"]), "unexpected TLS cipher suite \"x\"");
         assert!(config(&["--cert-file=c", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"]).is_ok(), "no URL uses TLS");
         assert_eq!(
-            refusal(&["--listen-peer-urls=https://127.0.0.1:1", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b,c"]),
+            error_message(&["--listen-peer-urls=https://127.0.0.1:1", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b,c"]),
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=[\"b\" \"c\"])"
         );
     }
@@ -270,9 +270,9 @@ mod tests {
     #[test]
     fn a_generated_pair_replaces_all_else() {
         let config = config(&[HTTPS, &["--auto-tls", "--trusted-ca-file=ca", "--data-dir=d"]].concat()).expect("a config");
-        let Side { settings, generated } = config.security.clients;
-        assert!(!settings.asks_for_certificates());
-        let expected = Generated { directory: "d/fixtures/client".into(), hosts: vec!["127.0.0.1".into()], valid_years: 1 };
+        let SideTls { settings, generated } = config.security.clients;
+        assert!(!settings.requires_client_cert());
+        let expected = AutoTls { directory: "d/fixtures/client".into(), hosts: vec!["127.0.0.1".into()], valid_years: 1 };
         assert_eq!(generated, Some(expected));
     }
 }

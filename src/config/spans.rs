@@ -7,7 +7,7 @@ const MILLION: i64 = 1_000_000;
 
 /// Collector and sampling settings.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Tracing {
+pub struct TracingConfig {
     /// `--distributed-tracing-address`: host and port of the collector.
     pub address: String,
     /// `--distributed-tracing-service-name`.
@@ -15,10 +15,10 @@ pub struct Tracing {
     /// `--distributed-tracing-instance-id`; may be empty.
     pub instance_id: String,
     /// Fraction, from 0 to 1, of requests to trace when the client made no sampling decision.
-    pub sampled: f64,
+    pub sampling_ratio: f64,
 }
 
-impl Tracing {
+impl TracingConfig {
     /// Parses the flags. `None` if tracing is disabled.
     pub(super) fn new(flags: &Flags) -> Result<Option<Self>, ConfigError> {
         if !flags.boolean("enable-distributed-tracing") {
@@ -31,6 +31,6 @@ impl Tracing {
         };
         let text = |name: &str| flags.text(&format!("distributed-tracing-{name}")).to_owned();
         let (address, service_name, instance_id) = (text("address"), text("service-name"), text("instance-id"));
-        Ok(Some(Self { address, service_name, instance_id, sampled: rate as f64 / MILLION as f64 }))
+        Ok(Some(Self { address, service_name, instance_id, sampling_ratio: rate as f64 / MILLION as f64 }))
     }
 }

@@ -4,31 +4,31 @@ use super::Flags;
 
 /// The `--rusd-ui*` flags.
 #[derive(Clone, Copy, Debug)]
-pub struct Ui {
+pub struct UiConfig {
     /// `--rusd-ui`.
-    pub visitors: Visitors,
+    pub access: UiAccess,
     /// `--rusd-ui-edit`: whether the UI offers to put and delete keys.
     pub edit: bool,
 }
 
 /// Which clients are served the UI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Visitors {
+pub enum UiAccess {
     /// All clients if TLS or authentication is enabled; otherwise only local ones.
     Auto,
     /// All clients that reach the client port.
-    All,
+    On,
     /// The UI is disabled.
-    Nobody,
+    Off,
 }
 
-impl Ui {
+impl UiConfig {
     pub(super) fn new(flags: &Flags) -> Self {
         let visitors = match flags.text("rusd-ui") {
-            "on" => Visitors::All,
-            "off" => Visitors::Nobody,
-            _ => Visitors::Auto,
+            "on" => UiAccess::On,
+            "off" => UiAccess::Off,
+            _ => UiAccess::Auto,
         };
-        Self { visitors, edit: flags.boolean("rusd-ui-edit") }
+        Self { access: visitors, edit: flags.boolean("rusd-ui-edit") }
     }
 }

@@ -4,7 +4,7 @@
 mod parts;
 
 use rusd_gocompat::quote;
-pub use parts::Parts;
+pub use parts::UrlParts;
 use std::collections::BTreeSet;
 use url::Url;
 
@@ -14,7 +14,7 @@ pub struct Address {
     /// The URL as etcd prints it.
     pub text: String,
     /// Its components.
-    pub url: Parts,
+    pub url: UrlParts,
 }
 
 /// Names with their sorted peer URLs, in the order in which the names appeared.
@@ -45,7 +45,7 @@ impl UrlError {
 /// Parses one URL, ignoring surrounding whitespace.
 pub fn parse(given: &str) -> Result<Address, UrlError> {
     let given = given.trim();
-    let (url, text) = Parts::read(given)?;
+    let (url, text) = UrlParts::read(given)?;
     match url.scheme() {
         "http" | "https" if !has_port(url.authority()) => Err(UrlError::NoPort(given.into())),
         "http" | "https" if !url.path().is_empty() => Err(UrlError::Path(given.into())),
@@ -83,7 +83,7 @@ pub fn texts(addresses: &[Address]) -> Vec<String> {
 
 /// Checks that each listening URL has an IP address, because a name might resolve to anything.
 pub fn check_bind(addresses: &[Address]) -> Result<(), String> {
-    let can_bind = |url: &Parts| is_unix(url.scheme()) || url.host() == "localhost" || url.host().parse::<std::net::IpAddr>().is_ok();
+    let can_bind = |url: &UrlParts| is_unix(url.scheme()) || url.host() == "localhost" || url.host().parse::<std::net::IpAddr>().is_ok();
     match addresses.iter().find(|address| !can_bind(&address.url)) {
         Some(address) => Err(format!("expected IP in URL for binding ({})", address.text)),
         None => Ok(()),
@@ -105,7 +105,7 @@ impl Address {
     }
 
     /// Returns the port if it is out of range. Go parses such a URL and fails only when it listens.
-    pub fn impossible_port(&self) -> Option<&str> {
+    pub fn invalid_port(&self) -> Option<&str> {
         Some(self.url.port()).filter(|port| !is_unix(self.url.scheme()) && !port.is_empty() && port.parse::<u16>().is_err())
     }
 }
@@ -183,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_what_go_takes_for_one() {
-        rules::check_taken("addresses", |text| text.parse::<std::net::IpAddr>().is_ok());
+    fn ip_addresses_are_parsed_as_in_go() {
+        rules::check_accepted("addresses", |text| text.parse::<std::net::IpAddr>().is_ok());
     }
 
     #[test]
@@ -218,6 +218,6 @@ mod tests {
         }
         let bound = |text: &str| parse(text).expect("a URL").to_bind().to_string();
         assert_eq!((bound("http://[::1]:"), bound("https://127.0.0.1:0443")), ("http://[::1]:0/".into(), "https://127.0.0.1/".into()));
-        assert_eq!(parse("http://[::1]:99999").expect("Go takes it apart").impossible_port(), Some("99999"));
+        assert_eq!(parse("http://[::1]:99999").expect("Go takes it apart").invalid_port(), Some("99999"));
     }
 }

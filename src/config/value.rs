@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn origins_are_read_as_etcd_does() {
-        rules::check_taken("origins", |text| check(FlagKind::Origins, text).is_ok());
+        rules::check_accepted("origins", |text| check(FlagKind::Origins, text).is_ok());
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
         let on = |flags: &Flags| {
             GATES.iter().map(|(name, _)| *name).filter(|name| flags.gate(name) && *name != "NonBlockingDefrag").collect::<Vec<_>>()
         };
-        rules::check_but("gates", &["Unheard=true", "LeaseCheckpoint=true,Unheard=false"], |text| {
+        rules::check_except("gates", &["Unheard=true", "LeaseCheckpoint=true,Unheard=false"], |text| {
             let mut flags = Flags::default();
             flags.set("feature-gates", text).map(|()| on(&flags).into())
         });

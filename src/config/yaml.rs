@@ -17,11 +17,11 @@ use serde_json::{Map, Number, Value};
 use std::collections::HashMap;
 
 /// Maximum nesting depth of lists and maps.
-const DEPTH_MAX: usize = 500;
+const MAX_DEPTH: usize = 500;
 /// Maximum number of values in a document, with aliases expanded.
-const VALUES_MAX: usize = 400_000;
+const MAX_VALUES: usize = 400_000;
 /// Prefix of the tags of YAML's built-in types.
-const OWN_TAG: &str = "tag:yaml.org,2002:";
+const CORE_TAG_PREFIX: &str = "tag:yaml.org,2002:";
 
 /// Reads the first document. An empty one is null.
 pub fn read(bytes: &[u8]) -> Result<Value, String> {
@@ -30,7 +30,7 @@ pub fn read(bytes: &[u8]) -> Result<Value, String> {
     parser.set_input(text.strip_prefix('\u{feff}').unwrap_or(&text).as_bytes());
     // Otherwise the parser mistakes the first byte of some characters for a byte order mark.
     parser.set_encoding(Encoding::Utf8);
-    let mut reader = Reader { parser, anchors: HashMap::new(), values: 0, wrong: None };
+    let mut reader = Reader { parser, anchors: HashMap::new(), values: 0, deferred_error: None };
     // Skip the stream start and, if present, the document start.
     reader.next()?;
     if reader.next()? == EventData::StreamEnd {
@@ -39,7 +39,7 @@ pub fn read(bytes: &[u8]) -> Result<Value, String> {
     let event = reader.next()?;
     let value = reader.value(event, 0)?;
     reader.next()?;
-    reader.wrong.map_or(Ok(value), Err)
+    reader.deferred_error.map_or(Ok(value), Err)
 }
 
 /// Decodes a file as UTF-8, or as UTF-16 if it starts with that byte order mark.
@@ -61,34 +61,34 @@ struct Reader<'a> {
     anchors: HashMap<String, Option<(Value, usize)>>,
     values: usize,
     /// The first non-syntax error. Go reports those only after parsing the whole document.
-    wrong: Option<String>,
+    deferred_error: Option<String>,
 }
 
 impl Reader<'_> {
     fn next(&mut self) -> Result<EventData, String> {
-        Ok(self.parser.parse().map_err(|error| in_gos_words(&error))?.data)
+        Ok(self.parser.parse().map_err(|error| to_go_error(&error))?.data)
     }
 
-    fn note(&mut self, wrong: String) -> Value {
-        self.wrong.get_or_insert(wrong);
+    fn defer_error(&mut self, wrong: String) -> Value {
+        self.deferred_error.get_or_insert(wrong);
         Value::Null
     }
 
     /// Reads the value that begins with an event.
     fn value(&mut self, event: EventData, depth: usize) -> Result<Value, String> {
         self.values += 1;
-        if self.values > VALUES_MAX {
+        if self.values > MAX_VALUES {
             return Err("yaml: document contains excessive aliasing".into());
         }
-        if depth > DEPTH_MAX {
-            return Err(format!("yaml: exceeded max depth of {DEPTH_MAX}"));
+        if depth > MAX_DEPTH {
+            return Err(format!("yaml: exceeded max depth of {MAX_DEPTH}"));
         }
         let before = self.values;
         let (anchor, value) = match event {
             EventData::Alias { anchor } => return self.alias(&anchor),
             EventData::Scalar { anchor, tag, value, plain_implicit, .. } => {
                 let resolved = resolve(tag.as_deref(), &value, plain_implicit);
-                (anchor, resolved.unwrap_or_else(|wrong| self.note(wrong)))
+                (anchor, resolved.unwrap_or_else(|wrong| self.defer_error(wrong)))
             }
             EventData::SequenceStart { anchor, .. } => {
                 self.begin(anchor.as_deref());
@@ -122,8 +122,8 @@ impl Reader<'_> {
     fn alias(&mut self, anchor: &str) -> Result<Value, String> {
         match self.anchors.get(anchor) {
             None => Err(format!("yaml: unknown anchor '{anchor}' referenced")),
-            Some(None) => Ok(self.note(format!("yaml: anchor '{anchor}' value contains itself"))),
-            Some(Some((_, values))) if self.values + values > VALUES_MAX => Err("yaml: document contains excessive aliasing".into()),
+            Some(None) => Ok(self.defer_error(format!("yaml: anchor '{anchor}' value contains itself"))),
+            Some(Some((_, values))) if self.values + values > MAX_VALUES => Err("yaml: document contains excessive aliasing".into()),
             Some(Some((value, values))) => {
                 self.values += values;
                 Ok(value.clone())
@@ -139,7 +139,7 @@ impl Reader<'_> {
                 key => key,
             };
             let merges = matches!(&key, EventData::Scalar { tag, value, plain_implicit, .. }
-                if value == "<<" && (*plain_implicit || tag.as_deref().is_some_and(|tag| tag.strip_prefix(OWN_TAG) == Some("merge"))));
+                if value == "<<" && (*plain_implicit || tag.as_deref().is_some_and(|tag| tag.strip_prefix(CORE_TAG_PREFIX) == Some("merge"))));
             let key = if merges { Value::Null } else { self.value(key, depth + 1)? };
             let event = self.next()?;
             let is_alias = matches!(event, EventData::Alias { .. });
@@ -149,8 +149,8 @@ impl Reader<'_> {
                 Value::String(key) => drop(map.insert(key, value)),
                 Value::Number(key) => drop(map.insert(key.to_string(), value)),
                 Value::Bool(key) => drop(map.insert(key.to_string(), value)),
-                Value::Null => drop(self.note(format!("unsupported map key of type: null, value: {value}"))),
-                other => drop(self.note(format!("yaml: invalid map key: {other}"))),
+                Value::Null => drop(self.defer_error(format!("unsupported map key of type: null, value: {value}"))),
+                other => drop(self.defer_error(format!("yaml: invalid map key: {other}"))),
             }
         }
     }
@@ -165,14 +165,14 @@ impl Reader<'_> {
         for one in all.into_iter().rev() {
             match one {
                 Value::Object(one) => map.extend(one),
-                _ => drop(self.note("yaml: map merge requires map or sequence of maps as the value".into())),
+                _ => drop(self.defer_error("yaml: map merge requires map or sequence of maps as the value".into())),
             }
         }
     }
 }
 
 /// Formats an error as Go does. Lines are numbered from 1, but line 1 is omitted.
-fn in_gos_words(error: &Error) -> String {
+fn to_go_error(error: &Error) -> String {
     let line = |mark: Option<libyaml_safer::Mark>| mark.map_or(0, |mark| mark.line);
     let line = match (line(error.problem_mark()), line(error.context_mark())) {
         (0, context) => context,
@@ -185,8 +185,8 @@ fn in_gos_words(error: &Error) -> String {
 
 /// Resolves a scalar to its value. `is_plain` means that it has neither quotes nor a tag.
 fn resolve(tag: Option<&str>, text: &str, is_plain: bool) -> Result<Value, String> {
-    let tag = match tag.map(|tag| tag.strip_prefix(OWN_TAG)) {
-        None if is_plain => return plain(text).1.ok_or_else(|| format!("json: unsupported value: {}", infinite(text))),
+    let tag = match tag.map(|tag| tag.strip_prefix(CORE_TAG_PREFIX)) {
+        None if is_plain => return plain(text).1.ok_or_else(|| format!("json: unsupported value: {}", non_finite_name(text))),
         Some(Some(tag @ ("bool" | "int" | "float" | "null" | "timestamp"))) => tag,
         Some(Some("binary")) => {
             let bytes = base64::engine::general_purpose::STANDARD.decode(text);
@@ -207,7 +207,7 @@ fn is_date(text: &str) -> bool {
 }
 
 /// Go's spelling of a non-finite number, which JSON can't represent.
-fn infinite(text: &str) -> &'static str {
+fn non_finite_name(text: &str) -> &'static str {
     match text.as_bytes() {
         [b'-', ..] => "-Inf",
         _ if text.to_lowercase().ends_with("nan") => "NaN",
@@ -257,7 +257,7 @@ mod tests {
         // Go's port of libyaml is older and supports neither this version nor an escaped slash. The
         // third sample has an interior byte order mark, which Go treats as part of an unknown key.
         let others = ["%YAML 1.2\n---\na: 1\n", r#"a: "\x41\u00fc\U0001F600\n\t\0\e\_\N\L\P\\\/""#, "a: 1\n\u{feff}b: 2\n"];
-        rules::check_but("yaml", &others, |text| read(text.as_bytes()));
+        rules::check_except("yaml", &others, |text| read(text.as_bytes()));
     }
 
     /// As PowerShell writes files.

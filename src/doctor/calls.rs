@@ -14,15 +14,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Timeout for one probe.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the follow-up probe that tries the other scheme (http or https).
-const SECOND_PATIENCE: Duration = Duration::from_secs(1);
+const SCHEME_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A larger response can't be a member list.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// What a member reports on its peer port.
 #[derive(Clone, Debug, Default)]
-pub struct Reply {
+pub struct ProbeResponse {
     pub cluster_id: u64,
     /// Its member list.
     pub members: Vec<RemoteMember>,
@@ -35,48 +35,48 @@ pub struct Reply {
     /// Its `--heartbeat-interval` and `--election-timeout`, if it reports them.
     pub timing_ms: Option<(u64, u64)>,
     /// Expiry of the certificate that it presented.
-    pub certificate_ends: Option<i64>,
+    pub certificate_expiry: Option<i64>,
 }
 
 /// Why a probe failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Silence {
+pub enum ProbeError {
     #[error("connection refused")]
-    Closed,
+    ConnectionRefused,
     #[error("timed out")]
-    Late,
+    TimedOut,
     #[error("{0}")]
     Unreachable(String),
     #[error("it uses TLS, but the URL has scheme http")]
-    SpeaksTls,
+    UnexpectedTls,
     #[error("it does not use TLS, but the URL has scheme https")]
-    SpeaksPlain,
+    UnexpectedPlaintext,
     #[error("{0}")]
     Tls(String),
     #[error("not a cluster member: {0}")]
-    Stranger(String),
+    NotAMember(String),
 }
 
 /// Probes a peer URL.
-pub async fn call(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
-    let silence = match tokio::time::timeout(PATIENCE, ask(dialer, url)).await {
+pub async fn probe(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> {
+    let silence = match tokio::time::timeout(PROBE_TIMEOUT, query(dialer, url)).await {
         Ok(Ok(reply)) => return Ok(reply),
         Ok(Err(silence)) => silence,
-        Err(_) => Silence::Late,
+        Err(_) => ProbeError::TimedOut,
     };
-    let may_be_mixed_up = matches!(silence, Silence::Tls(_) | Silence::Stranger(_) | Silence::Late);
+    let may_be_mixed_up = matches!(silence, ProbeError::Tls(_) | ProbeError::NotAMember(_) | ProbeError::TimedOut);
     let speaks_other = async {
         match url.strip_prefix("http://") {
-            Some(rest) => speaks_tls(&format!("https://{rest}")).await.then_some(Silence::SpeaksTls),
-            None => speaks_plainly(&url.replacen("https://", "http://", 1)).await.then_some(Silence::SpeaksPlain),
+            Some(rest) => accepts_tls(&format!("https://{rest}")).await.then_some(ProbeError::UnexpectedTls),
+            None => accepts_plaintext(&url.replacen("https://", "http://", 1)).await.then_some(ProbeError::UnexpectedPlaintext),
         }
     };
-    let other = tokio::time::timeout(SECOND_PATIENCE, async { if may_be_mixed_up { speaks_other.await } else { None } }).await;
+    let other = tokio::time::timeout(SCHEME_PROBE_TIMEOUT, async { if may_be_mixed_up { speaks_other.await } else { None } }).await;
     Err(other.ok().flatten().unwrap_or(silence))
 }
 
-async fn speaks_tls(url: &str) -> bool {
-    let Ok(connector) = Connector::new(&Settings { trusts_anybody: true, ..Settings::default() }) else { return false };
+async fn accepts_tls(url: &str) -> bool {
+    let Ok(connector) = Connector::new(&Settings { insecure_skip_verify: true, ..Settings::default() }) else { return false };
     match Dialer::new(Arc::new(connector)).dial(&[url.to_owned()]).await {
         Ok(_) => true,
         // A TLS alert that rejects this client still proves that the server uses TLS.
@@ -84,27 +84,27 @@ async fn speaks_tls(url: &str) -> bool {
     }
 }
 
-async fn speaks_plainly(url: &str) -> bool {
+async fn accepts_plaintext(url: &str) -> bool {
     let Ok(stream) = Dialer::default().dial(&[url.to_owned()]).await else { return false };
     let Ok(mut sender) = open(stream).await else { return false };
     get(&mut sender, url, "/version").await.is_ok()
 }
 
-async fn ask(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
+async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> {
     let is_secret = url.starts_with("https:");
-    let stream = dialer.dial(&[url.to_owned()]).await.map_err(|error| unreached(&error, is_secret))?;
+    let stream = dialer.dial(&[url.to_owned()]).await.map_err(|error| dial_error(&error, is_secret))?;
     let certificate_ends = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
     // In TLS 1.3 the server rejects a client only after the client has completed its handshake.
     let failed = |error: Box<dyn Error + Send + Sync>| match is_secret {
-        true => Silence::Tls(format!("connection closed after the TLS handshake: {}", innermost(&*error))),
-        false => Silence::Stranger(innermost(&*error)),
+        true => ProbeError::Tls(format!("connection closed after the TLS handshake: {}", root_cause(&*error))),
+        false => ProbeError::NotAMember(root_cause(&*error)),
     };
     let mut sender = open(stream).await.map_err(|error| failed(error.into()))?;
     let begun = Instant::now();
     let response = get(&mut sender, url, "/members").await.map_err(&failed)?;
     let (first, clock_ahead_secs) = (begun.elapsed(), clock_ahead(&response));
     if response.status() != http::StatusCode::OK {
-        return Err(Silence::Stranger(format!("/members returned {}", response.status())));
+        return Err(ProbeError::NotAMember(format!("/members returned {}", response.status())));
     }
     let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
     let cluster_id = text("X-Etcd-Cluster-ID").and_then(|id| u64::from_str_radix(id, 16).ok());
@@ -112,30 +112,30 @@ async fn ask(dialer: &Dialer, url: &str) -> Result<Reply, Silence> {
         text(name).and_then(|pair| pair.split_once('-')).and_then(|(one, other)| Some((one.parse().ok()?, other.parse().ok()?)))
     };
     let (is_rusd, timing_ms) = (text(remote::PROTOCOL_HEADER).is_some(), pair(remote::TIMING_HEADER));
-    let members = serde_json::from_slice(response.body()).map_err(|_| Silence::Stranger("invalid member list".into()))?;
+    let members = serde_json::from_slice(response.body()).map_err(|_| ProbeError::NotAMember("invalid member list".into()))?;
     let begun = Instant::now();
     let second = get(&mut sender, url, "/version").await.map_or(first, |_| begun.elapsed());
-    Ok(Reply {
-        cluster_id: cluster_id.ok_or_else(|| Silence::Stranger("no cluster ID in the response".into()))?,
+    Ok(ProbeResponse {
+        cluster_id: cluster_id.ok_or_else(|| ProbeError::NotAMember("no cluster ID in the response".into()))?,
         members,
         is_rusd,
         round_trip: first.min(second),
         clock_ahead_secs,
         timing_ms,
-        certificate_ends,
+        certificate_expiry: certificate_ends,
     })
 }
 
-fn unreached(error: &io::Error, is_secret: bool) -> Silence {
+fn dial_error(error: &io::Error, is_secret: bool) -> ProbeError {
     match error.kind() {
-        ErrorKind::ConnectionRefused | ErrorKind::NotFound => Silence::Closed,
-        ErrorKind::TimedOut => Silence::Late,
+        ErrorKind::ConnectionRefused | ErrorKind::NotFound => ProbeError::ConnectionRefused,
+        ErrorKind::TimedOut => ProbeError::TimedOut,
         ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::NetworkDown | ErrorKind::AddrNotAvailable => {
-            Silence::Unreachable(error.to_string())
+            ProbeError::Unreachable(error.to_string())
         }
-        _ if error.to_string().contains("lookup") => Silence::Unreachable("host name does not resolve".into()),
-        _ if is_secret => Silence::Tls(error.to_string()),
-        _ => Silence::Unreachable(error.to_string()),
+        _ if error.to_string().contains("lookup") => ProbeError::Unreachable("host name does not resolve".into()),
+        _ if is_secret => ProbeError::Tls(error.to_string()),
+        _ => ProbeError::Unreachable(error.to_string()),
     }
 }
 
@@ -152,7 +152,7 @@ async fn get(sender: &mut SendRequest<Empty<Bytes>>, url: &str, path: &str) -> R
     let request = http::Request::get(path).header(header::HOST, host).body(Empty::new())?;
     sender.ready().await?;
     let (parts, body) = sender.send_request(request).await?.into_parts();
-    Ok(Response::from_parts(parts, Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes()))
+    Ok(Response::from_parts(parts, Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes()))
 }
 
 /// Estimates clock skew from the `Date` header, which has whole seconds and is cached for up to
@@ -164,8 +164,8 @@ fn clock_ahead<T>(response: &Response<T>) -> Option<i64> {
     Some(theirs + 1 - i64::try_from((ours + Duration::from_millis(500)).as_secs()).ok()?)
 }
 
-fn innermost(error: &(dyn Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), innermost)
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 #[cfg(test)]
@@ -187,20 +187,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_tells_cluster_clock_and_timing() {
+    async fn a_response_reports_cluster_clock_and_timing() {
         let answer = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: ab\r\nX-Rusd-Protocol: 1-2\r\nX-Rusd-Timing: 100-1000\r\n\
                       Date: Thu, 01 Jan 1970 00:00:10 GMT\r\nContent-Length: 2\r\nConnection: close\r\n\r\n[]";
-        let reply = call(&Dialer::default(), &server(answer).await).await.expect("an answer");
+        let reply = probe(&Dialer::default(), &server(answer).await).await.expect("an answer");
         assert_eq!((reply.cluster_id, reply.is_rusd, reply.timing_ms), (0xab, true, Some((100, 1000))));
         assert!(reply.clock_ahead_secs.is_some_and(|secs| secs < -1_000_000), "{reply:?}");
     }
 
     #[tokio::test]
-    async fn silence_has_a_reason() {
+    async fn a_failed_probe_reports_its_cause() {
         let web = server("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await;
-        assert_eq!(call(&Dialer::default(), &web).await.err(), Some(Silence::Stranger("/members returned 404 Not Found".into())));
-        assert_eq!(call(&Dialer::default(), &web.replacen("http:", "https:", 1)).await.err(), Some(Silence::SpeaksPlain));
+        assert_eq!(probe(&Dialer::default(), &web).await.err(), Some(ProbeError::NotAMember("/members returned 404 Not Found".into())));
+        assert_eq!(probe(&Dialer::default(), &web.replacen("http:", "https:", 1)).await.err(), Some(ProbeError::UnexpectedPlaintext));
         let closed = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("it is bound");
-        assert_eq!(call(&Dialer::default(), &format!("http://{closed}")).await.err(), Some(Silence::Closed));
+        assert_eq!(probe(&Dialer::default(), &format!("http://{closed}")).await.err(), Some(ProbeError::ConnectionRefused));
     }
 }

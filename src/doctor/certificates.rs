@@ -1,10 +1,10 @@
 //! Certificate checks: this member's certificates and trusted CAs must be readable, unexpired, and
 //! valid for the right hosts and key usages.
 
-use super::handshake::{Refusal, shake};
-use super::patient::Patient;
-use super::{Finding, Level, word};
-use crate::config::{Side, urls};
+use super::handshake::{HandshakeError, handshake};
+use super::patient::Target;
+use super::{Finding, Level, shell_quote};
+use crate::config::{SideTls, urls};
 use rusd_transport::tls::{Certificate, PairFiles, Settings, TlsError};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -12,30 +12,30 @@ use url::Url;
 
 const DAY_SECS: i64 = 24 * 60 * 60;
 /// How long before a certificate expires a member starts to warn.
-const EARLY_DAYS: i64 = 30;
+const EXPIRY_WARNING_DAYS: i64 = 30;
 
 /// The client or peer side of a member's TLS configuration, with its flag prefix.
-struct Shown<'a> {
+struct SideCheck<'a> {
     prefix: &'static str,
-    side: &'a Side,
+    side: &'a SideTls,
     /// Advertised URLs.
     advertised: Vec<String>,
     listen: Vec<&'a Url>,
 }
 
 /// Checks the client-side and peer-side certificates.
-pub async fn check(patient: &Patient) -> Vec<Finding> {
+pub async fn check(patient: &Target) -> Vec<Finding> {
     let (config, security) = (&patient.config, &patient.config.security);
     let listen = config.listen_client_urls.iter().chain(&config.listen_client_http_urls).chain(&config.listen_metrics_urls).collect();
-    let clients = Shown { prefix: "", side: &security.clients, advertised: config.advertise_client_urls.clone(), listen };
+    let clients = SideCheck { prefix: "", side: &security.clients, advertised: config.advertise_client_urls.clone(), listen };
     let listen = config.listen_peer_urls.iter().collect();
-    let peers = Shown { prefix: "peer-", side: &security.peers, advertised: patient.own_peer_urls(), listen };
+    let peers = SideCheck { prefix: "peer-", side: &security.peers, advertised: patient.own_peer_urls(), listen };
     let mut findings = clients.check().await;
     findings.extend(peers.check().await);
     findings
 }
 
-impl Shown<'_> {
+impl SideCheck<'_> {
     async fn check(&self) -> Vec<Finding> {
         let (settings, prefix) = (&self.side.settings, self.prefix);
         let speaks_tls = self.listen.iter().any(|url| matches!(url.scheme(), "https" | "unixs"));
@@ -47,7 +47,7 @@ impl Shown<'_> {
             return vec![Finding::look(text, format!("--{flag}={}", urls.join(",")))];
         }
         let mut findings = self.check_schemes(flag);
-        findings.extend(self.check_ends());
+        findings.extend(self.check_validity());
         let generated = self
             .side
             .generated
@@ -85,7 +85,7 @@ impl Shown<'_> {
     }
 
     /// Checks the validity period of every certificate in every file.
-    fn check_ends(&self) -> Vec<Finding> {
+    fn check_validity(&self) -> Vec<Finding> {
         let settings = &self.side.settings;
         let pairs = [("cert-file", &settings.pair), ("client-cert-file", &settings.client_pair)];
         let files = pairs.iter().filter_map(|(flag, pair)| Some((*flag, pair.as_ref()?.certificate.as_path())));
@@ -93,7 +93,7 @@ impl Shown<'_> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
         let each = files.flat_map(|(flag, path)| {
             let found = Certificate::all_of_file(path).unwrap_or_default();
-            found.into_iter().filter_map(move |one| judge_dates(&format!("--{}{flag}", self.prefix), path, &one, now))
+            found.into_iter().filter_map(move |one| check_dates(&format!("--{}{flag}", self.prefix), path, &one, now))
         });
         // A CA bundle may contain expired certificates. The handshakes show whether a valid one is
         // missing.
@@ -118,27 +118,27 @@ impl Shown<'_> {
         let secure = self.advertised.iter().filter(|url| url.starts_with("https:"));
         let hosts: Vec<String> = secure.filter_map(|url| urls::host_and_port(url)).map(|(host, _)| host).collect();
         for host in &hosts {
-            if settings.trusts_anybody {
+            if settings.insecure_skip_verify {
                 break;
             }
-            let Err(refusal) = shake(&alone, &trusting, host).await else { continue };
-            return Some(self.refused(&refusal, pair, host));
+            let Err(refusal) = handshake(&alone, &trusting, host).await else { continue };
+            return Some(self.handshake_finding(&refusal, pair, host));
         }
         let host = hosts.first().map_or("localhost", String::as_str);
         let refusal = match prefix {
-            "" => shake_half(settings).err(),
-            _ => shake(settings, settings, host).await.err(),
+            "" => load_server_settings(settings).err(),
+            _ => handshake(settings, settings, host).await.err(),
         }?;
-        Some(self.refused(&refusal, pair, host))
+        Some(self.handshake_finding(&refusal, pair, host))
     }
 
-    fn refused(&self, refusal: &Refusal, pair: &PairFiles, host: &str) -> Finding {
-        let (prefix, certificate) = (self.prefix, word(pair.certificate.display()));
+    fn handshake_finding(&self, refusal: &HandshakeError, pair: &PairFiles, host: &str) -> Finding {
+        let (prefix, certificate) = (self.prefix, shell_quote(pair.certificate.display()));
         let dates = format!("`openssl x509 -noout -subject -issuer -dates -ext subjectAltName,extendedKeyUsage -in {certificate}`");
         match refusal {
-            Refusal::Settings(error) => Finding::wrong(error.to_string(), unusable(error, &dates)),
-            Refusal::System(error) => Finding::look(format!("failed to test {certificate}: {error}"), dates),
-            Refusal::OfServer(why) | Refusal::OfClient(why) if why.contains("unknown authority") => {
+            HandshakeError::Settings(error) => Finding::wrong(error.to_string(), remedy_for(error, &dates)),
+            HandshakeError::System(error) => Finding::look(format!("failed to test {certificate}: {error}"), dates),
+            HandshakeError::ServerCertificate(why) | HandshakeError::ClientCertificate(why) if why.contains("unknown authority") => {
                 let whom = match &self.side.settings.trusted_ca {
                     Some(_) => format!("--{prefix}trusted-ca-file has no CA"),
                     None => format!("--{prefix}trusted-ca-file is not set, and the system trust store has no CA"),
@@ -146,22 +146,22 @@ impl Shown<'_> {
                 let text = format!("untrusted certificate: {whom} for {certificate}, so peers with the same CAs reject this member ({why})");
                 Finding::wrong(text, format!("{dates} shows the issuer; add its certificate to --{prefix}trusted-ca-file"))
             }
-            Refusal::OfServer(why) if why.contains("key usage") => {
+            HandshakeError::ServerCertificate(why) if why.contains("key usage") => {
                 let text = format!("{certificate} is not valid for server authentication ({why})");
                 Finding::wrong(text, format!("reissue it with extendedKeyUsage=serverAuth,clientAuth; {dates} shows its current usages"))
             }
-            Refusal::OfClient(why) if why.contains("key usage") => {
+            HandshakeError::ClientCertificate(why) if why.contains("key usage") => {
                 let text = format!("{certificate} is not valid for client authentication, which mutual TLS between members needs ({why})");
                 let next = format!(
                     "reissue it with extendedKeyUsage=serverAuth,clientAuth, or set a separate --{prefix}client-cert-file"
                 );
                 Finding::wrong(text, next)
             }
-            Refusal::OfServer(why) => {
+            HandshakeError::ServerCertificate(why) => {
                 let text = format!("{certificate} fails verification for the advertised host {host}: {why}");
-                Finding::wrong(text, format!("reissue it with subjectAltName={}; {dates} shows its current names", alternative(host)))
+                Finding::wrong(text, format!("reissue it with subjectAltName={}; {dates} shows its current names", subject_alt_name(host)))
             }
-            Refusal::OfClient(why) => {
+            HandshakeError::ClientCertificate(why) => {
                 let text = format!("peers with the same flags reject {certificate} as a client certificate: {why}");
                 Finding::wrong(
                     text,
@@ -173,32 +173,32 @@ impl Shown<'_> {
 }
 
 /// Only loads the server settings: without a client's certificate no handshake can be tested.
-fn shake_half(settings: &Settings) -> Result<(), Refusal> {
+fn load_server_settings(settings: &Settings) -> Result<(), HandshakeError> {
     Ok(rusd_transport::tls::Acceptor::new(settings).map(drop)?)
 }
 
-fn alternative(host: &str) -> String {
+fn subject_alt_name(host: &str) -> String {
     if host.parse::<std::net::IpAddr>().is_ok() { format!("IP:{host}") } else { format!("DNS:{host}") }
 }
 
 /// Returns the remedy for unusable TLS files.
-fn unusable(error: &TlsError, dates: &str) -> String {
+fn remedy_for(error: &TlsError, dates: &str) -> String {
     match error {
-        TlsError::Open { path, .. } => format!("`ls -l {}`", word(path.display())),
+        TlsError::Open { path, .. } => format!("`ls -l {}`", shell_quote(path.display())),
         TlsError::WrongKey { certificate, key } => format!(
             "`openssl x509 -noout -pubkey -in {}` and `openssl pkey -pubout -in {}` must print the same",
-            word(certificate.display()),
-            word(key.display())
+            shell_quote(certificate.display()),
+            shell_quote(key.display())
         ),
-        TlsError::LockedKey { path } => {
-            format!("`openssl pkey -in {} -out NEW` prompts for the passphrase and writes the key unencrypted", word(path.display()))
+        TlsError::EncryptedKey { path } => {
+            format!("`openssl pkey -in {} -out NEW` prompts for the passphrase and writes the key unencrypted", shell_quote(path.display()))
         }
-        TlsError::NobodyToTrust => "--trusted-ca-file=FILE with the CA of your clients".into(),
+        TlsError::NoTrustedCa => "--trusted-ca-file=FILE with the CA of your clients".into(),
         _ => dates.to_owned(),
     }
 }
 
-fn judge_dates(flag: &str, path: &Path, one: &Certificate, now_secs: i64) -> Option<Finding> {
+fn check_dates(flag: &str, path: &Path, one: &Certificate, now_secs: i64) -> Option<Finding> {
     let (begin, end) = one.valid_secs;
     let what = format!("{flag}={}: the certificate {:?}", path.display(), one.common_name);
     let next = "renew it at the same path; no restart is needed";
@@ -212,7 +212,7 @@ fn judge_dates(flag: &str, path: &Path, one: &Certificate, now_secs: i64) -> Opt
         ));
     }
     let days = (end - now_secs) / DAY_SECS;
-    (days < EARLY_DAYS).then(|| Finding::look(format!("{what} expires in {days} days, on {}", date(end)), next))
+    (days < EXPIRY_WARNING_DAYS).then(|| Finding::look(format!("{what} expires in {days} days, on {}", date(end)), next))
 }
 
 /// Formats a Unix timestamp as a UTC date and time.

@@ -2,34 +2,34 @@
 //! this is a dry run of the real bootstrap code, which queries the peers but writes nothing.
 
 use super::Finding;
-use super::calls::Reply;
-use super::patient::Patient;
-use super::peers::{Asked, replies};
+use super::calls::ProbeResponse;
+use super::patient::Target;
+use super::peers::{PeerProbe, responses};
 use crate::config::{Config, Discovery, urls};
-use crate::identity::Stored;
+use crate::identity::StoredIdentity;
 use crate::identity::bootstrap::{self, BootstrapError};
 use crate::identity::discovery::domain;
 use crate::identity::remote::RemoteMember;
 use std::time::Duration;
 
 /// Timeout for the dry run. A real join waits longer.
-const PATIENCE: Duration = Duration::from_secs(4);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Compares this member's identity with what its peers report.
-pub async fn check(patient: &Patient, asked: &[Asked]) -> Vec<Finding> {
+pub async fn check(patient: &Target, asked: &[PeerProbe]) -> Vec<Finding> {
     match &patient.identity {
         Err(_) => Vec::new(),
-        Ok(Some(stored)) => returning(patient, stored, asked),
+        Ok(Some(stored)) => check_restart(patient, stored, asked),
         Ok(None) if patient.member_dir.join("snap/db").exists() => Vec::new(),
-        Ok(None) => vec![beginning(patient, asked).await],
+        Ok(None) => vec![check_first_start(patient, asked).await],
     }
 }
 
 /// Checks a member that has run before. Its stored identity wins; flags matter only where they
 /// contradict it.
-fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding> {
+fn check_restart(patient: &Target, stored: &StoredIdentity, asked: &[PeerProbe]) -> Vec<Finding> {
     let (config, flags, own) = (&patient.config, &patient.flags, stored.member_id);
-    if let Err(error) = bootstrap::refuse_another(config, &patient.member_dir, stored) {
+    if let Err(error) = bootstrap::reject_other_member(config, &patient.member_dir, stored) {
         let own = stored.founders.iter().find(|founder| founder.id == own);
         let next = own.map_or_else(String::new, |own| {
             format!("; to start that member, --name={} --initial-advertise-peer-urls={}", own.name, own.peer_urls.join(","))
@@ -37,13 +37,13 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
         return vec![Finding::wrong(error.to_string(), format!("use the --data-dir of {:?}{next}", config.name))];
     }
     let mut findings = Vec::new();
-    for (one, reply) in replies(asked).filter(|(_, reply)| reply.cluster_id != stored.cluster_id) {
+    for (one, reply) in responses(asked).filter(|(_, reply)| reply.cluster_id != stored.cluster_id) {
         let text = format!("cluster ID mismatch: {} belongs to cluster {:x}, the data directory to cluster {:x}", one.url, reply.cluster_id, stored.cluster_id);
         let next =
             format!("use the --data-dir that belongs to that cluster; `etcdctl member list -w json` on {:?} shows its ID", one.name);
         findings.push(Finding::wrong(text, next));
     }
-    let lists = replies(asked).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
+    let lists = responses(asked).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
     // A bootstrapping peer that is waiting for a quorum has an empty member list, which says
     // nothing about this member.
     let lists: Vec<&Vec<RemoteMember>> = lists.filter(|members| !members.is_empty()).collect();
@@ -81,7 +81,7 @@ fn returning(patient: &Patient, stored: &Stored, asked: &[Asked]) -> Vec<Finding
 }
 
 /// Checks a member that has never been started.
-async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
+async fn check_first_start(patient: &Target, asked: &[PeerProbe]) -> Finding {
     let config = &patient.config;
     if let Discovery::Registry(registry) = &config.discovery {
         let text = "peers not checked: they are unknown until this member starts and registers with the discovery service";
@@ -90,20 +90,20 @@ async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
             format!("`etcdctl --endpoints={} get --prefix --keys-only /_etcd/registry/{}`", registry.endpoints.join(","), registry.token),
         );
     }
-    let found = match tokio::time::timeout(PATIENCE, decide(patient)).await {
+    let found = match tokio::time::timeout(BOOTSTRAP_TIMEOUT, dry_run_bootstrap(patient)).await {
         Ok(Ok(found)) => found,
         Ok(Err(error)) => return Finding::wrong(error.to_string(), remedy(&error, config, asked)),
         Err(_) => {
-            let error = BootstrapError::NoPeerAnswers;
-            return Finding::look(format!("{error} (within {} s)", PATIENCE.as_secs()), remedy(&error, config, asked));
+            let error = BootstrapError::NoPeerResponds;
+            return Finding::look(format!("{error} (within {} s)", BOOTSTRAP_TIMEOUT.as_secs()), remedy(&error, config, asked));
         }
     };
     if found.joins {
         return Finding::ok(format!("will join the running cluster {:x} as member {:x}", found.cluster_id, found.member_id));
     }
-    let other = replies(asked).find(|(_, reply)| reply.cluster_id != found.cluster_id);
+    let other = responses(asked).find(|(_, reply)| reply.cluster_id != found.cluster_id);
     match other {
-        Some((one, reply)) => differs(config, one, reply),
+        Some((one, reply)) => bootstrap_mismatch(config, one, reply),
         None => Finding::ok(format!(
             "will bootstrap cluster {:x} with {} member{}",
             found.cluster_id,
@@ -114,9 +114,9 @@ async fn beginning(patient: &Patient, asked: &[Asked]) -> Finding {
 }
 
 /// Runs the bootstrap of a first start without persisting the result.
-async fn decide(patient: &Patient) -> Result<Stored, BootstrapError> {
+async fn dry_run_bootstrap(patient: &Target) -> Result<StoredIdentity, BootstrapError> {
     let config = &patient.config;
-    if let Some(refusal) = &config.initial_cluster_refusal {
+    if let Some(refusal) = &config.initial_cluster_error {
         return Err(BootstrapError::InitialCluster(refusal.clone()));
     }
     if config.force_new_cluster {
@@ -126,16 +126,16 @@ async fn decide(patient: &Patient) -> Result<Stored, BootstrapError> {
     match &config.discovery {
         Discovery::Domain(domain) => {
             let domain::Discovered { cluster, server_name } = domain::cluster(config, domain).await?;
-            bootstrap::begin(&Config { initial_cluster: cluster, ..config.clone() }, &dialer.expecting(server_name.as_deref())).await
+            bootstrap::identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer.with_server_name(server_name.as_deref())).await
         }
-        _ => bootstrap::begin(config, &dialer).await,
+        _ => bootstrap::identify_empty(config, &dialer).await,
     }
 }
 
 /// Reports a peer that is bootstrapping with different flags, so that the two would never form a
 /// cluster.
-fn differs(config: &Config, one: &Asked, reply: &Reply) -> Finding {
-    let (theirs, ours) = (listed(config, &reply.members), urls::cluster_text(&config.initial_cluster));
+fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -> Finding {
+    let (theirs, ours) = (as_initial_cluster(config, &reply.members), urls::cluster_text(&config.initial_cluster));
     if theirs.is_empty() {
         let text = format!(
             "{:?} at {} is bootstrapping a different cluster: its --initial-cluster or --initial-cluster-token differs from this member's",
@@ -171,7 +171,7 @@ fn differs(config: &Config, one: &Asked, reply: &Reply) -> Finding {
 
 /// Converts a member list to the form of `--initial-cluster`. Unstarted members have no name, but
 /// the flags may supply one.
-fn listed(config: &Config, members: &[RemoteMember]) -> urls::Cluster {
+fn as_initial_cluster(config: &Config, members: &[RemoteMember]) -> urls::Cluster {
     let name = |member: &RemoteMember| {
         let by_flags = config.initial_cluster.iter().find(|(_, urls)| *urls == member.peer_urls).map(|(name, _)| name.clone());
         Some(member.name.clone()).filter(|name| !name.is_empty()).or(by_flags).unwrap_or_else(|| format!("{:x}", member.id))
@@ -180,7 +180,7 @@ fn listed(config: &Config, members: &[RemoteMember]) -> urls::Cluster {
 }
 
 /// Returns the remedy for a bootstrap error.
-fn remedy(error: &BootstrapError, config: &Config, asked: &[Asked]) -> String {
+fn remedy(error: &BootstrapError, config: &Config, asked: &[PeerProbe]) -> String {
     let (name, advertised) = (&config.name, config.advertise_peer_urls.join(","));
     let add = format!("`rusd add {name} --peer-urls={advertised}` on a running member");
     match error {
@@ -206,9 +206,9 @@ fn remedy(error: &BootstrapError, config: &Config, asked: &[Asked]) -> String {
                 "`findmnt` shows whether its disk is mounted. If its data is lost: `rusd replace {id:x}` on a running member, then start this one"
             )
         }
-        BootstrapError::NoPeerAnswers => "start one of the peers first; use --initial-cluster-state=new only if the cluster is new".into(),
+        BootstrapError::NoPeerResponds => "start one of the peers first; use --initial-cluster-state=new only if the cluster is new".into(),
         BootstrapError::CountUnequal(_) | BootstrapError::Unmatched { .. } => {
-            let list = replies(asked).map(|(_, reply)| listed(config, &reply.members)).max_by_key(Vec::len).unwrap_or_default();
+            let list = responses(asked).map(|(_, reply)| as_initial_cluster(config, &reply.members)).max_by_key(Vec::len).unwrap_or_default();
             let is_in = list.iter().any(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             if is_in {
                 format!("--initial-cluster={}", urls::cluster_text(&list))
@@ -220,7 +220,7 @@ fn remedy(error: &BootstrapError, config: &Config, asked: &[Asked]) -> String {
         BootstrapError::NotRusd => "migrate the etcd members first; see docs/migration.md".into(),
         BootstrapError::NothingToForce(_) => "remove --force-new-cluster".into(),
         BootstrapError::Domain(_) => "`dig +short SRV _etcd-server._tcp.DOMAIN` (or _etcd-server-ssl) must list this member".into(),
-        BootstrapError::RegistryOfExisting => "remove --discovery-token and --discovery-endpoints".into(),
+        BootstrapError::DiscoveryWhenJoining => "remove --discovery-token and --discovery-endpoints".into(),
         _ => "see docs/membership.md for adding and replacing members".into(),
     }
 }
@@ -231,13 +231,13 @@ mod tests {
     use super::*;
     use crate::config::Flags;
 
-    async fn found(arguments: &[&str], asked: &[Asked]) -> (Level, String) {
+    async fn found(arguments: &[&str], asked: &[PeerProbe]) -> (Level, String) {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = format!("--data-dir={}", directory.path().join("data").display());
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).chain([data_dir]).collect();
         let flags = Flags::read(&arguments, &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
-        let mut findings = check(&Patient::new(flags, config), asked).await;
+        let mut findings = check(&Target::new(flags, config), asked).await;
         let finding = findings.remove(0);
         (finding.level, finding.next.unwrap_or(finding.text))
     }
@@ -264,12 +264,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_founder_with_another_list_is_noticed() {
+    async fn a_peer_with_another_initial_cluster_is_detected() {
         let member =
             |id, name: &str, url: &str| RemoteMember { id, name: name.into(), peer_urls: vec![url.into()], ..RemoteMember::default() };
         let asked = |members| {
-            let answer = Ok(Reply { cluster_id: 7, members, is_rusd: true, ..Reply::default() });
-            [Asked { name: "b".into(), url: "http://127.0.0.1:2".into(), answer }]
+            let answer = Ok(ProbeResponse { cluster_id: 7, members, is_rusd: true, ..ProbeResponse::default() });
+            [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result: answer }]
         };
         let flags = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", CLUSTER];
         let same = [member(1, "", "http://127.0.0.1:1"), member(2, "b", "http://127.0.0.1:2")];
@@ -284,17 +284,17 @@ mod tests {
 
     /// Until a quorum is up, no member has a member list.
     #[tokio::test]
-    async fn a_founder_that_waits_doesnt_count_as_removed() {
+    async fn a_bootstrapping_peer_does_not_imply_removal() {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = format!("--data-dir={}", directory.path().display());
         let arguments = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", CLUSTER, &data_dir].map(String::from);
         let flags = Flags::read(&arguments, &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
-        let stored = Stored::of_new_cluster("a", &config.initial_cluster, &config.initial_cluster_token).expect("a is in it");
+        let stored = StoredIdentity::of_new_cluster("a", &config.initial_cluster, &config.initial_cluster_token).expect("a is in it");
         crate::identity::create(&directory.path().join("member"), &stored).expect("it saves");
-        let answer = Ok(Reply { cluster_id: stored.cluster_id, is_rusd: true, ..Reply::default() });
-        let asked = [Asked { name: "b".into(), url: "http://127.0.0.1:2".into(), answer }];
-        let found = check(&Patient::new(flags, config), &asked).await;
+        let answer = Ok(ProbeResponse { cluster_id: stored.cluster_id, is_rusd: true, ..ProbeResponse::default() });
+        let asked = [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result: answer }];
+        let found = check(&Target::new(flags, config), &asked).await;
         assert_eq!(found.iter().map(|finding| finding.level).collect::<Vec<_>>(), [Level::Ok], "{found:?}");
     }
 }

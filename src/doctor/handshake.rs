@@ -10,35 +10,35 @@ use url::Url;
 
 /// Why the handshake failed, and whose certificate was rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum HandshakeError {
     #[error(transparent)]
     Settings(#[from] TlsError),
     #[error("{0}")]
-    OfServer(String),
+    ServerCertificate(String),
     #[error("{0}")]
-    OfClient(String),
+    ClientCertificate(String),
     #[error("{0}")]
     System(#[from] io::Error),
 }
 
 /// Prefix of an alert from the remote side, which signals a failure without its cause.
-const TOLD: &str = "remote error: ";
+const REMOTE_ALERT_PREFIX: &str = "remote error: ";
 
 /// Performs a handshake between the settings `client` and `server`, verifying the server as `host`.
-pub async fn shake(server: &Settings, client: &Settings, host: &str) -> Result<(), Refusal> {
+pub async fn handshake(server: &Settings, client: &Settings, host: &str) -> Result<(), HandshakeError> {
     let acceptor = Acceptor::new(&Settings { check_addresses: false, ..server.clone() })?;
     let connector = Connector::new(client)?;
     let here = Url::parse("http://127.0.0.1:0").expect("it is one");
     let port = Port::bind(&here, false)?.with_tls(Arc::new(acceptor), false);
     let url = format!("https://{port}");
     let listening = port.listen()?;
-    let dialer = Dialer::new(Arc::new(connector)).expecting(Some(host));
+    let dialer = Dialer::new(Arc::new(connector)).with_server_name(Some(host));
     let urls = [url];
     let (client, server) = tokio::join!(dialer.dial(&urls), async { listening.accept().await.open().await });
     match (client.map_err(|error| error.to_string()), server.map_err(|error| error.error)) {
-        (Err(error), _) if !error.starts_with(TOLD) => Err(Refusal::OfServer(error)),
-        (_, Err(error)) => Err(Refusal::OfClient(error)),
-        (Err(error), _) => Err(Refusal::OfClient(error)),
+        (Err(error), _) if !error.starts_with(REMOTE_ALERT_PREFIX) => Err(HandshakeError::ServerCertificate(error)),
+        (_, Err(error)) => Err(HandshakeError::ClientCertificate(error)),
+        (Err(error), _) => Err(HandshakeError::ClientCertificate(error)),
         (Ok(_), Ok(_)) => Ok(()),
     }
 }

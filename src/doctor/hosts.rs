@@ -2,7 +2,7 @@
 //! reach it.
 
 use super::Finding;
-use super::patient::{Other, Patient};
+use super::patient::{PeerInfo, Target};
 use crate::config::urls;
 use futures::future::join_all;
 use rusd_transport::dns;
@@ -11,18 +11,18 @@ use std::time::Duration;
 use url::Url;
 
 /// A resolver may try several servers, for seconds each.
-const PATIENCE: Duration = Duration::from_secs(4);
+const DNS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Checks this member's advertised URLs and its peers' URLs.
-pub async fn check(patient: &Patient) -> Vec<Finding> {
+pub async fn check(patient: &Target) -> Vec<Finding> {
     let config = &patient.config;
-    let others = patient.others();
-    let far = others.iter().flat_map(|other| &other.urls).find(|url| !is_near(url)).cloned();
+    let others = patient.peers();
+    let far = others.iter().flat_map(|other| &other.urls).find(|url| !is_local_only(url)).cloned();
     let own_peer_urls = patient.own_peer_urls();
     let member = patient.stored().filter(|_| !patient.flags.is_set("initial-advertise-peer-urls")).map(|stored| stored.member_id);
-    let own = own_peer_urls.iter().map(|url| (Source { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls));
+    let own = own_peer_urls.iter().map(|url| (UrlSource { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls));
     let clients = config.advertise_client_urls.iter();
-    let clients = clients.map(|url| (Source { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls));
+    let clients = clients.map(|url| (UrlSource { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls));
     let own = join_all(own.chain(clients).map(|(source, url, listen)| check_own(source, url, listen, far.as_deref())));
     let theirs = others.iter().flat_map(|other| other.urls.iter().map(move |url| (other, url)));
     let theirs = join_all(theirs.map(|(other, url)| check_other(other, url)));
@@ -39,21 +39,21 @@ pub async fn check(patient: &Patient) -> Vec<Finding> {
 }
 
 /// Whether a URL is reachable only from this host.
-pub fn is_near(url: &str) -> bool {
+pub fn is_local_only(url: &str) -> bool {
     let Some((host, _)) = urls::host_and_port(url) else { return true };
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
 /// Where one of this member's advertised URLs comes from.
 #[derive(Clone, Copy, Debug)]
-struct Source {
+struct UrlSource {
     flag: &'static str,
     /// The member ID, if the URL is the one registered at the first start rather than the flag's
     /// value.
     member: Option<u64>,
 }
 
-impl Source {
+impl UrlSource {
     fn given(self, url: &str) -> String {
         match self.member {
             Some(_) => format!("this member's registered peer URL {url}"),
@@ -62,7 +62,7 @@ impl Source {
     }
 
     /// Returns the flag or command that changes the URL to `url`.
-    fn instead(self, url: &str) -> String {
+    fn remedy(self, url: &str) -> String {
         match self.member {
             Some(id) => format!("`etcdctl member update {id:x} --peer-urls={url}`"),
             None => format!("--{}={url}", self.flag),
@@ -70,23 +70,23 @@ impl Source {
     }
 }
 
-async fn check_own(source: Source, url: &str, listen: &[Url], far: Option<&str>) -> Option<Finding> {
+async fn check_own(source: UrlSource, url: &str, listen: &[Url], far: Option<&str>) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
     let given = source.given(url);
     let reachable =
-        || source.instead(&url.replacen(&host, &own_address().map_or_else(|| "ADDRESS".into(), |address| address.to_string()), 1));
+        || source.remedy(&url.replacen(&host, &own_address().map_or_else(|| "ADDRESS".into(), |address| address.to_string()), 1));
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
         return Some(Finding::wrong(format!("{given} is a wildcard address, which other hosts can't connect to"), reachable()));
     }
-    if let Some(far) = far.filter(|_| is_near(url)) {
+    if let Some(far) = far.filter(|_| is_local_only(url)) {
         let text = format!("{given} is a loopback address, unreachable from other hosts such as {far}");
         return Some(if source.flag.contains("peer") { Finding::wrong(text, reachable()) } else { Finding::look(text, reachable()) });
     }
     let found = match resolve(&host, port).await {
         Ok(found) => found,
-        Err(error) => return Some(Finding::wrong(format!("{given} is unreachable: {host} does not resolve ({error})"), not_found(&host))),
+        Err(error) => return Some(Finding::wrong(format!("{given} is unreachable: {host} does not resolve ({error})"), dns_remedy(&host))),
     };
-    if !found.iter().any(|at| is_ours(at.ip())) {
+    if !found.iter().any(|at| is_local_address(at.ip())) {
         let leads = found.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
         let text = format!("{given} resolves to {leads}, which is not this host");
         return Some(Finding::look(text, format!("fine if that address forwards connections here; otherwise {}", reachable())));
@@ -94,26 +94,26 @@ async fn check_own(source: Source, url: &str, listen: &[Url], far: Option<&str>)
     let ports: Vec<u16> = listen.iter().filter_map(Url::port_or_known_default).collect();
     let first = ports.first().filter(|_| !ports.contains(&port) && !ports.contains(&0))?;
     let text = format!("{given} has port {port}, but this member listens on {first}");
-    let right = source.instead(&url.replacen(&format!(":{port}"), &format!(":{first}"), 1));
+    let right = source.remedy(&url.replacen(&format!(":{port}"), &format!(":{first}"), 1));
     Some(Finding::look(text, format!("fine if that port is forwarded; otherwise {right}")))
 }
 
-async fn check_other(other: &Other, url: &str) -> Option<Finding> {
+async fn check_other(other: &PeerInfo, url: &str) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
         let text = format!("{:?} has the URL {url}: {host} is a wildcard address, which other hosts can't connect to", other.name);
         return Some(Finding::wrong(text, "use its real address in --initial-cluster, and in its own --initial-advertise-peer-urls"));
     }
     let error = resolve(&host, port).await.err()?;
-    Some(Finding::wrong(format!("host {host} of member {:?} does not resolve: {error}", other.name), not_found(&host)))
+    Some(Finding::wrong(format!("host {host} of member {:?} does not resolve: {error}", other.name), dns_remedy(&host)))
 }
 
-fn not_found(host: &str) -> String {
+fn dns_remedy(host: &str) -> String {
     format!("`getent hosts {host}` must print its address: add it to DNS or /etc/hosts, or correct the name")
 }
 
 async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    match tokio::time::timeout(PATIENCE, dns::resolve(host, port)).await {
+    match tokio::time::timeout(DNS_TIMEOUT, dns::resolve(host, port)).await {
         Ok(Ok(found)) if found.is_empty() => Err("no address records".into()),
         Ok(found) => found.map_err(|error| error.to_string()),
         Err(_) => Err("DNS lookup timed out".into()),
@@ -122,7 +122,7 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
 
 /// Whether the address belongs to this host. Binding an ephemeral UDP port can't conflict with
 /// anything.
-fn is_ours(address: IpAddr) -> bool {
+fn is_local_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
@@ -140,12 +140,12 @@ mod tests {
 
     async fn own(url: &str, far: Option<&str>) -> Option<Level> {
         let listen = [Url::parse("http://0.0.0.0:2380").expect("a URL")];
-        let source = Source { flag: "initial-advertise-peer-urls", member: None };
+        let source = UrlSource { flag: "initial-advertise-peer-urls", member: None };
         check_own(source, url, &listen, far).await.map(|finding| finding.level)
     }
 
     #[tokio::test]
-    async fn what_is_advertised_must_lead_here() {
+    async fn advertised_urls_must_resolve_to_this_host() {
         let far = Some("http://10.0.0.2:2380");
         assert_eq!(own("http://127.0.0.1:2380", None).await, None);
         assert_eq!(own("http://localhost:2380", far).await, Some(Level::Wrong));

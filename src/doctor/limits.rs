@@ -1,30 +1,30 @@
 //! Resource limit checks: open files and memory.
 
-use super::patient::Patient;
+use super::patient::Target;
 use super::{Finding, size};
 use crate::allowance;
 
 /// Each client connection uses a file descriptor, and the member itself needs a few hundred.
-const FILES_ADVISED: u64 = 4096;
+const RECOMMENDED_OPEN_FILES: u64 = 4096;
 /// Below this a member soon runs out of file descriptors.
-const FILES_MIN: u64 = 256;
+const MIN_OPEN_FILES: u64 = 256;
 /// An empty member uses 20 MB, and in-flight responses get a share of the rest.
-const MEMORY_ADVISED: u64 = 256 << 20;
+const RECOMMENDED_MEMORY_BYTES: u64 = 256 << 20;
 
 /// Checks the limits of the running member, or of this process if no member is running.
-pub fn check(patient: &Patient) -> Vec<Finding> {
-    let of_running = patient.runs.as_ref().and_then(|process| process.open_files_max());
-    let files = of_running.or_else(open_files_max).unwrap_or(FILES_ADVISED);
+pub fn check(patient: &Target) -> Vec<Finding> {
+    let of_running = patient.running.as_ref().and_then(|process| process.open_files_max());
+    let files = of_running.or_else(open_files_max).unwrap_or(RECOMMENDED_OPEN_FILES);
     let memory = allowance::memory_bytes();
     let mut findings = Vec::new();
-    if files < FILES_ADVISED {
+    if files < RECOMMENDED_OPEN_FILES {
         let text = format!("the open file limit is only {files}, and each client connection uses one");
         let next = "`ulimit -Hn 65536` before starting, or LimitNOFILE=65536 in the systemd unit";
-        findings.push(if files < FILES_MIN { Finding::wrong(text, next) } else { Finding::look(text, next) });
+        findings.push(if files < MIN_OPEN_FILES { Finding::wrong(text, next) } else { Finding::look(text, next) });
     }
-    if memory < MEMORY_ADVISED {
+    if memory < RECOMMENDED_MEMORY_BYTES {
         let text = format!("the memory limit is only {}; large responses will be rejected", size(memory));
-        findings.push(Finding::look(text, format!("give the host or container at least {}", size(MEMORY_ADVISED))));
+        findings.push(Finding::look(text, format!("give the host or container at least {}", size(RECOMMENDED_MEMORY_BYTES))));
     }
     if findings.is_empty() {
         findings.push(Finding::ok(format!("{files} open files and {} of memory", size(memory))));

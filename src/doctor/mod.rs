@@ -41,7 +41,7 @@ mod timing;
 
 use crate::config::{Config, Flags};
 use futures::future::join_all;
-use patient::Patient;
+use patient::Target;
 pub use patient::flags_of_running;
 use serde::Serialize;
 pub use speed::clean_up;
@@ -51,9 +51,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for the checks, which run concurrently. Any longer and the command would seem hung.
-const LIMIT: Duration = Duration::from_secs(8);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for the first read of the data directory.
-const FIRST_LOOK: Duration = Duration::from_secs(3);
+const DATA_DIR_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -138,19 +138,19 @@ pub enum Scope {
 }
 
 /// Runs the checks for a member.
-pub async fn examine(flags: Flags, config: Config, scope: Scope) -> Vec<Check> {
+pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check> {
     let data_dir = config.data_dir.clone();
-    let Some(patient) = blocking(FIRST_LOOK, move || Patient::new(flags, config)).await else { return vec![silent("data", &data_dir)] };
+    let Some(patient) = blocking(DATA_DIR_TIMEOUT, move || Target::new(flags, config)).await else { return vec![disk_hang("data", &data_dir)] };
     let patient = Arc::new(patient);
-    let of_files = |name, look: fn(&Patient) -> Vec<Finding>| {
+    let of_files = |name, look: fn(&Target) -> Vec<Finding>| {
         let (patient, data_dir) = (patient.clone(), &data_dir);
         async move {
-            let found = blocking(LIMIT, move || look(&patient)).await;
-            found.map_or_else(|| silent(name, data_dir), |findings| Check { name, findings })
+            let found = blocking(CHECK_TIMEOUT, move || look(&patient)).await;
+            found.map_or_else(|| disk_hang(name, data_dir), |findings| Check { name, findings })
         }
     };
     let of_others = async {
-        let asked = peers::ask(&patient).await;
+        let asked = peers::probe_all(&patient).await;
         vec![
             Check { name: "cluster", findings: cluster::check(&patient, &asked).await },
             Check { name: "others", findings: peers::check(&patient, &asked) },
@@ -175,9 +175,9 @@ pub async fn examine(flags: Flags, config: Config, scope: Scope) -> Vec<Check> {
             let (machine, ports, certificates, hosts, others) = tokio::join!(
                 of_machine,
                 of_files("ports", ports::check),
-                in_time("certificates", certificates::check(&patient)),
-                in_time("names", hosts::check(&patient)),
-                async { tokio::time::timeout(LIMIT, of_others).await.unwrap_or_else(|_| vec![late("others")]) },
+                with_timeout("certificates", certificates::check(&patient)),
+                with_timeout("names", hosts::check(&patient)),
+                async { tokio::time::timeout(CHECK_TIMEOUT, of_others).await.unwrap_or_else(|_| vec![timed_out("others")]) },
             );
             [flags].into_iter().chain(machine).chain([ports, certificates, hosts]).chain(others).collect()
         }
@@ -186,16 +186,16 @@ pub async fn examine(flags: Flags, config: Config, scope: Scope) -> Vec<Check> {
     all
 }
 
-async fn in_time(name: &'static str, look: impl Future<Output = Vec<Finding>>) -> Check {
-    tokio::time::timeout(LIMIT, look).await.map_or_else(|_| late(name), |findings| Check { name, findings })
+async fn with_timeout(name: &'static str, look: impl Future<Output = Vec<Finding>>) -> Check {
+    tokio::time::timeout(CHECK_TIMEOUT, look).await.map_or_else(|_| timed_out(name), |findings| Check { name, findings })
 }
 
-fn late(name: &'static str) -> Check {
-    let text = format!("check timed out after {} s", LIMIT.as_secs());
+fn timed_out(name: &'static str) -> Check {
+    let text = format!("check timed out after {} s", CHECK_TIMEOUT.as_secs());
     Check { name, findings: vec![Finding::look(text, "retry when the host is less busy")] }
 }
 
-fn silent(name: &'static str, directory: &Path) -> Check {
+fn disk_hang(name: &'static str, directory: &Path) -> Check {
     let directory = directory.display();
     Check::wrong(
         name,
@@ -210,7 +210,7 @@ async fn blocking<T: Send + 'static>(limit: Duration, work: impl FnOnce() -> T +
 }
 
 /// Quotes a path for a command that may be pasted into a shell.
-fn word(path: impl Display) -> String {
+fn shell_quote(path: impl Display) -> String {
     let text = path.to_string();
     let is_plain = !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "/._-+=:,@%".contains(letter));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
@@ -237,8 +237,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_one_word_for_a_shell() {
-        assert_eq!(["/var/lib/a.etcd", "a b", "it's", ""].map(word), ["/var/lib/a.etcd", "'a b'", r"'it'\''s'", "''"]);
+    fn paths_are_shell_quoted() {
+        assert_eq!(["/var/lib/a.etcd", "a b", "it's", ""].map(shell_quote), ["/var/lib/a.etcd", "'a b'", r"'it'\''s'", "''"]);
     }
 
     #[test]

@@ -46,17 +46,17 @@ pub fn of<'m>(mounts: &'m [Mount], path: &Path) -> Option<&'m Mount> {
 
 /// Returns a mount point above `path` that is listed in `/etc/fstab` but not mounted.
 pub fn missing(mounts: &[Mount], path: &Path) -> Option<PathBuf> {
-    missing_by(&std::fs::read_to_string("/etc/fstab").unwrap_or_default(), mounts, path)
+    missing_in_fstab(&std::fs::read_to_string("/etc/fstab").unwrap_or_default(), mounts, path)
 }
 
-fn missing_by(fstab: &str, mounts: &[Mount], path: &Path) -> Option<PathBuf> {
+fn missing_in_fstab(fstab: &str, mounts: &[Mount], path: &Path) -> Option<PathBuf> {
     let lines = fstab.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
     let mut points = lines.filter_map(|line| Some(PathBuf::from(unescaped(line.split_whitespace().nth(1)?))));
     points.find(|point| point.parent().is_some() && path.starts_with(point) && !mounts.iter().any(|mount| mount.point == *point))
 }
 
 /// Returns `path` or its nearest existing ancestor, with symlinks resolved.
-pub fn existing(path: &Path) -> PathBuf {
+pub fn nearest_existing(path: &Path) -> PathBuf {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     absolute.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_else(|| "/".into())
 }
@@ -78,10 +78,10 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_isnt_mounted_is_missed() {
+    fn an_unmounted_fstab_entry_is_detected() {
         let fstab = "# /dev/vdz /var ext4\n/dev/vda / ext4 defaults 0 1\n UUID=7 /var/lib/rusd ext4 defaults 0 2\n/dev/vdc none swap\n\
                      tmpfs /run tmpfs\nhalf\n";
-        let missed = |path: &str| missing_by(fstab, &parse(MOUNTS), Path::new(path));
+        let missed = |path: &str| missing_in_fstab(fstab, &parse(MOUNTS), Path::new(path));
         assert_eq!(missed("/var/lib/rusd/a.etcd"), Some("/var/lib/rusd".into()));
         assert_eq!((missed("/var/lib/other"), missed("/run/rusd")), (None, None));
     }

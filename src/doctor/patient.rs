@@ -5,7 +5,7 @@ use super::Finding;
 use super::processes::{self, Process};
 use crate::access::Tokens;
 use crate::config::{Config, Flags, flags};
-use crate::identity::{self, IdentityError, Stored, bootstrap};
+use crate::identity::{self, IdentityError, StoredIdentity, bootstrap};
 use crate::logging::Logging;
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings, TlsError};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The member under diagnosis.
-pub struct Patient {
+pub struct Target {
     /// The flags as given.
     pub flags: Flags,
     /// The validated configuration.
@@ -21,42 +21,42 @@ pub struct Patient {
     /// The directory with the member's files.
     pub member_dir: PathBuf,
     /// Its stored identity; `None` before its first start.
-    pub identity: Result<Option<Stored>, IdentityError>,
+    pub identity: Result<Option<StoredIdentity>, IdentityError>,
     /// The process running on this data directory.
-    pub runs: Option<Process>,
+    pub running: Option<Process>,
 }
 
 /// A peer, according to the data directory or the flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Other {
+pub struct PeerInfo {
     pub name: String,
     pub urls: Vec<String>,
 }
 
-impl Patient {
+impl Target {
     /// Reads the member's identity and lock holder from the data directory.
     pub fn new(flags: Flags, config: Config) -> Self {
         let member_dir = member_dir(&config.data_dir);
         let identity = identity::load(&member_dir);
-        let runs = processes::who_locks(&member_dir.join("LOCK"));
-        Self { flags, config, member_dir, identity, runs }
+        let runs = processes::lock_holder(&member_dir.join("LOCK"));
+        Self { flags, config, member_dir, identity, running: runs }
     }
 
     /// The stored identity, if the member has run before.
-    pub fn stored(&self) -> Option<&Stored> {
+    pub fn stored(&self) -> Option<&StoredIdentity> {
         self.identity.as_ref().ok()?.as_ref()
     }
 
     /// The peers recorded at the first start or, before that, those in `--initial-cluster`.
-    pub fn others(&self) -> Vec<Other> {
+    pub fn peers(&self) -> Vec<PeerInfo> {
         match self.stored() {
             Some(stored) => {
                 let others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
-                others.map(|founder| Other { name: founder.name.clone(), urls: founder.peer_urls.clone() }).collect()
+                others.map(|founder| PeerInfo { name: founder.name.clone(), urls: founder.peer_urls.clone() }).collect()
             }
             None => {
                 let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
-                others.map(|(name, urls)| Other { name: name.clone(), urls: urls.clone() }).collect()
+                others.map(|(name, urls)| PeerInfo { name: name.clone(), urls: urls.clone() }).collect()
             }
         }
     }
@@ -124,7 +124,7 @@ impl Patient {
     }
 }
 
-impl Patient {
+impl Target {
     fn check_tokens(&self) -> Option<Finding> {
         let error = Tokens::new(&self.config.auth_token, self.config.auth_token_ttl).err()?;
         let text = format!("--auth-token={}: {error}", self.config.auth_token);
@@ -145,7 +145,7 @@ impl Patient {
 /// After a live takeover from etcd, the member's files are in `member.new` until its next start.
 fn member_dir(data_dir: &Path) -> PathBuf {
     let (usual, new) = (data_dir.join("member"), data_dir.join("member.new"));
-    if !usual.is_dir() && identity::is_there(&new) { new } else { usual }
+    if !usual.is_dir() && identity::exists(&new) { new } else { usual }
 }
 
 fn only_data_dir(given: &Flags) -> bool {
@@ -158,7 +158,7 @@ pub fn flags_of_running(given: &Flags) -> Option<(String, Flags)> {
         return None;
     }
     let data_dir = std::path::absolute(given.text("data-dir")).ok()?;
-    let process = processes::who_locks(&member_dir(&data_dir).join("LOCK"))?;
+    let process = processes::lock_holder(&member_dir(&data_dir).join("LOCK"))?;
     let flags = Flags::read(&process.arguments()?, &process.environment()).ok()?;
     // Its relative paths resolve against its working directory.
     std::env::set_current_dir(process.directory()).ok()?;
@@ -166,7 +166,7 @@ pub fn flags_of_running(given: &Flags) -> Option<(String, Flags)> {
 }
 
 /// Reports a marker file in the data directory that forbids the member to start.
-pub fn mark(patient: &Patient) -> Option<Finding> {
+pub fn check_markers(patient: &Target) -> Option<Finding> {
     let (directory, stored, config) = (&patient.member_dir, patient.stored()?, &patient.config);
     let then = "then start it with an empty data directory";
     if directory.join("REMOVED").exists() {
@@ -177,5 +177,5 @@ pub fn mark(patient: &Patient) -> Option<Finding> {
     }
     let is_set_back = directory.join("SET-BACK").exists() && !config.force_new_cluster;
     let replace = format!("`rusd replace {:x}` on a running member, {then}", stored.member_id);
-    is_set_back.then(|| Finding::wrong(bootstrap::set_back(stored.member_id), replace))
+    is_set_back.then(|| Finding::wrong(bootstrap::rolled_back(stored.member_id), replace))
 }

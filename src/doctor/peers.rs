@@ -1,8 +1,8 @@
 //! Peer checks: reachability, TLS or implementation mismatches, and clock skew.
 
 use super::Finding;
-use super::calls::{self, Reply, Silence};
-use super::patient::{Other, Patient};
+use super::calls::{self, ProbeResponse, ProbeError};
+use super::patient::{PeerInfo, Target};
 use crate::config::urls;
 use futures::future::join_all;
 use rusd_transport::Dialer;
@@ -10,33 +10,33 @@ use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Smaller skew is ignored, since responses carry whole seconds.
-const CLOCKS_SECS: i64 = 3;
+const SKEW_WARNING_SECS: i64 = 3;
 /// A token of `--auth-token=jwt` is valid for 5 minutes, so at this skew members reject each
 /// other's tokens.
-const CLOCKS_WRONG_SECS: i64 = 300;
+const SKEW_ERROR_SECS: i64 = 300;
 /// How long before a certificate expires a member starts to warn.
-const EARLY_SECS: i64 = 30 * 24 * 60 * 60;
+const EXPIRY_WARNING_SECS: i64 = 30 * 24 * 60 * 60;
 
 /// The result of probing one peer URL.
-pub struct Asked {
+pub struct PeerProbe {
     pub name: String,
     pub url: String,
-    pub answer: Result<Reply, Silence>,
+    pub result: Result<ProbeResponse, ProbeError>,
 }
 
 /// Probes all peers concurrently. The local member list may be stale, so it is corrected by the
 /// first one that a probe returns.
-pub async fn ask(patient: &Patient) -> Vec<Asked> {
+pub async fn probe_all(patient: &Target) -> Vec<PeerProbe> {
     // The certificate check reports unusable TLS files.
     let Ok(dialer) = patient.dialer() else { return Vec::new() };
-    let mut asked = ask_these(&dialer, &patient.others()).await;
+    let mut asked = probe_peers(&dialer, &patient.peers()).await;
     let Some(stored) = patient.stored() else { return asked };
     // Prefer the member list of the member running on this host.
-    let own = match (&patient.runs, patient.own_peer_urls().first()) {
-        (Some(_), Some(url)) => calls::call(&dialer, url).await.ok(),
+    let own = match (&patient.running, patient.own_peer_urls().first()) {
+        (Some(_), Some(url)) => calls::probe(&dialer, url).await.ok(),
         _ => None,
     };
-    let lists = own.iter().chain(asked.iter().filter_map(|one| one.answer.as_ref().ok()));
+    let lists = own.iter().chain(asked.iter().filter_map(|one| one.result.as_ref().ok()));
     // A bootstrapping peer that is waiting for a quorum has an empty member list.
     let lists = lists.filter(|reply| reply.cluster_id == stored.cluster_id && !reply.members.is_empty());
     let Some(now) = lists.map(|reply| reply.members.clone()).next() else {
@@ -45,26 +45,26 @@ pub async fn ask(patient: &Patient) -> Vec<Asked> {
     let others: Vec<_> = now.into_iter().filter(|member| member.id != stored.member_id).collect();
     asked.retain(|one| others.iter().any(|member| member.peer_urls.contains(&one.url)));
     let is_new = |url: &String| !asked.iter().any(|one| one.url == *url);
-    let new = others.into_iter().map(|member| Other { name: member.name, urls: member.peer_urls.into_iter().filter(is_new).collect() });
-    let new: Vec<Other> = new.collect();
-    asked.extend(ask_these(&dialer, &new).await);
+    let new = others.into_iter().map(|member| PeerInfo { name: member.name, urls: member.peer_urls.into_iter().filter(is_new).collect() });
+    let new: Vec<PeerInfo> = new.collect();
+    asked.extend(probe_peers(&dialer, &new).await);
     asked
 }
 
-async fn ask_these(dialer: &Dialer, others: &[Other]) -> Vec<Asked> {
+async fn probe_peers(dialer: &Dialer, others: &[PeerInfo]) -> Vec<PeerProbe> {
     let urls = others.iter().flat_map(|other| other.urls.iter().map(|url| (other.name.clone(), url.clone())));
-    join_all(urls.map(|(name, url)| async move { Asked { answer: calls::call(dialer, &url).await, name, url } })).await
+    join_all(urls.map(|(name, url)| async move { PeerProbe { result: calls::probe(dialer, &url).await, name, url } })).await
 }
 
 /// Returns the successful probes.
-pub fn replies(asked: &[Asked]) -> impl Iterator<Item = (&Asked, &Reply)> {
-    asked.iter().filter_map(|one| Some((one, one.answer.as_ref().ok()?)))
+pub fn responses(asked: &[PeerProbe]) -> impl Iterator<Item = (&PeerProbe, &ProbeResponse)> {
+    asked.iter().filter_map(|one| Some((one, one.result.as_ref().ok()?)))
 }
 
 /// Reports each peer that doesn't respond, with the cause.
-pub fn check(patient: &Patient, asked: &[Asked]) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = asked.iter().filter_map(|one| judge(one, patient)).collect();
-    let names: BTreeSet<&str> = replies(asked).map(|(one, _)| one.name.as_str()).collect();
+pub fn check(patient: &Target, asked: &[PeerProbe]) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = asked.iter().filter_map(|one| check_probe(one, patient)).collect();
+    let names: BTreeSet<&str> = responses(asked).map(|(one, _)| one.name.as_str()).collect();
     if !names.is_empty() && findings.is_empty() {
         findings.push(Finding::ok(format!(
             "{} respond{}",
@@ -75,14 +75,14 @@ pub fn check(patient: &Patient, asked: &[Asked]) -> Vec<Finding> {
     findings
 }
 
-fn judge(one: &Asked, patient: &Patient) -> Option<Finding> {
-    let Asked { name, url, answer } = one;
+fn check_probe(one: &PeerProbe, patient: &Target) -> Option<Finding> {
+    let PeerProbe { name, url, result: answer } = one;
     let silence = match answer {
         Ok(reply) if !reply.is_rusd => {
             let text = format!("{name:?} at {url} is an etcd member, and etcd and rusd can't be mixed in one cluster");
             return Some(Finding::wrong(text, "migrate all members; see docs/migration.md"));
         }
-        Ok(reply) => return ends_soon(one, reply),
+        Ok(reply) => return check_expiry(one, reply),
         Err(silence) => silence,
     };
     let says = format!("{name:?} at {url}: {silence}");
@@ -95,40 +95,40 @@ fn judge(one: &Asked, patient: &Patient) -> Option<Finding> {
         }
     };
     Some(match silence {
-        Silence::Closed => Finding::look(says, format!("start it; if it is running, `ss -ltn` on {host} must show port {port}")),
-        Silence::Late => Finding::look(says, format!("`nc -vz {host} {port}`: a firewall may be blocking it, or the host is down")),
-        Silence::Unreachable(_) => Finding::look(says, format!("`ip route get {host}`, `ping {host}`")),
-        Silence::SpeaksTls => Finding::wrong(says, turned("http:", "https:")),
-        Silence::SpeaksPlain => Finding::wrong(says, turned("https:", "http:")),
-        Silence::Tls(_) => Finding::wrong(
+        ProbeError::ConnectionRefused => Finding::look(says, format!("start it; if it is running, `ss -ltn` on {host} must show port {port}")),
+        ProbeError::TimedOut => Finding::look(says, format!("`nc -vz {host} {port}`: a firewall may be blocking it, or the host is down")),
+        ProbeError::Unreachable(_) => Finding::look(says, format!("`ip route get {host}`, `ping {host}`")),
+        ProbeError::UnexpectedTls => Finding::wrong(says, turned("http:", "https:")),
+        ProbeError::UnexpectedPlaintext => Finding::wrong(says, turned("https:", "http:")),
+        ProbeError::Tls(_) => Finding::wrong(
             says,
             format!(
                 "`openssl s_client -connect {host}:{port} -showcerts` shows its certificate; both sides need the same --peer-trusted-ca-file"
             ),
         ),
-        Silence::Stranger(_) => {
+        ProbeError::NotAMember(_) => {
             Finding::wrong(says, format!("`curl {url}/version` identifies the server; the URL must reach the --listen-peer-urls of {name}"))
         }
     })
 }
 
-fn ends_soon(one: &Asked, reply: &Reply) -> Option<Finding> {
+fn check_expiry(one: &PeerProbe, reply: &ProbeResponse) -> Option<Finding> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
-    let left = reply.certificate_ends? - now;
+    let left = reply.certificate_expiry? - now;
     let text = format!("the certificate of {:?} at {} expires in {} days", one.name, one.url, left / (24 * 60 * 60));
-    (left < EARLY_SECS).then(|| Finding::look(text, "renew it on that host; no restart is needed"))
+    (left < EXPIRY_WARNING_SECS).then(|| Finding::look(text, "renew it on that host; no restart is needed"))
 }
 
 /// Checks clock skew. If all peers agree with each other, the local clock is blamed.
-pub fn check_clocks(asked: &[Asked]) -> Vec<Finding> {
-    let clocks: Vec<(&str, i64)> = replies(asked).filter_map(|(one, reply)| Some((one.url.as_str(), reply.clock_ahead_secs?))).collect();
+pub fn check_clocks(asked: &[PeerProbe]) -> Vec<Finding> {
+    let clocks: Vec<(&str, i64)> = responses(asked).filter_map(|(one, reply)| Some((one.url.as_str(), reply.clock_ahead_secs?))).collect();
     let (Some(first), Some(last)) = (clocks.iter().map(|clock| clock.1).min(), clocks.iter().map(|clock| clock.1).max()) else {
         return Vec::new();
     };
-    let is_off = |secs: i64| secs.abs() >= CLOCKS_SECS;
+    let is_off = |secs: i64| secs.abs() >= SKEW_WARNING_SECS;
     let next = |host: &str| format!("`timedatectl set-ntp true`, or `chronyc makestep`, {host}");
     let found = |secs: i64, text: String, next: String| match secs.abs() {
-        ..CLOCKS_WRONG_SECS => Finding::look(text, next),
+        ..SKEW_ERROR_SECS => Finding::look(text, next),
         _ => Finding::wrong(text + ": tokens and certificates will be rejected", next),
     };
     let direction = |secs: i64| if secs > 0 { "ahead of" } else { "behind" };
@@ -160,15 +160,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_that_is_alone_is_wrong() {
+    fn the_outlier_clock_is_reported() {
         let found = |clocks: &[i64]| {
-            let asked: Vec<Asked> = clocks
+            let asked: Vec<PeerProbe> = clocks
                 .iter()
                 .enumerate()
-                .map(|(at, secs)| Asked {
+                .map(|(at, secs)| PeerProbe {
                     name: at.to_string(),
                     url: format!("http://h{at}:1"),
-                    answer: Ok(Reply { clock_ahead_secs: Some(*secs), ..Reply::default() }),
+                    result: Ok(ProbeResponse { clock_ahead_secs: Some(*secs), ..ProbeResponse::default() }),
                 })
                 .collect();
             check_clocks(&asked).into_iter().map(|finding| (finding.level, finding.text)).collect::<Vec<_>>()

@@ -1,8 +1,8 @@
 //! Data directory checks: its disk is mounted, the member can write to it, and it holds the
 //! expected data.
 
-use super::patient::{Patient, mark};
-use super::{Finding, mounts, processes, word};
+use super::patient::{Target, check_markers};
+use super::{Finding, mounts, processes, shell_quote};
 use crate::identity::IdentityError;
 use std::ffi::CString;
 use std::fs;
@@ -10,14 +10,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// How many files are checked for ownership. A member has about a dozen.
-const FILES_MAX: usize = 1000;
+const MAX_FILES_SCANNED: usize = 1000;
 
 /// Checks `--data-dir` and `--wal-dir`.
-pub fn check(patient: &Patient) -> Vec<Finding> {
+pub fn check(patient: &Target) -> Vec<Finding> {
     let mounts = mounts::all();
     let mut findings = Vec::new();
     for (flag, directory) in directories(patient) {
-        let existing = mounts::existing(directory);
+        let existing = mounts::nearest_existing(directory);
         let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
         if let Some(point) = mounts::missing(&mounts, &absolute) {
             let text = format!(
@@ -25,28 +25,28 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
                 point.display(),
                 directory.display()
             );
-            findings.push(Finding::wrong(text, format!("`mount {}`", word(point.display()))));
+            findings.push(Finding::wrong(text, format!("`mount {}`", shell_quote(point.display()))));
         }
         findings.extend(check_access(flag, directory, &existing));
-        findings.extend(mounts::of(&mounts, &existing).and_then(|mount| check_kind(flag, directory, mount)));
+        findings.extend(mounts::of(&mounts, &existing).and_then(|mount| check_file_system(flag, directory, mount)));
     }
     findings.extend(check_content(patient));
     if findings.is_empty() {
-        findings.push(Finding::ok(whose(patient)));
+        findings.push(Finding::ok(describe_owner(patient)));
     }
     findings
 }
 
 /// The directories of the member, each with its flag.
-pub fn directories(patient: &Patient) -> Vec<(&'static str, &Path)> {
+pub fn directories(patient: &Target) -> Vec<(&'static str, &Path)> {
     let config = &patient.config;
     let wal_dir = config.wal_dir.iter().map(|directory| ("wal-dir", directory.as_path()));
     [("data-dir", config.data_dir.as_path())].into_iter().chain(wal_dir).collect()
 }
 
-fn whose(patient: &Patient) -> String {
+fn describe_owner(patient: &Target) -> String {
     let directory = patient.config.data_dir.display();
-    match (patient.stored(), &patient.runs) {
+    match (patient.stored(), &patient.running) {
         (Some(stored), Some(process)) => format!("{directory} belongs to member {:x}, running as {process}", stored.member_id),
         (Some(stored), None) => format!("{directory} belongs to member {:x} of cluster {:x}", stored.member_id, stored.cluster_id),
         (None, _) => format!("{directory} is available for a new member"),
@@ -55,7 +55,7 @@ fn whose(patient: &Patient) -> String {
 
 /// Checks permissions and ownership.
 fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
-    let (shown, above) = (word(directory.display()), word(existing.display()));
+    let (shown, above) = (shell_quote(directory.display()), shell_quote(existing.display()));
     let me = user_name(effective_user());
     if !existing.is_dir() {
         let text = format!("{above} is a file, but --{flag}={shown} needs a directory");
@@ -67,7 +67,7 @@ fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
     }
     let Ok(own) = fs::metadata(directory) else { return Vec::new() };
     let mut findings = Vec::new();
-    if let Some((path, owner)) = strangers(directory, own.uid()) {
+    if let Some((path, owner)) = find_foreign_file(directory, own.uid()) {
         let (owner, right) = (user_name(owner), user_name(own.uid()));
         let text = format!("mixed ownership: {shown} is owned by {right}, but {} by {owner}; the member was started as {owner}", path.display());
         findings.push(Finding::wrong(text, format!("`chown -R {right} {shown}`")));
@@ -80,7 +80,7 @@ fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
 }
 
 /// Finds a file under `directory` that `owner` doesn't own.
-fn strangers(directory: &Path, owner: u32) -> Option<(PathBuf, u32)> {
+fn find_foreign_file(directory: &Path, owner: u32) -> Option<(PathBuf, u32)> {
     let (mut open, mut seen) = (vec![directory.to_owned()], 0);
     while let Some(next) = open.pop() {
         for entry in fs::read_dir(&next).into_iter().flatten().flatten() {
@@ -93,7 +93,7 @@ fn strangers(directory: &Path, owner: u32) -> Option<(PathBuf, u32)> {
             if metadata.uid() != owner {
                 return Some((entry.path(), metadata.uid()));
             }
-            if seen > FILES_MAX {
+            if seen > MAX_FILES_SCANNED {
                 return None;
             }
             if metadata.is_dir() {
@@ -133,13 +133,13 @@ fn user_name(id: u32) -> String {
 }
 
 /// Warns about file systems known to cause data loss or leader changes.
-fn check_kind(flag: &str, directory: &Path, mount: &mounts::Mount) -> Option<Finding> {
-    let (shown, kind) = (word(directory.display()), mount.kind.as_str());
+fn check_file_system(flag: &str, directory: &Path, mount: &mounts::Mount) -> Option<Finding> {
+    let (shown, kind) = (shell_quote(directory.display()), mount.kind.as_str());
     let (why, next) = match kind {
         _ if mount.is_read_only => {
             let text = format!("--{flag}={shown} is on {}, which is mounted read-only", mount.point.display());
             let next =
-                format!("`dmesg | tail` shows whether the disk has failed; if not, `mount -o remount,rw {}`", word(mount.point.display()));
+                format!("`dmesg | tail` shows whether the disk has failed; if not, `mount -o remount,rw {}`", shell_quote(mount.point.display()));
             return Some(Finding::wrong(text, next));
         }
         "tmpfs" | "ramfs" => ("in memory: all data is lost on reboot", "choose a directory on a disk"),
@@ -154,9 +154,9 @@ fn check_kind(flag: &str, directory: &Path, mount: &mounts::Mount) -> Option<Fin
 }
 
 /// Reports unexpected contents of the data directory.
-fn check_content(patient: &Patient) -> Option<Finding> {
+fn check_content(patient: &Target) -> Option<Finding> {
     let (data_dir, member) = (&patient.config.data_dir, &patient.member_dir);
-    let shown = word(data_dir.display());
+    let shown = shell_quote(data_dir.display());
     match &patient.identity {
         Err(error @ IdentityError::UnknownFormat { .. }) => {
             return Some(Finding::wrong(error.to_string(), "`rusd version` shows the installed version; install the newer one"));
@@ -168,9 +168,9 @@ fn check_content(patient: &Patient) -> Option<Finding> {
             return Some(Finding::wrong(error.to_string(), next));
         }
         Err(error) => {
-            return Some(Finding::wrong(error.to_string(), format!("`ls -la {}` shows its permissions", word(member.display()))));
+            return Some(Finding::wrong(error.to_string(), format!("`ls -la {}` shows its permissions", shell_quote(member.display()))));
         }
-        Ok(Some(_)) => return mark(patient),
+        Ok(Some(_)) => return check_markers(patient),
         Ok(None) => {}
     }
     let database = member.join("snap/db");
@@ -184,7 +184,7 @@ fn check_content(patient: &Patient) -> Option<Finding> {
         let text = format!("{} has an etcd write-ahead log without its database, so it can't be migrated", wal.display());
         return has_log.then(|| Finding::wrong(text, "`rusd snapshot restore FILE --data-dir NEW`, or choose another --data-dir"));
     }
-    Some(match processes::who_locks(&database) {
+    Some(match processes::lock_holder(&database) {
         Some(process) if !patient.config.take_over => Finding::wrong(
             format!("etcd is running on {shown}: {process}"),
             "stop it first, or set --rusd-take-over so that the member takes over when etcd exits",
@@ -197,7 +197,7 @@ fn check_content(patient: &Patient) -> Option<Finding> {
                 ),
                 format!(
                     "to keep your own backup: `etcdutl snapshot status {}`, then `cp -a {shown} {shown}.copy`",
-                    word(database.display())
+                    shell_quote(database.display())
                 ),
             )
         }

@@ -1,9 +1,9 @@
 //! Port availability checks. Each port is bound briefly, as a member binds it, but never listened
 //! on, so a member that starts concurrently still gets it.
 
-use super::patient::Patient;
+use super::patient::Target;
 use super::processes::{self, Process};
-use super::{Finding, word};
+use super::{Finding, shell_quote};
 use crate::config::urls;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, ErrorKind};
@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 use url::Url;
 
 /// Checks every listen URL.
-pub fn check(patient: &Patient) -> Vec<Finding> {
+pub fn check(patient: &Target) -> Vec<Finding> {
     let config = &patient.config;
     let flags = [
         ("listen-peer-urls", &config.listen_peer_urls),
@@ -30,37 +30,37 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
         }
         taken.extend(at.map(|at| (at, flag)));
         let outcome = match at {
-            _ if urls::is_unix(url.scheme()) => try_file(url),
+            _ if urls::is_unix(url.scheme()) => try_unix_socket(url),
             Some(at) => try_port(at, config.socket_reuse_port),
             None => continue,
         };
         match outcome {
-            Ok(()) => free.push(shown(url)),
+            Ok(()) => free.push(display_url(url)),
             Err(error) => {
-                let owner = at.filter(|_| error.kind() == ErrorKind::AddrInUse).and_then(processes::who_listens);
+                let owner = at.filter(|_| error.kind() == ErrorKind::AddrInUse).and_then(processes::port_owner);
                 // The owner may be hidden by permissions, but the lock shows that the member is
                 // running.
-                let is_own = error.kind() == ErrorKind::AddrInUse && patient.runs.is_some() && (owner.is_none() || owner == patient.runs);
+                let is_own = error.kind() == ErrorKind::AddrInUse && patient.running.is_some() && (owner.is_none() || owner == patient.running);
                 match is_own {
-                    true => served.push(shown(url)),
-                    false => findings.push(refused(flag, url, &error, owner.as_ref())),
+                    true => served.push(display_url(url)),
+                    false => findings.push(bind_finding(flag, url, &error, owner.as_ref())),
                 }
             }
         }
     }
-    if let Some(process) = patient.runs.as_ref().filter(|_| !served.is_empty()) {
-        findings.push(Finding::ok(format!("{} served by the running member, {process}", are(&served))));
+    if let Some(process) = patient.running.as_ref().filter(|_| !served.is_empty()) {
+        findings.push(Finding::ok(format!("{} served by the running member, {process}", list_with_verb(&served))));
     } else if findings.is_empty() && !free.is_empty() {
-        findings.push(Finding::ok(format!("{} free", are(&free))));
+        findings.push(Finding::ok(format!("{} free", list_with_verb(&free))));
     }
     findings
 }
 
-fn are(urls: &[String]) -> String {
+fn list_with_verb(urls: &[String]) -> String {
     format!("{} {}", urls.join(" and "), if urls.len() == 1 { "is" } else { "are" })
 }
 
-fn shown(url: &Url) -> String {
+fn display_url(url: &Url) -> String {
     url.as_str().trim_end_matches('/').to_owned()
 }
 
@@ -81,7 +81,7 @@ fn try_port(at: SocketAddr, reuse_port: bool) -> io::Result<()> {
 }
 
 /// A stale socket file is no problem: the member replaces it at startup.
-fn try_file(url: &Url) -> io::Result<()> {
+fn try_unix_socket(url: &Url) -> io::Result<()> {
     match UnixStream::connect(urls::unix_path(url)) {
         Ok(_) => Err(ErrorKind::AddrInUse.into()),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => Ok(()),
@@ -89,11 +89,11 @@ fn try_file(url: &Url) -> io::Result<()> {
     }
 }
 
-fn refused(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process>) -> Finding {
-    let (url_text, port) = (shown(url), url.port_or_known_default().unwrap_or(0));
+fn bind_finding(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process>) -> Finding {
+    let (url_text, port) = (display_url(url), url.port_or_known_default().unwrap_or(0));
     match error.kind() {
         ErrorKind::AddrInUse if urls::is_unix(url.scheme()) => {
-            let file = word(urls::unix_path(url).display());
+            let file = shell_quote(urls::unix_path(url).display());
             Finding::wrong(
                 format!("--{flag}={url_text}: the socket is already in use"),
                 format!("`ss -lxp src {file}` shows the process; stop it"),
@@ -126,7 +126,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn a_port_is_free_until_somebody_listens() {
+    fn a_port_is_free_until_it_is_listened_on() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let at = listener.local_addr().expect("it is bound");
         assert_eq!(try_port(at, false).map_err(|error| error.kind()), Err(ErrorKind::AddrInUse));

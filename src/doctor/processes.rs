@@ -32,13 +32,13 @@ impl Process {
     /// Its arguments without the binary's name; `None` if they aren't readable.
     pub fn arguments(&self) -> Option<Vec<String>> {
         let words = fs::read(self.file("cmdline")).ok().filter(|words| !words.is_empty())?;
-        Some(texts(&words).skip(1).collect())
+        Some(split_nul(&words).skip(1).collect())
     }
 
     /// Its initial environment, if readable.
     pub fn environment(&self) -> Vec<(String, String)> {
         let words = fs::read(self.file("environ")).unwrap_or_default();
-        texts(&words).filter_map(|pair| pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
+        split_nul(&words).filter_map(|pair| pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
     }
 
     /// Its working directory.
@@ -60,13 +60,13 @@ impl Process {
     }
 }
 
-fn texts(words: &[u8]) -> impl Iterator<Item = String> {
+fn split_nul(words: &[u8]) -> impl Iterator<Item = String> {
     let words = words.strip_suffix(&[0]).unwrap_or(words);
     words.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned())
 }
 
 /// Returns the process that holds a lock on `path`.
-pub fn who_locks(path: &Path) -> Option<Process> {
+pub fn lock_holder(path: &Path) -> Option<Process> {
     let (file, path) = (fs::metadata(path).ok()?, path.canonicalize().ok()?);
     let locks = fs::read_to_string("/proc/locks").ok()?;
     let device = (libc::major(file.dev()), libc::minor(file.dev()));
@@ -91,7 +91,7 @@ fn locks_of(locks: &str, inode: u64) -> impl Iterator<Item = (u32, (u32, u32))> 
 }
 
 /// Returns the process listening on an address, if it is visible.
-pub fn who_listens(at: SocketAddr) -> Option<Process> {
+pub fn port_owner(at: SocketAddr) -> Option<Process> {
     let lists = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let socket = lists.iter().find_map(|list| listener(list, at))?;
     let link = PathBuf::from(format!("socket:[{socket}]"));
@@ -140,16 +140,16 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_lock_or_a_port_is_found() {
+    fn lock_holder_and_port_owner_are_found() {
         let me = Some(Process { pid: std::process::id() });
         let file = tempfile::NamedTempFile::new().expect("a file");
-        assert_eq!(who_locks(file.path()), None);
+        assert_eq!(lock_holder(file.path()), None);
         file.as_file().lock().expect("the file is not locked yet");
-        assert_eq!(who_locks(file.path()), me);
+        assert_eq!(lock_holder(file.path()), me);
         let port = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let at = port.local_addr().expect("it is bound");
-        assert_eq!((who_listens(at), who_listens(([0, 0, 0, 0], at.port()).into())), (me.clone(), me));
+        assert_eq!((port_owner(at), port_owner(([0, 0, 0, 0], at.port()).into())), (me.clone(), me));
         drop(port);
-        assert_eq!(who_listens(at), None);
+        assert_eq!(port_owner(at), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Disk space check: the disk must hold a store at its quota, plus the copy needed by
 //! defragmentation or a snapshot from the leader.
 
-use super::patient::Patient;
+use super::patient::Target;
 use super::{Finding, mounts, size};
 use rusd_storage::engine::{Space, disk_space};
 use std::fs;
@@ -9,15 +9,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Suggested quotas are multiples of this.
-const STEP: u64 = 64 << 20;
+const QUOTA_STEP_BYTES: u64 = 64 << 20;
 /// A member has no files nested deeper than this.
-const DEPTH_MAX: usize = 4;
+const MAX_DEPTH: usize = 4;
 
 /// Checks the disk of the data directory.
-pub fn check(patient: &Patient) -> Vec<Finding> {
-    let place = mounts::existing(&patient.config.data_dir);
+pub fn check(patient: &Target) -> Vec<Finding> {
+    let place = mounts::nearest_existing(&patient.config.data_dir);
     let Some(space) = disk_space(&place) else { return Vec::new() };
-    let finding = judge(space, used(&patient.member_dir, DEPTH_MAX), patient.config.quota_bytes, &place);
+    let finding = evaluate(space, used(&patient.member_dir, MAX_DEPTH), patient.config.quota_bytes, &place);
     vec![finding.with("free_bytes", space.free).with("total_bytes", space.total)]
 }
 
@@ -31,14 +31,14 @@ fn used(directory: &Path, depth: usize) -> u64 {
     bytes.sum()
 }
 
-fn judge(space: Space, store: u64, quota: Option<u64>, place: &Path) -> Finding {
-    let (free, place) = (size(space.free), super::word(place.display()));
+fn evaluate(space: Space, store: u64, quota: Option<u64>, place: &Path) -> Finding {
+    let (free, place) = (size(space.free), super::shell_quote(place.display()));
     if space.is_low() {
         let text = format!("low disk space: only {free} free, so the member rejects writes (NOSPACE); it needs at least {}", size(space.low()));
         return Finding::wrong(text, format!("`df -h {place}`, then free up space on that disk or enlarge it"));
     }
     // The old files remain while the store is copied.
-    let copy = store + space.beside_a_copy();
+    let copy = store + space.copy_overhead();
     if space.free < copy {
         let text = format!(
             "{free} free: not enough for a copy of the {} store, which defragmentation or a snapshot from the leader needs",
@@ -52,7 +52,7 @@ fn judge(space: Space, store: u64, quota: Option<u64>, place: &Path) -> Finding 
     if own >= wanted {
         return Finding::ok(format!("{free} free, enough for the {} quota and a copy", size(quota)));
     }
-    let fits = own.saturating_sub(space.low()) / 2 / STEP * STEP;
+    let fits = own.saturating_sub(space.low()) / 2 / QUOTA_STEP_BYTES * QUOTA_STEP_BYTES;
     let text = format!(
         "{free} free; the quota lets the store grow to {}, and defragmentation or a snapshot needs as much again: {} in total",
         size(quota),
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_disk_must_hold_the_quota_twice() {
-        let judge = |free: u64, store: u64, quota| judge(Space { total: 10 << 30, free }, store, quota, Path::new("/d"));
+        let judge = |free: u64, store: u64, quota| evaluate(Space { total: 10 << 30, free }, store, quota, Path::new("/d"));
         let next = |finding: Finding| finding.next.unwrap_or_default();
         assert_eq!(judge(5 << 30, 0, Some(2 << 30)).level, Level::Ok);
         assert_eq!(judge(1 << 30, 0, None).level, Level::Ok);

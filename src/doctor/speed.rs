@@ -5,9 +5,9 @@
 //! sync is followed by an equally long sleep, so a running member loses at most half of the disk's
 //! time. The file never exceeds [`MAX_FILE_BYTES`].
 
-use super::patient::Patient;
+use super::patient::Target;
 use super::place::directories;
-use super::{Finding, millis, mounts, word};
+use super::{Finding, millis, mounts, shell_quote};
 use crate::config::Config;
 use rusd_storage::engine::disk_space;
 use std::fs::{self, File, OpenOptions};
@@ -18,36 +18,36 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Duration of the measurement.
-const TIME: Duration = Duration::from_secs(3);
+const MEASUREMENT_DURATION: Duration = Duration::from_secs(3);
 /// Size of a small write in the write-ahead log.
 const WRITE_BYTES: usize = 4 << 10;
 /// At this size the file is replaced by an empty one.
-const FILE_BYTES_MAX: usize = 1 << 20;
+const MAX_FILE_BYTES: usize = 1 << 20;
 /// Minimum delay between two syncs.
-const PAUSE: Duration = Duration::from_millis(5);
+const MIN_SYNC_DELAY: Duration = Duration::from_millis(5);
 /// The p99 latency that etcd's authors recommend.
-const ADVISED: Duration = Duration::from_millis(10);
+const RECOMMENDED_P99: Duration = Duration::from_millis(10);
 /// Used only on file systems that need a named file.
-const NAME: &str = ".rusd-doctor";
+const SCRATCH_FILE_NAME: &str = ".rusd-doctor";
 /// File systems that sync an `O_TMPFILE` like any other file. btrfs, for example, skips its log
 /// sync for a file that would be unreachable after a crash.
-const SYNC_WITHOUT_NAME: [&str; 5] = ["ext2", "ext3", "ext4", "xfs", "tmpfs"];
+const TMPFILE_FILE_SYSTEMS: [&str; 5] = ["ext2", "ext3", "ext4", "xfs", "tmpfs"];
 
 /// Scratch files not yet deleted. A signal may stop this process while a sync hangs.
-static NAMED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static NAMED_FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Deletes the scratch files of unfinished measurements.
 pub fn clean_up() {
-    for path in NAMED.lock().unwrap_or_else(std::sync::PoisonError::into_inner).drain(..) {
+    for path in NAMED_FILES.lock().unwrap_or_else(std::sync::PoisonError::into_inner).drain(..) {
         // Best effort: the process is about to exit.
         let _ = fs::remove_file(path);
     }
 }
 
 /// Sync latencies in ascending order.
-struct Times(Vec<Duration>);
+struct Latencies(Vec<Duration>);
 
-impl Times {
+impl Latencies {
     /// Returns a percentile by the nearest-rank method.
     fn percentile(&self, percent: usize) -> Duration {
         let at = (self.0.len() * percent).div_ceil(100).max(1) - 1;
@@ -56,9 +56,9 @@ impl Times {
 }
 
 /// Measures each of the member's disks.
-pub fn check(patient: &Patient) -> Vec<Finding> {
-    let (config, is_alone) = (&patient.config, patient.others().is_empty());
-    let places: Vec<_> = directories(patient).into_iter().map(|(flag, directory)| (flag, mounts::existing(directory))).collect();
+pub fn check(patient: &Target) -> Vec<Finding> {
+    let (config, is_alone) = (&patient.config, patient.peers().is_empty());
+    let places: Vec<_> = directories(patient).into_iter().map(|(flag, directory)| (flag, mounts::nearest_existing(directory))).collect();
     let mut measured = Vec::new();
     let each: Vec<_> = places
         .iter()
@@ -76,13 +76,13 @@ pub fn check(patient: &Patient) -> Vec<Finding> {
 }
 
 fn check_one(flag: &str, place: &Path, config: &Config, is_alone: bool) -> Finding {
-    let shown = word(place.display());
-    if let Some(space) = disk_space(place).filter(|space| space.free < 16 * FILE_BYTES_MAX as u64) {
+    let shown = shell_quote(place.display());
+    if let Some(space) = disk_space(place).filter(|space| space.free < 16 * MAX_FILE_BYTES as u64) {
         let text = format!("fsync latency not measured: the disk of {shown} has only {} free", super::size(space.free));
         return Finding::look(text, format!("`df -h {shown}`, then free up space on that disk"));
     }
-    match measure(place, TIME) {
-        Ok(times) => judge(flag, place, &times, config, is_alone),
+    match measure(place, MEASUREMENT_DURATION) {
+        Ok(times) => evaluate(flag, place, &times, config, is_alone),
         Err(error) => {
             let text = format!("failed to write and fsync a file in {shown}: {error}");
             Finding::wrong(text, format!("`df -h {shown}; df -i {shown}; dmesg | tail` show whether the disk is full or failing"))
@@ -91,15 +91,15 @@ fn check_one(flag: &str, place: &Path, config: &Config, is_alone: bool) -> Findi
 }
 
 /// A file for one measurement.
-struct Scratch {
+struct ScratchFile {
     file: File,
     name: Option<PathBuf>,
 }
 
-impl Scratch {
+impl ScratchFile {
     fn new(directory: &Path) -> io::Result<Self> {
         let mounts = mounts::all();
-        if mounts::of(&mounts, directory).is_some_and(|mount| SYNC_WITHOUT_NAME.contains(&mount.kind.as_str()))
+        if mounts::of(&mounts, directory).is_some_and(|mount| TMPFILE_FILE_SYSTEMS.contains(&mount.kind.as_str()))
             && let Ok(file) = OpenOptions::new().write(true).mode(0o600).custom_flags(libc::O_TMPFILE).open(directory)
         {
             return Ok(Self { file, name: None });
@@ -113,34 +113,34 @@ impl Scratch {
     }
 
     fn named(directory: &Path) -> io::Result<Self> {
-        let path = directory.join(NAME);
+        let path = directory.join(SCRATCH_FILE_NAME);
         // A killed process may have left it behind.
         let _ = fs::remove_file(&path);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-        NAMED.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(path.clone());
+        NAMED_FILES.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(path.clone());
         Ok(Self { file, name: Some(path) })
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchFile {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
             // If this fails, the next measurement deletes it.
             let _ = fs::remove_file(name);
-            NAMED.lock().unwrap_or_else(std::sync::PoisonError::into_inner).retain(|path| path != name);
+            NAMED_FILES.lock().unwrap_or_else(std::sync::PoisonError::into_inner).retain(|path| path != name);
         }
     }
 }
 
-fn measure(directory: &Path, time: Duration) -> io::Result<Times> {
-    let mut scratch = Scratch::new(directory)?;
+fn measure(directory: &Path, time: Duration) -> io::Result<Latencies> {
+    let mut scratch = ScratchFile::new(directory)?;
     let (block, begun) = ([0x5a; WRITE_BYTES], Instant::now());
     let (mut times, mut written) = (Vec::new(), 0);
     while begun.elapsed() < time {
-        if written + WRITE_BYTES > FILE_BYTES_MAX {
+        if written + WRITE_BYTES > MAX_FILE_BYTES {
             // Overwriting allocated blocks would sync faster than a member's writes do.
             drop(scratch);
-            scratch = Scratch::new(directory)?;
+            scratch = ScratchFile::new(directory)?;
             written = 0;
         }
         scratch.file.write_all(&block)?;
@@ -149,26 +149,26 @@ fn measure(directory: &Path, time: Duration) -> io::Result<Times> {
         scratch.file.sync_data()?;
         let took = before.elapsed();
         times.push(took);
-        std::thread::sleep(took.max(PAUSE).min(time));
+        std::thread::sleep(took.max(MIN_SYNC_DELAY).min(time));
     }
     // The first sync also persists the file's creation.
     if times.len() > 1 {
         times.remove(0);
     }
     times.sort_unstable();
-    Ok(Times(times))
+    Ok(Latencies(times))
 }
 
 /// Compares the latencies with the heartbeat interval and the election timeout.
-fn judge(flag: &str, place: &Path, times: &Times, config: &Config, is_alone: bool) -> Finding {
+fn evaluate(flag: &str, place: &Path, times: &Latencies, config: &Config, is_alone: bool) -> Finding {
     let (half, most, worst) = (times.percentile(50), times.percentile(99), times.percentile(100));
     let (heartbeat, election) = (config.heartbeat_interval, config.election_timeout);
     let measured = format!("fdatasync latency in {} is {} (p50), {} (p99)", place.display(), millis(half), millis(most));
-    let (wanted_heartbeat, wanted_election) = proposal(most);
+    let (wanted_heartbeat, wanted_election) = suggested_timing(most);
     let faster = format!("put --{flag} on a dedicated SSD");
     let slower =
         format!("{faster}; until then --heartbeat-interval={wanted_heartbeat} --election-timeout={wanted_election} on all members");
-    let finding = if most <= ADVISED {
+    let finding = if most <= RECOMMENDED_P99 {
         Finding::ok(format!("{measured}: fast enough for a leader"))
     } else if is_alone || (most <= heartbeat && worst < election / 2) {
         Finding::look(format!("{measured}: every write waits for it, and etcd recommends at most 10 ms"), faster)
@@ -188,7 +188,7 @@ fn judge(flag: &str, place: &Path, times: &Times, config: &Config, is_alone: boo
 
 /// Suggests a heartbeat interval and an election timeout, in ms, that tolerate this latency: one
 /// sync and ten times that, as etcd's authors recommend.
-fn proposal(sync: Duration) -> (u64, u64) {
+fn suggested_timing(sync: Duration) -> (u64, u64) {
     let heartbeat = u64::try_from(sync.as_millis()).unwrap_or(u64::MAX).saturating_add(1).next_multiple_of(50).clamp(100, 4900);
     (heartbeat, heartbeat * 10)
 }
@@ -199,15 +199,15 @@ mod tests {
     use super::*;
     use crate::config::Flags;
 
-    fn judged(millis: &[u64], is_alone: bool) -> Finding {
+    fn evaluated(millis: &[u64], is_alone: bool) -> Finding {
         let config = Config::new(&Flags::read(&[], &[]).expect("no flags")).expect("the defaults");
-        let times = Times(millis.iter().map(|millis| Duration::from_millis(*millis)).collect());
-        judge("data-dir", Path::new("/d"), &times, &config, is_alone)
+        let times = Latencies(millis.iter().map(|millis| Duration::from_millis(*millis)).collect());
+        evaluate("data-dir", Path::new("/d"), &times, &config, is_alone)
     }
 
     #[test]
-    fn a_slow_disk_costs_a_leader_its_place() {
-        let judged = |millis: &[u64]| judged(millis, false);
+    fn a_slow_disk_risks_leadership() {
+        let judged = |millis: &[u64]| evaluated(millis, false);
         assert_eq!(judged(&[1, 2, 9]).level, Level::Ok);
         assert_eq!(judged(&[1, 2, 60]).next.as_deref(), Some("put --data-dir on a dedicated SSD"));
         let slow = judged(&[100, 120, 230]);
@@ -218,15 +218,15 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_loses_no_place() {
-        assert_eq!(judged(&[900], true).level, Level::Look);
+    fn a_single_member_cannot_lose_leadership() {
+        assert_eq!(evaluated(&[900], true).level, Level::Look);
     }
 
     #[test]
     fn a_measurement_leaves_nothing() {
         let directory = tempfile::tempdir().expect("a directory");
-        std::fs::write(directory.path().join(NAME), "left by one that was killed").expect("it writes");
-        drop(Scratch::named(directory.path()).expect("it takes that name"));
+        std::fs::write(directory.path().join(SCRATCH_FILE_NAME), "left by one that was killed").expect("it writes");
+        drop(ScratchFile::named(directory.path()).expect("it takes that name"));
         let times = measure(directory.path(), Duration::from_millis(1)).expect("it measures");
         assert!(!times.0.is_empty());
         assert_eq!(fs::read_dir(directory.path()).expect("it lists").count(), 0);

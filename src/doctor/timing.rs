@@ -1,19 +1,19 @@
 //! Raft timing checks: `--heartbeat-interval` and `--election-timeout` must suit the network
 //! latency and be equal on all members.
 
-use super::peers::{Asked, replies};
+use super::peers::{PeerProbe, responses};
 use super::{Finding, millis};
 use crate::config::Config;
 use std::time::Duration;
 
 /// Round trips that should fit into an election timeout, as etcd's authors recommend.
-const ROUND_TRIPS: u32 = 10;
+const MIN_ROUND_TRIPS: u32 = 10;
 
 /// Compares the flags with the peers' values and with the measured round-trip time.
-pub fn check(config: &Config, asked: &[Asked]) -> Vec<Finding> {
+pub fn check(config: &Config, asked: &[PeerProbe]) -> Vec<Finding> {
     let own = (ms(config.heartbeat_interval), ms(config.election_timeout));
-    let Some(slowest) = replies(asked).map(|(_, reply)| reply.round_trip).max() else { return Vec::new() };
-    let different = replies(asked).filter_map(|(one, reply)| Some((&one.url, reply.timing_ms.filter(|timing| *timing != own)?)));
+    let Some(slowest) = responses(asked).map(|(_, reply)| reply.round_trip).max() else { return Vec::new() };
+    let different = responses(asked).filter_map(|(one, reply)| Some((&one.url, reply.timing_ms.filter(|timing| *timing != own)?)));
     let mut findings: Vec<Finding> = different
         .map(|(url, (heartbeat, election))| {
             let text = format!(
@@ -23,9 +23,9 @@ pub fn check(config: &Config, asked: &[Asked]) -> Vec<Finding> {
             Finding::wrong(text, format!("--heartbeat-interval={heartbeat} --election-timeout={election} here, or the same change on all peers"))
         })
         .collect();
-    if config.election_timeout < slowest * ROUND_TRIPS {
+    if config.election_timeout < slowest * MIN_ROUND_TRIPS {
         let heartbeat = (ms(slowest) + 1).next_multiple_of(10).clamp(100, 4900);
-        let text = format!("the round-trip time is {}, and --election-timeout={} is less than {ROUND_TRIPS} times that", millis(slowest), own.1);
+        let text = format!("the round-trip time is {}, and --election-timeout={} is less than {MIN_ROUND_TRIPS} times that", millis(slowest), own.1);
         findings
             .push(Finding::wrong(text, format!("--heartbeat-interval={heartbeat} --election-timeout={} on all members", heartbeat * 10)));
     }
@@ -43,7 +43,7 @@ fn ms(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::super::Level;
-    use super::super::calls::Reply;
+    use super::super::calls::ProbeResponse;
     use super::*;
     use crate::config::Flags;
 
@@ -51,8 +51,8 @@ mod tests {
     fn timeouts_fit_the_network_and_the_others() {
         let config = Config::new(&Flags::read(&[], &[]).expect("no flags")).expect("the defaults");
         let found = |round_trip, timing_ms| {
-            let answer = Ok(Reply { round_trip: Duration::from_millis(round_trip), timing_ms, ..Reply::default() });
-            let found = check(&config, &[Asked { name: "b".into(), url: "http://b:1".into(), answer }]);
+            let answer = Ok(ProbeResponse { round_trip: Duration::from_millis(round_trip), timing_ms, ..ProbeResponse::default() });
+            let found = check(&config, &[PeerProbe { name: "b".into(), url: "http://b:1".into(), result: answer }]);
             found.into_iter().map(|finding| (finding.level, finding.next.unwrap_or_default())).collect::<Vec<_>>()
         };
         assert_eq!(found(1, None), [(Level::Ok, String::new())]);

@@ -13,35 +13,35 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
 /// Read-ahead budget of each stream, so that a slow stream cannot starve the others.
-const OWN_BYTES: u32 = 64 << 10;
+const PER_STREAM_BYTES: u32 = 64 << 10;
 /// The budget shared by all streams is the process's memory limit divided by this.
-const SHARED_PART: u64 = 64;
+const SHARED_MEMORY_DIVISOR: u64 = 64;
 /// Minimum size of the shared budget.
 const SHARED_BYTES_MIN: u64 = 16 << 20;
 
 static SHARED: LazyLock<(Arc<Semaphore>, u32)> = LazyLock::new(|| {
-    let bytes = (allowance::memory_bytes() / SHARED_PART).max(SHARED_BYTES_MIN);
+    let bytes = (allowance::memory_bytes() / SHARED_MEMORY_DIVISOR).max(SHARED_BYTES_MIN);
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX >> 1);
     (Arc::new(Semaphore::new(bytes as usize)), bytes)
 });
 
 /// Yields the requests of a stream in order.
-pub struct Requests<T>(Source<T>);
+pub struct RequestReader<T>(Source<T>);
 
 enum Source<T> {
     /// Read on demand. This is enough for most streams, and needs no task or queue.
     Stream(Streaming<T>),
     /// Read ahead by a task.
-    Ahead(mpsc::UnboundedReceiver<Read<T>>),
+    Ahead(mpsc::UnboundedReceiver<BufferedRequest<T>>),
 }
 
-struct Read<T> {
+struct BufferedRequest<T> {
     request: Result<T, Status>,
     /// The budget that the request holds until it is consumed.
     _reserved: Option<OwnedSemaphorePermit>,
 }
 
-impl<T: Message + Default + 'static> Requests<T> {
+impl<T: Message + Default + 'static> RequestReader<T> {
     /// Wraps a new stream.
     pub fn new(stream: Streaming<T>) -> Self {
         Self(Source::Stream(stream))
@@ -78,7 +78,7 @@ impl<T: Message + Default + 'static> Requests<T> {
         if let Source::Stream(_) = self.0 {
             let (queue, receiver) = mpsc::unbounded_channel();
             if let Source::Stream(stream) = std::mem::replace(&mut self.0, Source::Ahead(receiver)) {
-                first.into_iter().for_each(|request| drop(queue.send(Read { request, _reserved: None })));
+                first.into_iter().for_each(|request| drop(queue.send(BufferedRequest { request, _reserved: None })));
                 tokio::spawn(read(stream, queue));
             }
         }
@@ -87,20 +87,20 @@ impl<T: Message + Default + 'static> Requests<T> {
 
 /// Reads until the stream ends or the receiver is dropped. Each request first acquires budget,
 /// which bounds the queue and applies backpressure to the client.
-async fn read<T: Message + Default + 'static>(mut stream: Streaming<T>, queue: mpsc::UnboundedSender<Read<T>>) {
-    let own = Arc::new(Semaphore::new(OWN_BYTES as usize));
+async fn read<T: Message + Default + 'static>(mut stream: Streaming<T>, queue: mpsc::UnboundedSender<BufferedRequest<T>>) {
+    let own = Arc::new(Semaphore::new(PER_STREAM_BYTES as usize));
     let all = async {
         while let Some(request) = stream.message().await.transpose() {
             let failed = request.is_err();
-            let bytes = size_of::<Read<T>>() + request.as_ref().map_or(0, Message::encoded_len);
+            let bytes = size_of::<BufferedRequest<T>>() + request.as_ref().map_or(0, Message::encoded_len);
             let (shared, most) = &*SHARED;
             let bytes = u32::try_from(bytes).unwrap_or(*most).min(*most);
             let reserved = tokio::select! {
                 biased;
-                reserved = own.clone().acquire_many_owned(bytes), if bytes <= OWN_BYTES => reserved,
+                reserved = own.clone().acquire_many_owned(bytes), if bytes <= PER_STREAM_BYTES => reserved,
                 reserved = shared.clone().acquire_many_owned(bytes) => reserved,
             };
-            if queue.send(Read { request, _reserved: reserved.ok() }).is_err() || failed {
+            if queue.send(BufferedRequest { request, _reserved: reserved.ok() }).is_err() || failed {
                 return;
             }
         }

@@ -32,79 +32,79 @@ pub const COUNTED_BYTES: usize = 16 << 10;
 /// raised.
 pub const LARGE_BYTES: usize = 2 << 20;
 /// Minimum pool size, so that a few responses fit on any machine.
-const SHARE_BYTES_MIN: u64 = 16 << 20;
+const POOL_BYTES_MIN: u64 = 16 << 20;
 /// Maximum pool size.
-const SHARE_BYTES_MAX: u64 = 256 << 20;
+const POOL_BYTES_MAX: u64 = 256 << 20;
 /// Bytes sent at a time. Chunks are copies, so that one in transit does not keep the whole response
 /// alive.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// A client that reads nothing for this long is evicted if another request is waiting.
-const STUCK: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// So is a client whose average read rate is below this.
-const PACE_BYTES: f64 = 65_536.0;
+const MIN_BYTES_PER_SEC: f64 = 65_536.0;
 /// So is a client that would need longer than this for a large response.
-const PATIENCE_SECS: f64 = 30.0;
+const MAX_SEND_SECS: f64 = 30.0;
 /// How often a waiting request checks for slow clients.
-const LOOK: Duration = Duration::from_millis(250);
+const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How much of a response is held in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum Buffering {
     /// The whole response, small or large.
     Whole,
     /// Only a few chunks, because it is read while it is sent.
-    Pieces,
+    Chunked,
 }
 
 /// The memory budget for all responses of a member.
-pub struct AnswerMemory {
-    small: Share,
-    pieces: Share,
-    large: Share,
+pub struct ResponseBudget {
+    small: MemoryPool,
+    chunked: MemoryPool,
+    large: MemoryPool,
     /// Maximum size of one reservation.
     bytes_max: u64,
 }
 
 /// The part of the budget for one class of responses.
-struct Share {
+struct MemoryPool {
     kib: usize,
     free: Arc<Semaphore>,
-    held: Mutex<Vec<Weak<Reserved>>>,
+    held: Mutex<Vec<Weak<Reservation>>>,
 }
 
 /// The memory reserved for one response.
-pub struct Reserved {
-    state: Mutex<State>,
-    taken: CancellationToken,
+pub struct Reservation {
+    state: Mutex<ReservationState>,
+    evicted: CancellationToken,
 }
 
-struct State {
+struct ReservationState {
     /// `None` after eviction.
     permit: Option<OwnedSemaphorePermit>,
     /// Reserved bytes.
     bytes: usize,
     rest: Bytes,
     /// Since when data has been waiting for the client to read it.
-    offered: Option<Instant>,
+    pending_since: Option<Instant>,
     /// Total time spent waiting for the client.
     took: Duration,
-    went: usize,
+    sent: usize,
 }
 
 /// The budget stayed exhausted until the timeout, or the response exceeds the maximum size.
 #[derive(Debug)]
-pub struct Full;
+pub struct BudgetExhausted;
 
 /// A slow client's response was evicted because other requests needed its memory.
 #[derive(Debug, thiserror::Error)]
 #[error("response evicted: the client was too slow while other requests waited for memory")]
-pub struct Lost;
+pub struct Evicted;
 
-impl AnswerMemory {
+impl ResponseBudget {
     /// Creates the budget for a process with the given memory limit.
     pub fn new(memory_bytes: u64) -> Arc<Self> {
-        let share = |part: u64| Share::of((memory_bytes / part).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX));
-        Arc::new(Self { small: share(16), pieces: share(8), large: share(8), bytes_max: (memory_bytes / 2).max(2 * SHARE_BYTES_MIN) })
+        let share = |part: u64| MemoryPool::of((memory_bytes / part).clamp(POOL_BYTES_MIN, POOL_BYTES_MAX));
+        Arc::new(Self { small: share(16), chunked: share(8), large: share(8), bytes_max: (memory_bytes / 2).max(2 * POOL_BYTES_MIN) })
     }
 
     /// Reserves memory for a response of about `bytes`. One that is larger than its pool waits
@@ -112,24 +112,24 @@ impl AnswerMemory {
     ///
     /// # Errors
     /// No memory became free within `timeout`, or the response exceeds the maximum size.
-    pub async fn reserve(&self, extent: Extent, bytes: usize, patience: Duration) -> Result<Arc<Reserved>, Full> {
+    pub async fn reserve(&self, extent: Buffering, bytes: usize, patience: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
         let share = match extent {
-            Extent::Pieces => &self.pieces,
-            Extent::Whole if bytes as u64 > self.bytes_max => return Err(Full),
-            Extent::Whole if bytes < LARGE_BYTES => &self.small,
-            Extent::Whole => &self.large,
+            Buffering::Chunked => &self.chunked,
+            Buffering::Whole if bytes as u64 > self.bytes_max => return Err(BudgetExhausted),
+            Buffering::Whole if bytes < LARGE_BYTES => &self.small,
+            Buffering::Whole => &self.large,
         };
         share.reserve(bytes, patience).await
     }
 }
 
-impl Share {
+impl MemoryPool {
     fn of(bytes: u64) -> Self {
         let kib = usize::try_from(bytes >> 10).unwrap_or(Semaphore::MAX_PERMITS);
         Self { kib, free: Arc::new(Semaphore::new(kib)), held: Mutex::default() }
     }
 
-    async fn reserve(&self, bytes: usize, patience: Duration) -> Result<Arc<Reserved>, Full> {
+    async fn reserve(&self, bytes: usize, patience: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
         let wanted = u32::try_from((bytes >> 10).clamp(1, self.kib)).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(wanted) {
             return Ok(self.hold(permit, bytes));
@@ -137,18 +137,18 @@ impl Share {
         let mut acquired = std::pin::pin!(Arc::clone(&self.free).acquire_many_owned(wanted));
         let deadline = Instant::now() + patience;
         loop {
-            self.take_from_the_slow();
-            match tokio::time::timeout(LOOK, acquired.as_mut()).await {
+            self.evict_slow_clients();
+            match tokio::time::timeout(EVICTION_INTERVAL, acquired.as_mut()).await {
                 Ok(permit) => return Ok(self.hold(permit.expect("never closed"), bytes)),
-                Err(_) if Instant::now() >= deadline => return Err(Full),
+                Err(_) if Instant::now() >= deadline => return Err(BudgetExhausted),
                 Err(_) => {}
             }
         }
     }
 
-    fn hold(&self, permit: OwnedSemaphorePermit, bytes: usize) -> Arc<Reserved> {
-        let state = State { permit: Some(permit), bytes, rest: Bytes::new(), offered: None, took: Duration::ZERO, went: 0 };
-        let answer = Arc::new(Reserved { taken: CancellationToken::new(), state: Mutex::new(state) });
+    fn hold(&self, permit: OwnedSemaphorePermit, bytes: usize) -> Arc<Reservation> {
+        let state = ReservationState { permit: Some(permit), bytes, rest: Bytes::new(), pending_since: None, took: Duration::ZERO, sent: 0 };
+        let answer = Arc::new(Reservation { evicted: CancellationToken::new(), state: Mutex::new(state) });
         let mut held = self.held.lock();
         if held.len() == held.capacity() {
             held.retain(|one| one.strong_count() > 0);
@@ -157,7 +157,7 @@ impl Share {
         answer
     }
 
-    fn take_from_the_slow(&self) {
+    fn evict_slow_clients(&self) {
         // Drop them outside the lock, because that may free a lot of memory.
         let held: Vec<_> = self.held.lock().iter().filter_map(Weak::upgrade).collect();
         for answer in held {
@@ -166,47 +166,47 @@ impl Share {
                 let rest = std::mem::take(&mut state.rest);
                 state.permit = None;
                 drop(state);
-                answer.taken.cancel();
+                answer.evicted.cancel();
                 drop(rest);
             }
         }
     }
 }
 
-impl State {
+impl ReservationState {
     /// Whether the client is too slow. Time without pending data does not count.
     fn is_slow(&self, now: Instant) -> bool {
-        let waits = self.offered.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-        let pace = PACE_BYTES.max(self.bytes as f64 / PATIENCE_SECS);
-        waits >= STUCK || (self.took + waits).as_secs_f64() >= STUCK.as_secs_f64() + self.went as f64 / pace
+        let waits = self.pending_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        let pace = MIN_BYTES_PER_SEC.max(self.bytes as f64 / MAX_SEND_SECS);
+        waits >= STALL_TIMEOUT || (self.took + waits).as_secs_f64() >= STALL_TIMEOUT.as_secs_f64() + self.sent as f64 / pace
     }
 
     /// Records that the client has read the pending data.
-    fn went(&mut self, bytes: usize) {
-        self.took += self.offered.take().map_or(Duration::ZERO, |since| since.elapsed());
-        self.went += bytes;
+    fn sent(&mut self, bytes: usize) {
+        self.took += self.pending_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        self.sent += bytes;
     }
 }
 
-impl Reserved {
+impl Reservation {
     /// Records that data is waiting for the client.
-    pub fn offers(&self) {
-        self.state.lock().offered.get_or_insert_with(Instant::now);
+    pub fn mark_pending(&self) {
+        self.state.lock().pending_since.get_or_insert_with(Instant::now);
     }
 
     /// Records that the client has read `bytes`.
-    pub fn went(&self, bytes: usize) {
-        self.state.lock().went(bytes);
+    pub fn sent(&self, bytes: usize) {
+        self.state.lock().sent(bytes);
     }
 
     /// Whether the reservation was evicted.
-    pub fn is_lost(&self) -> bool {
-        self.taken.is_cancelled()
+    pub fn is_evicted(&self) -> bool {
+        self.evicted.is_cancelled()
     }
 
     /// Resolves on eviction.
-    pub async fn taken(&self) {
-        self.taken.cancelled().await;
+    pub async fn evicted(&self) {
+        self.evicted.cancelled().await;
     }
 
     /// Stores the encoded response, to be sent in chunks.
@@ -221,17 +221,17 @@ impl Reserved {
     ///
     /// # Errors
     /// The reservation was evicted because the client was too slow.
-    pub fn next_piece(&self) -> Result<Option<Bytes>, Lost> {
+    pub fn next_chunk(&self) -> Result<Option<Bytes>, Evicted> {
         let mut state = self.state.lock();
         if state.permit.is_none() {
-            return Err(Lost);
+            return Err(Evicted);
         }
-        let size = state.rest.len().min(PIECE_BYTES);
+        let size = state.rest.len().min(CHUNK_BYTES);
         // A response that fits in one chunk needs no copy.
-        let whole = state.went == 0 && size == state.rest.len();
-        state.went(size);
+        let whole = state.sent == 0 && size == state.rest.len();
+        state.sent(size);
         let piece = state.rest.split_to(size);
-        state.offered = Some(Instant::now());
+        state.pending_since = Some(Instant::now());
         drop(state);
         Ok((size > 0).then(|| if whole { piece } else { Bytes::copy_from_slice(&piece) }))
     }
@@ -244,58 +244,58 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Reserves from a `ResponseBudget` whose pools have 16 MiB each.
-    async fn reserve(memory: &AnswerMemory, bytes: usize, patience: Duration) -> Result<Arc<Reserved>, Full> {
-        memory.reserve(Extent::Whole, bytes, patience).await
+    async fn reserve(memory: &ResponseBudget, bytes: usize, patience: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
+        memory.reserve(Buffering::Whole, bytes, patience).await
     }
 
     #[tokio::test]
-    async fn an_answer_comes_out_whole() {
-        let memory = AnswerMemory::new(0);
+    async fn chunks_add_up_to_the_response() {
+        let memory = ResponseBudget::new(0);
         let large = reserve(&memory, LARGE_BYTES, Duration::ZERO).await.expect("memory");
         let answer: Bytes = (0..=255u8).cycle().take(LARGE_BYTES + 7).collect();
         large.put(answer.clone());
         let mut whole = Vec::new();
-        while let Some(piece) = large.next_piece().expect("no other request is waiting") {
+        while let Some(piece) = large.next_chunk().expect("no other request is waiting") {
             whole.extend(piece);
         }
         assert!(answer == whole);
     }
 
     #[tokio::test]
-    async fn the_stuck_lose_their_memory_to_who_waits_and_nobody_else_does() {
-        let memory = AnswerMemory::new(0);
-        assert!(matches!(reserve(&memory, 33 * MIB, STUCK).await, Err(Full)), "more than half of all memory");
+    async fn only_stalled_clients_are_evicted() {
+        let memory = ResponseBudget::new(0);
+        assert!(matches!(reserve(&memory, 33 * MIB, STALL_TIMEOUT).await, Err(BudgetExhausted)), "more than half of all memory");
         let first = reserve(&memory, 32 * MIB, Duration::ZERO).await.expect("memory");
         first.put(Bytes::from(vec![0; LARGE_BYTES]));
-        assert!(first.next_piece().is_ok());
-        assert!(matches!(reserve(&memory, LARGE_BYTES, Duration::from_millis(300)).await, Err(Full)));
+        assert!(first.next_chunk().is_ok());
+        assert!(matches!(reserve(&memory, LARGE_BYTES, Duration::from_millis(300)).await, Err(BudgetExhausted)));
         assert!(reserve(&memory, LARGE_BYTES - 1, Duration::ZERO).await.is_ok(), "small ones don't wait for large ones");
-        assert!(memory.reserve(Extent::Pieces, MIB, Duration::ZERO).await.is_ok());
-        assert!(first.next_piece().is_ok(), "it was in time");
-        let second = reserve(&memory, 16 * MIB, STUCK * 10).await.expect("the first reservation is evicted");
-        assert!(first.next_piece().is_err());
+        assert!(memory.reserve(Buffering::Chunked, MIB, Duration::ZERO).await.is_ok());
+        assert!(first.next_chunk().is_ok(), "it was in time");
+        let second = reserve(&memory, 16 * MIB, STALL_TIMEOUT * 10).await.expect("the first reservation is evicted");
+        assert!(first.next_chunk().is_err());
         drop(second);
         assert!(reserve(&memory, 16 * MIB, Duration::from_secs(5)).await.is_ok());
     }
 
     #[test]
-    fn who_takes_a_little_now_and_then_is_slow_too() {
+    fn a_trickling_client_counts_as_slow() {
         let begin = Instant::now();
-        let state = |bytes, took, went| State {
+        let state = |bytes, took, went| ReservationState {
             permit: None,
             bytes,
             rest: Bytes::new(),
-            offered: Some(begin),
+            pending_since: Some(begin),
             took: Duration::from_secs(took),
-            went,
+            sent: went,
         };
-        let slow = |state: State, secs| state.is_slow(begin + Duration::from_secs(secs));
+        let slow = |state: ReservationState, secs| state.is_slow(begin + Duration::from_secs(secs));
         assert!(!slow(state(MIB, 0, 0), 4));
         assert!(slow(state(MIB, 0, 0), 5), "the client read nothing");
         assert!(!slow(state(MIB, 60, 8 * MIB), 1), "a slow but steady link");
         assert!(slow(state(MIB, 60, MIB), 1));
         assert!(slow(state(200 * MIB, 60, 8 * MIB), 1), "a larger reservation needs a higher rate");
         assert!(!slow(state(200 * MIB, 25, 190 * MIB), 1));
-        assert!(!slow(State { offered: None, ..state(MIB, 4, 0) }, 100), "no data is pending");
+        assert!(!slow(ReservationState { pending_since: None, ..state(MIB, 4, 0) }, 100), "no data is pending");
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{Api, unpack};
 use crate::access::Credentials;
-use crate::callers::Caller;
+use crate::callers::ClientConn;
 use crate::pb::authpb;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
@@ -22,9 +22,9 @@ use tonic::{Request, Response, Status};
 
 /// Logged user names are truncated, because a password-guessing client can send names of any
 /// length.
-const SHOWN_MAX: usize = 100;
+const LOGGED_NAME_CHARS_MAX: usize = 100;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 fn rejected(rejection: AuthRejection) -> Error {
     Rejection::from(rejection).into()
@@ -61,12 +61,12 @@ impl Api {
             if !auth.is_enabled() {
                 return Err(rejected(AuthRejection::AuthNotEnabled));
             }
-            let user = auth.user(&name).ok_or_else(|| refused(&name, rejected(AuthRejection::AuthFailed)))?;
+            let user = auth.user(&name).ok_or_else(|| log_failed_login(&name, rejected(AuthRejection::AuthFailed)))?;
             if user.has_no_password() {
-                return Err(refused(&name, Error::Login(LoginError::NoPassword)));
+                return Err(log_failed_login(&name, Error::Login(LoginError::NoPassword)));
             }
-            if !self.access.passwords.fits(&name, user.password_hash(), password.clone()).await? {
-                return Err(refused(&name, rejected(AuthRejection::AuthFailed)));
+            if !self.access.passwords.verify(&name, user.password_hash(), password.clone()).await? {
+                return Err(log_failed_login(&name, rejected(AuthRejection::AuthFailed)));
             }
             let prefix = self.access.tokens().prefix();
             let login = command::Authenticate { name: name.clone(), token: prefix.clone() };
@@ -83,26 +83,26 @@ impl Api {
 }
 
 /// Logs a failed login, so that password guessing is noticed.
-fn refused(user: &str, error: Error) -> Error {
-    let user: String = user.chars().take(SHOWN_MAX).collect();
+fn log_failed_login(user: &str, error: Error) -> Error {
+    let user: String = user.chars().take(LOGGED_NAME_CHARS_MAX).collect();
     tracing::warn!(user, %error, "invalid authentication was requested");
     error
 }
 
 #[tonic::async_trait]
 impl Auth for Api {
-    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Answer<pb::AuthEnableResponse> {
+    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> RpcResult<pb::AuthEnableResponse> {
         let header = self.change(Command::AuthEnable(command::AuthEnable {}), &unpack(request).0).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> Answer<pb::AuthDisableResponse> {
+    async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> RpcResult<pb::AuthDisableResponse> {
         let header = self.change(Command::AuthDisable(command::AuthDisable {}), &unpack(request).0).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
     /// Needs no permission, but an invalid token is rejected.
-    async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
+    async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> RpcResult<pb::AuthStatusResponse> {
         self.server.read.linearizable().await?;
         self.access.principal(&unpack(request).0).await?;
         let auth = self.server.state.auth();
@@ -111,8 +111,8 @@ impl Auth for Api {
     }
 
     /// Ignores the request's token: it is the old one that the client wants to replace.
-    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Answer<pb::AuthenticateResponse> {
-        let caller = request.extensions().get::<Arc<Caller>>().cloned();
+    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> RpcResult<pb::AuthenticateResponse> {
+        let caller = request.extensions().get::<Arc<ClientConn>>().cloned();
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         self.server.read.linearizable().await?;
         let (revision, token) = self.log_in(name.clone(), password).await?;
@@ -122,7 +122,7 @@ impl Auth for Api {
         Ok(Response::new(pb::AuthenticateResponse { header: self.header(revision), token }))
     }
 
-    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
+    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> RpcResult<pb::AuthUserAddResponse> {
         let (credentials, pb::AuthUserAddRequest { name, password, options, .. }) = unpack(request);
         // Hashing is expensive, so authorize first.
         self.auth_for(&credentials, |_, _| false).await?;
@@ -132,20 +132,20 @@ impl Auth for Api {
         Ok(Response::new(pb::AuthUserAddResponse { header: self.change(Command::UserAdd(add), &credentials).await? }))
     }
 
-    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
+    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> RpcResult<pb::AuthUserGetResponse> {
         let (credentials, pb::AuthUserGetRequest { name }) = unpack(request);
         let auth = self.auth_for(&credentials, |_, who| who.name() == name).await?;
         let user = auth.user(&name).ok_or_else(|| rejected(AuthRejection::UserNotFound))?;
         Ok(Response::new(pb::AuthUserGetResponse { header: self.header(0), roles: user.roles().to_vec() }))
     }
 
-    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
+    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> RpcResult<pb::AuthUserListResponse> {
         let auth = self.auth_for(&unpack(request).0, |_, _| false).await?;
         let users = auth.users().map(|(name, _)| name.to_owned()).collect();
         Ok(Response::new(pb::AuthUserListResponse { header: self.header(0), users }))
     }
 
-    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> Answer<pb::AuthUserDeleteResponse> {
+    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> RpcResult<pb::AuthUserDeleteResponse> {
         let (credentials, pb::AuthUserDeleteRequest { name }) = unpack(request);
         let header = self.change(Command::UserDelete(command::UserDelete { name }), &credentials).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
@@ -156,7 +156,7 @@ impl Auth for Api {
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Answer<pb::AuthUserChangePasswordResponse> {
+    ) -> RpcResult<pb::AuthUserChangePasswordResponse> {
         let (credentials, pb::AuthUserChangePasswordRequest { name, password, hashed_password }) = unpack(request);
         self.auth_for(&credentials, |_, _| false).await?;
         let password_hash = match password.is_empty() {
@@ -169,25 +169,25 @@ impl Auth for Api {
         }))
     }
 
-    async fn user_grant_role(&self, request: Request<pb::AuthUserGrantRoleRequest>) -> Answer<pb::AuthUserGrantRoleResponse> {
+    async fn user_grant_role(&self, request: Request<pb::AuthUserGrantRoleRequest>) -> RpcResult<pb::AuthUserGrantRoleResponse> {
         let (credentials, pb::AuthUserGrantRoleRequest { user, role }) = unpack(request);
         let header = self.change(Command::UserGrantRole(command::UserGrantRole { user, role }), &credentials).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
 
-    async fn user_revoke_role(&self, request: Request<pb::AuthUserRevokeRoleRequest>) -> Answer<pb::AuthUserRevokeRoleResponse> {
+    async fn user_revoke_role(&self, request: Request<pb::AuthUserRevokeRoleRequest>) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
         let (credentials, pb::AuthUserRevokeRoleRequest { name, role }) = unpack(request);
         let header = self.change(Command::UserRevokeRole(command::UserRevokeRole { user: name, role }), &credentials).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> Answer<pb::AuthRoleAddResponse> {
+    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> RpcResult<pb::AuthRoleAddResponse> {
         let (credentials, pb::AuthRoleAddRequest { name }) = unpack(request);
         let header = self.change(Command::RoleAdd(command::RoleAdd { name }), &credentials).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answer<pb::AuthRoleGetResponse> {
+    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> RpcResult<pb::AuthRoleGetResponse> {
         let (credentials, pb::AuthRoleGetRequest { role }) = unpack(request);
         let auth = self.auth_for(&credentials, |auth, who| auth.user(who.name()).is_some_and(|user| user.has_role(&role))).await?;
         let permissions = auth.role(&role).ok_or_else(|| rejected(AuthRejection::RoleNotFound))?;
@@ -199,13 +199,13 @@ impl Auth for Api {
         Ok(Response::new(pb::AuthRoleGetResponse { header: self.header(0), perm: perm.collect() }))
     }
 
-    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
+    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> RpcResult<pb::AuthRoleListResponse> {
         let auth = self.auth_for(&unpack(request).0, |_, _| false).await?;
         let roles = auth.roles().map(|(name, _)| name.to_owned()).collect();
         Ok(Response::new(pb::AuthRoleListResponse { header: self.header(0), roles }))
     }
 
-    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> Answer<pb::AuthRoleDeleteResponse> {
+    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> RpcResult<pb::AuthRoleDeleteResponse> {
         let (credentials, pb::AuthRoleDeleteRequest { role }) = unpack(request);
         let header = self.change(Command::RoleDelete(command::RoleDelete { name: role }), &credentials).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
@@ -214,14 +214,14 @@ impl Auth for Api {
     async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
         let (credentials, pb::AuthRoleGrantPermissionRequest { name, perm }) = unpack(request);
         let permission = perm.map(|perm| command::Permission { kind: perm.perm_type, key: perm.key, range_end: perm.range_end });
         let grant = command::RoleGrantPermission { name, permission };
         self.server.read.linearizable().await?;
         let (as_ever, as_etcd) = (Command::RoleGrantPermission(grant.clone()), Command::RoleAddPermission(grant.clone()));
         // All members must apply this entry identically, and older releases lack etcd's rule.
-        let by_etcds_rule = self.server.state.auth().depends_on_rule(&grant) && self.server.propose.is_known(&as_etcd);
+        let by_etcds_rule = self.server.state.auth().depends_on_rule(&grant) && self.server.propose.is_supported(&as_etcd);
         let header = self.change(if by_etcds_rule { as_etcd } else { as_ever }, &credentials).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
@@ -229,7 +229,7 @@ impl Auth for Api {
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Answer<pb::AuthRoleRevokePermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
         let (credentials, pb::AuthRoleRevokePermissionRequest { role, key, range_end }) = unpack(request);
         let revoke = command::RoleRevokePermission { role, key, range_end };
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse {

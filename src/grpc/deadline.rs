@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_limits_are_gos() {
+    fn timeouts_parse_as_in_go() {
         for (text, expected) in [
             ("5S", Some(Duration::from_secs(5))),
             ("100m", Some(Duration::from_millis(100))),

@@ -2,7 +2,7 @@
 //! and its value is the leader's proclamation.
 
 use super::Api;
-use super::recipe::{self, Recipe, Waiting, delete, first_created, get, inner, member_key, prefix, put};
+use super::recipe::{self, Recipe, CleanupGuard, delete, first_created, get, client_error, member_key, prefix, put};
 use crate::pb::v3electionpb as pb;
 use crate::watch::WatchStream;
 use bytes::Bytes;
@@ -24,24 +24,24 @@ fn leader_required(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Statu
 
 /// Sets the value of the leader's or a candidate's key.
 async fn set(recipe: &Recipe, key: &Bytes, created: i64, lease: i64, value: Bytes) -> Result<i64, Status> {
-    let done = recipe.if_created(key, created, vec![put(key, value, lease)], Vec::new()).await.map_err(inner)?;
+    let done = recipe.if_created(key, created, vec![put(key, value, lease)], Vec::new()).await.map_err(client_error)?;
     if done.succeeded { Ok(done.revision) } else { Err(not_leader()) }
 }
 
-type Leaders = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
+type LeaderStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl pb::election_server::Election for Api {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
         let (recipe, pb::CampaignRequest { name, lease, value }) = Recipe::of(self, request);
         let recipe = &recipe;
-        let lease = recipe.session(lease).await.map_err(inner)?;
+        let lease = recipe.session(lease).await.map_err(client_error)?;
         let key = member_key(&name, lease);
         let success = vec![put(&key, value.clone(), lease)];
-        let done = recipe.if_created(&key, 0, success, vec![get(&key)]).await.map_err(inner)?;
+        let done = recipe.if_created(&key, 0, success, vec![get(&key)]).await.map_err(client_error)?;
         let own = done.found.first().and_then(Option::as_ref);
         let created = own.map_or(done.revision, |kv| kv.create_revision);
-        let waiting = Waiting::new(recipe, &key, created);
+        let waiting = CleanupGuard::new(recipe, &key, created);
         if own.is_some_and(|kv| kv.value != value) {
             set(recipe, &key, created, lease, value).await?;
         }
@@ -61,16 +61,16 @@ impl pb::election_server::Election for Api {
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
         let (recipe, request) = Recipe::of(self, request);
         let prefix = prefix(&request.name);
-        let found = recipe.read(&first_created(&prefix)).await.map_err(inner)?;
+        let found = recipe.read(&first_created(&prefix)).await.map_err(client_error)?;
         let Some(kv) = found.kvs.first() else { return Err(Status::unknown("election: no leader")) };
         Ok(Response::new(pb::LeaderResponse { header: self.header(found.revision), kv: Some(kv.clone().into()) }))
     }
 
-    type ObserveStream = Leaders;
+    type ObserveStream = LeaderStream;
 
-    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Leaders>, Status> {
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<LeaderStream>, Status> {
         let (recipe, request) = Recipe::of(self, request);
-        let observer = Observer { recipe, prefix: prefix(&request.name), leading: None, ready: VecDeque::new() };
+        let observer = Observer { recipe, prefix: prefix(&request.name), leader_watch: None, ready: VecDeque::new() };
         let leaders = futures::stream::unfold(Some(observer), |observer| async move {
             let mut observer = observer?;
             match observer.next().await {
@@ -84,7 +84,7 @@ impl pb::election_server::Election for Api {
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
         let (recipe, request) = Recipe::of(self, request);
         let leader = leader_required(request.leader)?;
-        let done = recipe.if_created(&leader.key, leader.rev, vec![delete(&leader.key)], Vec::new()).await.map_err(inner)?;
+        let done = recipe.if_created(&leader.key, leader.rev, vec![delete(&leader.key)], Vec::new()).await.map_err(client_error)?;
         Ok(Response::new(pb::ResignResponse { header: self.header(done.revision) }))
     }
 }
@@ -94,7 +94,7 @@ struct Observer {
     recipe: Recipe,
     prefix: Bytes,
     /// Watches the leader's key.
-    leading: Option<WatchStream>,
+    leader_watch: Option<WatchStream>,
     ready: VecDeque<(i64, KeyValue)>,
 }
 
@@ -104,13 +104,13 @@ impl Observer {
             if let Some((revision, kv)) = self.ready.pop_front() {
                 return Ok(pb::LeaderResponse { header: self.recipe.api.header(revision), kv: Some(kv.into()) });
             }
-            match &mut self.leading {
+            match &mut self.leader_watch {
                 None => self.find_leader().await?,
                 Some(watch) => {
                     let response = recipe::next(watch).await?;
                     for event in response.events() {
                         if event.record.tombstone {
-                            self.leading = None;
+                            self.leader_watch = None;
                             break;
                         }
                         self.ready.push_back((response.revision, event.record.kv.clone()));
@@ -122,12 +122,12 @@ impl Observer {
 
     /// Finds the oldest key, waiting for one if there is none, and starts watching it.
     async fn find_leader(&mut self) -> Result<(), Status> {
-        let found = self.recipe.read(&first_created(&self.prefix)).await.map_err(inner)?;
+        let found = self.recipe.read(&first_created(&self.prefix)).await.map_err(client_error)?;
         let (revision, kv) = match found.kvs.into_iter().next() {
             Some(kv) => (found.revision, kv),
             None => self.first_put(found.revision + 1).await?,
         };
-        self.leading = Some(self.recipe.watch(kv.key.clone(), Bytes::new(), revision + 1));
+        self.leader_watch = Some(self.recipe.watch(kv.key.clone(), Bytes::new(), revision + 1));
         self.ready.push_back((revision, kv));
         Ok(())
     }

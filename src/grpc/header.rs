@@ -18,12 +18,12 @@ impl Api {
             member_id: identity.member_id,
             revision,
             raft_term: self.server.consensus.term(),
-            leader_id: if self.for_later { self.server.consensus.leader() } else { 0 },
+            leader_id: if self.is_v3_8_client { self.server.consensus.leader() } else { 0 },
         })
     }
 
     /// A header for responses that have one only since etcd 3.8.
-    pub fn later_header(&self, revision: i64) -> Option<ResponseHeader> {
-        if self.for_later { self.header(revision) } else { None }
+    pub fn header_since_v3_8(&self, revision: i64) -> Option<ResponseHeader> {
+        if self.is_v3_8_client { self.header(revision) } else { None }
     }
 }

@@ -15,29 +15,29 @@ use tonic::{Request, Response, Status};
 
 /// Counts the defragmentations that make the member report NOT_SERVING.
 #[derive(Default)]
-pub struct Absence(watch::Sender<usize>);
+pub struct ServingState(watch::Sender<usize>);
 
 /// The member reports NOT_SERVING until this is dropped.
-pub struct Away<'a>(&'a Absence);
+pub struct NotServingGuard<'a>(&'a ServingState);
 
-impl Absence {
+impl ServingState {
     /// Reports NOT_SERVING until the guard is dropped.
-    pub fn begin(&self) -> Away<'_> {
+    pub fn stop_serving(&self) -> NotServingGuard<'_> {
         self.0.send_modify(|count| *count += 1);
-        self.tell();
-        Away(self)
+        self.log_status();
+        NotServingGuard(self)
     }
 
     /// Logs the status with etcd's message.
-    fn tell(&self) {
+    fn log_status(&self) {
         tracing::info!(service = "", status = status(*self.0.borrow()).as_str_name(), "grpc service status changed");
     }
 }
 
-impl Drop for Away<'_> {
+impl Drop for NotServingGuard<'_> {
     fn drop(&mut self) {
         self.0.0.send_modify(|count| *count -= 1);
-        self.0.tell();
+        self.0.log_status();
     }
 }
 
@@ -45,7 +45,7 @@ fn status(away: usize) -> ServingStatus {
     if away == 0 { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
-fn answer(status: ServingStatus) -> pb::HealthCheckResponse {
+fn health_response(status: ServingStatus) -> pb::HealthCheckResponse {
     pb::HealthCheckResponse { status: status as i32 }
 }
 
@@ -53,13 +53,13 @@ fn answer(status: ServingStatus) -> pb::HealthCheckResponse {
 impl Health for Api {
     async fn check(&self, request: Request<pb::HealthCheckRequest>) -> Result<Response<pb::HealthCheckResponse>, Status> {
         match request.into_inner().service.as_str() {
-            "" => Ok(Response::new(answer(status(*self.absence.0.borrow())))),
+            "" => Ok(Response::new(health_response(status(*self.serving_state.0.borrow())))),
             _ => Err(Status::not_found("unknown service")),
         }
     }
 
     async fn list(&self, _: Request<pb::HealthListRequest>) -> Result<Response<pb::HealthListResponse>, Status> {
-        let statuses = [(String::new(), answer(status(*self.absence.0.borrow())))].into();
+        let statuses = [(String::new(), health_response(status(*self.serving_state.0.borrow())))].into();
         Ok(Response::new(pb::HealthListResponse { statuses }))
     }
 
@@ -69,11 +69,11 @@ impl Health for Api {
     /// stops.
     async fn watch(&self, request: Request<pb::HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         if !request.into_inner().service.is_empty() {
-            return Ok(Response::new(Box::pin(once(ready(Ok(answer(ServingStatus::ServiceUnknown)))).chain(pending()))));
+            return Ok(Response::new(Box::pin(once(ready(Ok(health_response(ServingStatus::ServiceUnknown)))).chain(pending()))));
         }
         let mut last = None;
-        let changes = WatchStream::new(self.absence.0.subscribe()).map(status);
+        let changes = WatchStream::new(self.serving_state.0.subscribe()).map(status);
         let changes = changes.filter(move |status| ready(last.replace(*status) != Some(*status)));
-        Ok(Response::new(Box::pin(changes.map(|status| Ok(answer(status))))))
+        Ok(Response::new(Box::pin(changes.map(|status| Ok(health_response(status))))))
     }
 }

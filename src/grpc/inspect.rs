@@ -1,13 +1,13 @@
 //! The Inspect service, a rusd extension: space usage, client activity and recent metrics, for
 //! `rusd top` and the web UI. Key search is in `search.rs`.
 
-use super::recipe::beginning_with;
-use super::{Api, reading, search, unpack};
-use crate::callers::{Ask, Client, Cost};
+use super::recipe::prefix_range;
+use super::{Api, blocking_read, search, unpack};
+use crate::callers::{RequestGroup, Client, ClientCounter};
 use crate::metrics::recent;
 use crate::names::alarm_name;
 use crate::pb::inspect as pb;
-use crate::server::census::{self, Figures};
+use crate::server::census::{self, PartitionStats};
 use crate::server::overview;
 use pb::inspect_server::Inspect;
 use rusd_storage::command::MemberRecord;
@@ -22,45 +22,45 @@ impl Inspect for Api {
     async fn prefixes(&self, request: Request<pb::PrefixesRequest>) -> Result<Response<pb::PrefixesResponse>, Status> {
         let (credentials, pb::PrefixesRequest { prefix }) = unpack(request);
         // Require read permission for the whole prefix, so that counts of hidden keys do not leak.
-        let (key, end) = beginning_with(&prefix);
+        let (key, end) = prefix_range(&prefix);
         let permit = self.access.read(&credentials, |permissions| permissions.may_read(&key, &end)).await?;
         let (server, hub) = (self.server.clone(), self.hub.clone());
-        let census = reading(move || Ok(census::take(&server, &hub, &prefix))).await?;
+        let census = blocking_read(move || Ok(census::collect(&server, &hub, &prefix))).await?;
         self.access.confirm(permit)?;
         Ok(Response::new(pb::PrefixesResponse {
             revision: census.revision,
             whole: Some(encode_prefix(census.whole)),
             parts: census.parts.into_iter().map(encode_prefix).collect(),
-            lately_millis: millis(census.lately),
+            lately_millis: millis(census.window),
         }))
     }
 
     async fn clients(&self, request: Request<pb::ClientsRequest>) -> Result<Response<pb::ClientsResponse>, Status> {
         let (credentials, pb::ClientsRequest { prefix }) = unpack(request);
-        self.access.must_be_root(&credentials).await?;
-        let ask = |Ask { method, prefix, may_write }| pb::Ask { method: method.into(), prefix: prefix.into(), may_write };
+        self.access.require_root(&credentials).await?;
+        let ask = |RequestGroup { method, prefix, may_write }| pb::Ask { method: method.into(), prefix: prefix.into(), may_write };
         let callers = &self.metrics.callers;
         let mut watchers: HashMap<*const Client, u64> = HashMap::new();
         // Hold the clients until their pointers have been compared, so that no address is reused.
-        let watching = self.hub.watching();
+        let watching = self.hub.watchers_by_client();
         for (client, count) in &watching {
             *watchers.entry(Arc::as_ptr(client)).or_default() += *count as u64;
         }
         let client = |client: Arc<Client>| pb::Client {
             host: client.host.clone(),
             user: client.user.clone(),
-            calls: client.cost(Cost::Calls),
-            writes: client.cost(Cost::Writes),
-            written_bytes: client.cost(Cost::WrittenBytes),
-            sent_bytes: client.cost(Cost::SentBytes),
+            calls: client.counter(ClientCounter::Calls),
+            writes: client.counter(ClientCounter::Writes),
+            written_bytes: client.counter(ClientCounter::WrittenBytes),
+            sent_bytes: client.counter(ClientCounter::SentBytes),
             watchers: watchers.get(&Arc::as_ptr(&client)).copied().unwrap_or_default(),
-            late_events: client.cost(Cost::LateEvents),
-            refused: client.cost(Cost::Refused),
-            asks: client.asks.within(&prefix).into_iter().map(ask).collect(),
+            late_events: client.counter(ClientCounter::LateEvents),
+            refused: client.counter(ClientCounter::Refused),
+            asks: client.samples.within(&prefix).into_iter().map(ask).collect(),
         };
         let slow = callers.slow.all().into_iter().map(|call| pb::SlowCall {
             ago_millis: millis(call.at.elapsed()),
-            took_millis: millis(call.took),
+            took_millis: millis(call.latency),
             client: call.client,
             method: call.method,
             content: call.content,
@@ -72,13 +72,13 @@ impl Inspect for Api {
     }
 
     async fn recent(&self, request: Request<pb::RecentRequest>) -> Result<Response<pb::RecentResponse>, Status> {
-        self.access.must_be_known(&unpack(request).0).await?;
-        Ok(Response::new(pb::RecentResponse { step_millis: millis(recent::STEP), samples: self.metrics.recent.samples() }))
+        self.access.require_authenticated(&unpack(request).0).await?;
+        Ok(Response::new(pb::RecentResponse { step_millis: millis(recent::SAMPLE_INTERVAL), samples: self.metrics.recent.samples() }))
     }
 
     async fn overview(&self, request: Request<pb::OverviewRequest>) -> Result<Response<pb::OverviewResponse>, Status> {
-        self.access.must_be_known(&unpack(request).0).await?;
-        let (server, mut told) = (&self.server, overview::ask_members(&self.server).await);
+        self.access.require_authenticated(&unpack(request).0).await?;
+        let (server, mut told) = (&self.server, overview::describe_members(&self.server).await);
         let members = server.state.members();
         let alarms = server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
         let member = |member: MemberRecord| {
@@ -108,7 +108,7 @@ impl Inspect for Api {
         }))
     }
 
-    type SearchStream = search::Answers;
+    type SearchStream = search::SearchResponses;
 
     async fn search(&self, request: Request<pb::SearchRequest>) -> Result<Response<Self::SearchStream>, Status> {
         let (credentials, request) = unpack(request);
@@ -130,7 +130,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn encode_prefix(Figures { part, changes, watchers }: Figures) -> pb::Prefix {
+fn encode_prefix(PartitionStats { part, changes, watchers }: PartitionStats) -> pb::Prefix {
     pb::Prefix {
         name: part.name.into(),
         is_key: part.is_key,

@@ -1,14 +1,14 @@
 //! The lease keep-alive stream. Requests that arrive together are renewed as a batch, and responses
 //! keep the request order.
 
-use super::ahead::Requests;
-use super::transport::{self, Reading};
+use super::ahead::RequestReader;
+use super::transport::{self, MessageKind};
 use super::{Api, steps, unpack};
 use crate::access::Credentials;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
-use crate::server::leases::{FRESH, Until};
-use crate::spans::Branch;
+use crate::server::leases::{MAX_RENEWAL_AGE, RenewWait};
+use crate::spans::ParentSpan;
 use futures::Stream;
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -16,17 +16,17 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum batch size, which bounds the latency of the first response.
-const TOGETHER_MAX: usize = 1024;
+const BATCH_MAX: usize = 1024;
 
 /// The response stream.
-pub type KeepAlives = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
+pub type KeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
 /// Serves a keep-alive stream until the client closes it or an error occurs.
-pub async fn keep_alive(api: &Api, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAlives>, Status> {
-    let branch = steps::branch(&request);
+pub async fn keep_alive(api: &Api, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
+    let branch = steps::parent_span(&request);
     let (credentials, requests) = unpack(request);
     let (asked, answers) = Default::default();
-    let mut session = Session { api: api.clone(), credentials, requests: Requests::new(requests), asked, failed: None, answers, branch };
+    let mut session = KeepAliveSession { api: api.clone(), credentials, requests: RequestReader::new(requests), pending: asked, failed: None, responses: answers, parent_span: branch };
     // As in etcd, the headers are sent with the first response. That saves a packet for a single
     // keep-alive.
     let first = session.next().await?;
@@ -46,91 +46,91 @@ pub async fn keep_alive(api: &Api, request: Request<Streaming<pb::LeaseKeepAlive
     Ok(Response::new(Box::pin(answers)))
 }
 
-struct Session {
+struct KeepAliveSession {
     api: Api,
     credentials: Credentials,
-    requests: Requests<pb::LeaseKeepAliveRequest>,
+    requests: RequestReader<pb::LeaseKeepAliveRequest>,
     /// Leases whose keep-alives await a response.
-    asked: VecDeque<i64>,
+    pending: VecDeque<i64>,
     /// The error that ends the stream after the pending responses.
     failed: Option<Status>,
-    answers: Answers,
+    responses: RenewedBatch,
     /// Parent of the keep-alive spans; `None` if the stream is not traced.
-    branch: Option<Branch>,
+    parent_span: Option<ParentSpan>,
 }
 
 /// Renewal results for the first of the pending leases.
 #[derive(Default)]
-struct Answers {
+struct RenewedBatch {
     header: Option<pb::ResponseHeader>,
     ttls: VecDeque<i64>,
     renewed: Option<Instant>,
 }
 
-impl Answers {
+impl RenewedBatch {
     /// Returns the next TTL, unless it is stale: a client counts the TTL from receipt, so the
     /// renewal must be recent.
     fn next(&mut self) -> Option<i64> {
-        self.ttls.pop_front().filter(|_| self.renewed.is_some_and(|renewed| renewed.elapsed() <= FRESH))
+        self.ttls.pop_front().filter(|_| self.renewed.is_some_and(|renewed| renewed.elapsed() <= MAX_RENEWAL_AGE))
     }
 }
 
-impl Session {
+impl KeepAliveSession {
     /// Returns the next response. Each request gets one, in order.
     async fn next(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
-        if self.asked.is_empty() {
+        if self.pending.is_empty() {
             let request = match self.failed.take() {
                 Some(failed) => Err(failed),
                 None => self.requests.next().await,
             };
-            match request.map_err(|status| self.unreadable(status))? {
-                Some(request) => self.asked.push_back(request.id),
+            match request.map_err(|status| self.map_decode_error(status))? {
+                Some(request) => self.pending.push_back(request.id),
                 None => return Ok(None),
             }
         }
-        let ttl = match self.answers.next() {
+        let ttl = match self.responses.next() {
             Some(ttl) => ttl,
             None => {
                 self.renew().await?;
-                self.answers.next().ok_or(Error::Timeout)?
+                self.responses.next().ok_or(Error::Timeout)?
             }
         };
-        let header = self.answers.header;
-        Ok(self.asked.pop_front().map(|id| pb::LeaseKeepAliveResponse { header, id, ttl }))
+        let header = self.responses.header;
+        Ok(self.pending.pop_front().map(|id| pb::LeaseKeepAliveResponse { header, id, ttl }))
     }
 
-    fn unreadable(&self, status: Status) -> Status {
-        let nonsense = transport::unreadable(&status, Reading::Stream);
-        nonsense.inspect(|_| self.api.metrics.unreadable_stream("lease-keepalive")).unwrap_or(status)
+    fn map_decode_error(&self, status: Status) -> Status {
+        let nonsense = transport::decode_error(&status, MessageKind::Stream);
+        nonsense.inspect(|_| self.api.metrics.count_stream_failure("lease-keepalive")).unwrap_or(status)
     }
 
     /// Renews the pending leases and any newly buffered ones. At least the first has a result
     /// afterwards.
     async fn renew(&mut self) -> Result<(), Status> {
-        while self.asked.len() < TOGETHER_MAX && self.failed.is_none() {
+        while self.pending.len() < BATCH_MAX && self.failed.is_none() {
             match self.requests.next_now() {
-                Some(Ok(request)) => self.asked.push_back(request.id),
+                Some(Ok(request)) => self.pending.push_back(request.id),
                 Some(Err(status)) => self.failed = Some(status),
                 None => break,
             }
         }
         let ids = self.permitted().await?;
-        let _steps: Vec<_> = self.branch.iter().flat_map(|branch| ids.iter().map(|id| steps::lease_renew(Some(branch), *id))).collect();
+        let _steps: Vec<_> = self.parent_span.iter().flat_map(|branch| ids.iter().map(|id| steps::lease_renew(Some(branch), *id))).collect();
         // As in etcd, fill the header before renewing: it must not name a revision at which the
         // lease had already expired.
-        self.answers.header = self.api.header(0);
+        self.responses.header = self.api.header(0);
         let leader = &self.api.leader_leases;
-        let at_once = if let [id] = ids[..] { leader.renew_at_once(id) } else { None };
-        self.answers.ttls = match at_once {
+        let at_once = if let [id] = ids[..] { leader.try_renew_now(id) } else { None };
+        self.responses.ttls = match at_once {
             Some(ttl) => VecDeque::from([ttl]),
             None => {
                 self.requests.read_ahead();
                 // An expired lease gets no response until it is revoked. Later responses wait for
                 // that, but their leases are still renewed.
-                leader.renew(ids, Until::First).await?.into_iter().map_while(|ttl| ttl).collect()
+                leader.renew(ids, RenewWait::First).await?.into_iter().map_while(|ttl| ttl).collect()
             }
         };
-        self.answers.renewed = Some(Instant::now());
+        self.responses.renewed = Some(Instant::now());
         Ok(())
     }
 
@@ -138,8 +138,8 @@ impl Session {
     /// the same permission as revoking. The check is local, because the leader does not know the
     /// user.
     async fn permitted(&self) -> Result<Vec<i64>, Status> {
-        let (api, mut ids) = (&self.api, Vec::with_capacity(self.asked.len()));
-        for id in &self.asked {
+        let (api, mut ids) = (&self.api, Vec::with_capacity(self.pending.len()));
+        for id in &self.pending {
             match api.access.leases(&self.credentials, |may| api.server.state.may_write_lease(may, *id)).await {
                 Ok(_) => ids.push(*id),
                 // Respond for the earlier leases first.

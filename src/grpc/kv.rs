@@ -3,9 +3,9 @@
 // Every RPC allocates and copies its whole future. `clippy.toml` sets the size limit.
 #![warn(clippy::large_futures)]
 
-use super::answer_memory::{LARGE_BYTES, Reserved};
-use super::listing::{self, RangeAnswer};
-use super::{Api, blocking, holding, range_stream, reading, status, steps, unpack, weight};
+use super::answer_memory::{LARGE_BYTES, Reservation};
+use super::listing::{self, RangeOutput};
+use super::{Api, blocking, with_reservation, range_stream, blocking_read, status, steps, unpack, weight};
 use crate::access::Credentials;
 use crate::allowance;
 use crate::pb::etcdserverpb as pb;
@@ -14,22 +14,22 @@ use crate::server::requests::quota;
 use pb::kv_server::Kv;
 use rusd_storage::KeyValue;
 use rusd_storage::Rejection;
-use rusd_storage::apply::Outlook;
+use rusd_storage::apply::AuthPrecheck;
 use rusd_storage::command::{self, Compact, DeleteRange, Put, Range, proposal::Command};
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
 /// A txn with more operations takes milliseconds per step, so it must not block other requests on
 /// its thread.
-const OPERATIONS_MANY: usize = 1000;
+const LARGE_TXN_OPS: usize = 1000;
 
 /// How long a physical compaction waits for the watch dispatcher to read the events that it would
 /// erase. A healthy dispatcher needs far less.
-const HUB_WAIT: Duration = Duration::from_secs(5);
+const HUB_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a physical compaction polls the watch dispatcher.
-const HUB_LOOK: Duration = Duration::from_millis(1);
+const HUB_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Maximum bytes of existing values that a txn may rewrite (`ignore_value`). It is checked before
 /// proposing, because applying an entry must not depend on a member's memory.
@@ -40,9 +40,9 @@ impl Kv for Api {
     /// Always buffers the whole response. Ranges over gRPC go through `range.rs` instead, which
     /// streams large responses as they are read.
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        match self.find(request, false).await? {
-            RangeAnswer::Whole(response) => Ok(response),
-            RangeAnswer::InPieces(_) => Err(Status::internal("unexpected chunked response")),
+        match self.serve_range(request, false).await? {
+            RangeOutput::Whole(response) => Ok(response),
+            RangeOutput::Chunked(_) => Err(Status::internal("unexpected chunked response")),
         }
     }
 
@@ -54,7 +54,7 @@ impl Kv for Api {
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
         range_stream::check(&range)?;
-        self.catch_up(serializable).await?;
+        self.read_barrier(serializable).await?;
         let permit = self.access.read(&credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
         self.server.measures.keys.ranges.inc();
         let chunks = range_stream::chunks(self.clone(), range, permit);
@@ -66,7 +66,7 @@ impl Kv for Api {
         let (credentials, request) = unpack(request);
         match self.propose_reserving(Command::Put(Put::try_from(request)?), &credentials).await? {
             (command::Response::Put { revision, prev_kv }, reserved) => {
-                Ok(holding(crate::pb::put_response(self.header(revision), prev_kv), reserved))
+                Ok(with_reservation(crate::pb::put_response(self.header(revision), prev_kv), reserved))
             }
             (other, _) => Err(status::unexpected(&other)),
         }
@@ -78,8 +78,8 @@ impl Kv for Api {
         match self.propose_reserving(Command::DeleteRange(DeleteRange::try_from(request)?), &credentials).await? {
             (command::Response::DeleteRange { revision, deleted, prev_kvs }, reserved) => {
                 let convert = || prev_kvs.into_iter().map(Into::into).collect();
-                let prev_kvs = if deleted > OPERATIONS_MANY as i64 { aside(convert) } else { convert() };
-                Ok(holding(pb::DeleteRangeResponse { header: self.header(revision), deleted, prev_kvs }, reserved))
+                let prev_kvs = if deleted > LARGE_TXN_OPS as i64 { run_blocking(convert) } else { convert() };
+                Ok(with_reservation(pb::DeleteRangeResponse { header: self.header(revision), deleted, prev_kvs }, reserved))
             }
             (other, _) => Err(status::unexpected(&other)),
         }
@@ -88,17 +88,17 @@ impl Kv for Api {
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let _step = steps::txn(&request);
         let (credentials, request) = unpack(request);
-        if !has_many(&request) {
-            return self.answer_txn(request, &credentials).await;
+        if !is_large_txn(&request) {
+            return self.serve_txn(request, &credentials).await;
         }
-        let mut answer = Box::pin(self.answer_txn(request, &credentials));
-        std::future::poll_fn(|cx| aside(|| answer.as_mut().poll(cx))).await
+        let mut answer = Box::pin(self.serve_txn(request, &credentials));
+        std::future::poll_fn(|cx| run_blocking(|| answer.as_mut().poll(cx))).await
     }
 
     async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
         let _step = steps::compact(&request);
         let (credentials, request) = unpack(request);
-        self.access.must_be_root(&credentials).await?;
+        self.access.require_root(&credentials).await?;
         let answer = self.propose(Command::Compact(Compact { revision: request.revision }), &credentials).await;
         if request.physical {
             // Wait even if this compaction was rejected: an earlier one may still be running.
@@ -110,21 +110,21 @@ impl Kv for Api {
 }
 
 /// Estimates the size of these keys in a response.
-fn weight_of(kvs: &[KeyValue]) -> usize {
+fn estimated_size(kvs: &[KeyValue]) -> usize {
     kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 32).sum()
 }
 
 /// Whether a txn has more operations than [`LARGE_TXN_OPS`].
-fn has_many(txn: &pb::TxnRequest) -> bool {
+fn is_large_txn(txn: &pb::TxnRequest) -> bool {
     fn count(txn: &pb::TxnRequest, counted: usize) -> usize {
         let operations = txn.success.iter().chain(&txn.failure);
         let counted = counted + txn.compare.len() + txn.success.len() + txn.failure.len();
         operations.fold(counted, |counted, op| match &op.request {
-            Some(pb::request_op::Request::RequestTxn(nested)) if counted <= OPERATIONS_MANY => count(&nested.0, counted),
+            Some(pb::request_op::Request::RequestTxn(nested)) if counted <= LARGE_TXN_OPS => count(&nested.0, counted),
             _ => counted,
         })
     }
-    count(txn, 0) > OPERATIONS_MANY
+    count(txn, 0) > LARGE_TXN_OPS
 }
 
 impl Api {
@@ -134,14 +134,14 @@ impl Api {
         &self,
         command: Command,
         credentials: &Credentials,
-    ) -> Result<(command::Response, Option<Arc<Reserved>>), Status> {
+    ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
         let who = self.access.principal(credentials).await?;
-        match self.server.state.outlook(who.name(), who.auth_revision(), &command) {
-            Outlook::Good => {}
+        match self.server.state.precheck_auth(who.name(), who.auth_revision(), &command) {
+            AuthPrecheck::Allowed => {}
             // A request that will be rejected must not cost an index scan, nor leak the size of
             // data that its user cannot read.
-            Outlook::Bad => return Ok((self.server.propose.submit(command, &who).await?, None)),
-            Outlook::Forbidden(rejection) => return Err(Error::from(Rejection::from(rejection)).into()),
+            AuthPrecheck::LikelyDenied => return Ok((self.server.propose.submit(command, &who).await?, None)),
+            AuthPrecheck::Forbidden(rejection) => return Err(Error::from(Rejection::from(rejection)).into()),
         }
         self.server.limits.admit(&command).map_err(Error::from)?;
         quota::admit(&self.server, quota::cost(&command)).await?;
@@ -154,7 +154,7 @@ impl Api {
         let mut bytes = weight::of_command(&store, &command, LARGE_BYTES);
         let mut command = command;
         if bytes >= LARGE_BYTES {
-            (command, bytes) = reading(move || {
+            (command, bytes) = blocking_read(move || {
                 let bytes = weight::of_command(&store, &command, usize::MAX);
                 Ok((command, bytes))
             })
@@ -164,12 +164,12 @@ impl Api {
         Ok((self.server.propose.submit(command, &who).await?, reserved))
     }
 
-    async fn answer_txn(&self, request: pb::TxnRequest, credentials: &Credentials) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn serve_txn(&self, request: pb::TxnRequest, credentials: &Credentials) -> Result<Response<pb::TxnResponse>, Status> {
         let reads = reads_only(&request);
         let txn = crate::pb::txn(request, self.server.config.max_txn_ops)?;
         let (response, reserved) = match reads {
-            Some(Reads { serializable }) => {
-                self.catch_up(serializable).await?;
+            Some(ReadOnlyTxn { serializable }) => {
+                self.read_barrier(serializable).await?;
                 self.server.requests.read_only_txn().ended(self.local_txn(txn, credentials).await)?
             }
             None => self.propose_reserving(Command::Txn(txn), credentials).await?,
@@ -178,22 +178,22 @@ impl Api {
             command::Response::Txn { revision, succeeded, responses } => {
                 let convert = || responses.into_iter().map(crate::pb::txn_op).collect();
                 // Only a response with a reservation can have many keys.
-                let responses = if reserved.is_some() { aside(convert) } else { convert() };
-                Ok(holding(pb::TxnResponse { header: self.header(revision), succeeded, responses }, reserved))
+                let responses = if reserved.is_some() { run_blocking(convert) } else { convert() };
+                Ok(with_reservation(pb::TxnResponse { header: self.header(revision), succeeded, responses }, reserved))
             }
             other => Err(status::unexpected(&other)),
         }
     }
 
     /// Serves a range. A large response is chunked if the caller allows it.
-    pub(super) async fn find(&self, request: Request<pb::RangeRequest>, in_pieces: bool) -> Result<RangeAnswer, Status> {
+    pub(super) async fn serve_range(&self, request: Request<pb::RangeRequest>, in_pieces: bool) -> Result<RangeOutput, Status> {
         let _step = steps::range(&request);
         let (credentials, request) = unpack(request);
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
         let requests = &self.server.requests;
         let whole = requests.range().of(&range.key, &range.range_end);
-        let caught_up = self.catch_up(serializable).await;
+        let caught_up = self.read_barrier(serializable).await;
         let answer = match caught_up {
             Ok(()) => requests.reading().ended(self.read_range(range, &credentials, in_pieces).await),
             Err(status) => Err(status),
@@ -201,25 +201,25 @@ impl Api {
         whole.ended(answer)
     }
 
-    async fn read_range(&self, range: Range, credentials: &Credentials, in_pieces: bool) -> Result<RangeAnswer, Status> {
+    async fn read_range(&self, range: Range, credentials: &Credentials, in_pieces: bool) -> Result<RangeOutput, Status> {
         let permit = self.access.read(credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
         self.server.measures.keys.ranges.inc();
         let store = self.server.state.store();
-        if !store.has_at_hand(&range) {
+        if !store.should_read_inline(&range) {
             let found = listing::find(self, range, in_pieces).await;
             self.access.confirm(permit)?;
             return found;
         }
         let result = store.range(&range).map_err(Error::from)?;
         self.access.confirm(permit)?;
-        let reserved = self.reserve(weight_of(&result.kvs)).await?;
-        Ok(RangeAnswer::Whole(holding(pb::RangeResponse { header: self.header(result.revision), ..result.into() }, reserved)))
+        let reserved = self.reserve(estimated_size(&result.kvs)).await?;
+        Ok(RangeOutput::Whole(with_reservation(pb::RangeResponse { header: self.header(result.revision), ..result.into() }, reserved)))
     }
 
     /// Waits until the local state is fresh enough for a read. Fails if it is known to be corrupt,
     /// or for a linearizable read on a learner.
-    pub(super) async fn catch_up(&self, serializable: bool) -> Result<(), Status> {
-        if self.server.own_history.is_wrong() {
+    pub(super) async fn read_barrier(&self, serializable: bool) -> Result<(), Status> {
+        if self.server.local_corruption.is_corrupt() {
             return Err(Error::from(Rejection::Corrupt).into());
         }
         if serializable {
@@ -239,10 +239,10 @@ impl Api {
             loop {
                 while store.compact_some(batch)? {}
                 // Events that the watch dispatcher has not read yet cannot be erased.
-                if !store.waits_for_hub() || began.elapsed() > HUB_WAIT {
+                if !store.waits_for_hub() || began.elapsed() > HUB_TIMEOUT {
                     return Ok(());
                 }
-                std::thread::sleep(HUB_LOOK);
+                std::thread::sleep(HUB_POLL_INTERVAL);
             }
         })
         .await
@@ -251,20 +251,20 @@ impl Api {
 
 /// A read-only txn, which needs no log entry.
 #[derive(Debug, PartialEq, Eq)]
-struct Reads {
+struct ReadOnlyTxn {
     /// Whether all its ranges are serializable. That is also true of a txn without operations.
     serializable: bool,
 }
 
 /// Classifies a read-only txn. Returns `None` if either branch has an operation other than a range,
 /// such as a nested txn.
-fn reads_only(request: &pb::TxnRequest) -> Option<Reads> {
+fn reads_only(request: &pb::TxnRequest) -> Option<ReadOnlyTxn> {
     let mut serializable = true;
     for op in request.success.iter().chain(&request.failure) {
         let Some(pb::request_op::Request::RequestRange(range)) = &op.request else { return None };
         serializable &= range.serializable;
     }
-    Some(Reads { serializable })
+    Some(ReadOnlyTxn { serializable })
 }
 
 #[cfg(test)]
@@ -282,9 +282,9 @@ mod tests {
     #[test]
     fn which_txns_need_no_log_entry() {
         let kind = |success: Vec<pb::RequestOp>, failure| reads_only(&pb::TxnRequest { compare: vec![], success, failure });
-        assert_eq!(kind(vec![], vec![]), Some(Reads { serializable: true }));
-        assert_eq!(kind(vec![range(true)], vec![range(true)]), Some(Reads { serializable: true }));
-        assert_eq!(kind(vec![range(true)], vec![range(false)]), Some(Reads { serializable: false }));
+        assert_eq!(kind(vec![], vec![]), Some(ReadOnlyTxn { serializable: true }));
+        assert_eq!(kind(vec![range(true)], vec![range(true)]), Some(ReadOnlyTxn { serializable: true }));
+        assert_eq!(kind(vec![range(true)], vec![range(false)]), Some(ReadOnlyTxn { serializable: false }));
         assert_eq!(kind(vec![range(true)], vec![op(Request::RequestPut(Default::default()))]), None);
         assert_eq!(kind(vec![op(Request::RequestTxn(Default::default()))], vec![]), None, "a nested txn counts as a write");
         assert_eq!(kind(vec![pb::RequestOp { request: None }], vec![]), None);

@@ -4,7 +4,7 @@
 // These RPCs are as frequent as those in `kv.rs`, which explains why their futures must be small.
 #![warn(clippy::large_futures)]
 
-use super::keep_alive::{KeepAlives, keep_alive};
+use super::keep_alive::{KeepAliveStream, keep_alive};
 use super::{Api, steps, unpack};
 use crate::pb::etcdserverpb as pb;
 use crate::server::leases::TTL_MAX_SECS;
@@ -14,7 +14,7 @@ use crate::server::{Error, Server};
 use rand::RngExt;
 use rusd_storage::Rejection;
 use rusd_storage::command::{LeaseGrant, LeaseRevoke, Response as Applied, proposal};
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Grants a lease through the log. ID 0 requests a random ID, which is retried on collision.
@@ -38,12 +38,12 @@ pub async fn grant(server: &Server, id: i64, ttl_secs: i64, who: &Principal) -> 
 
 #[tonic::async_trait]
 impl pb::lease_server::Lease for Api {
-    type LeaseKeepAliveStream = KeepAlives;
+    type LeaseKeepAliveStream = KeepAliveStream;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let step = steps::lease_grant(&request);
         let (credentials, request) = unpack(request);
-        let who = self.access.must_be_known(&credentials).await?;
+        let who = self.access.require_authenticated(&credentials).await?;
         let granted = grant(&self.server, request.id, request.ttl, &who).await;
         steps::granted(step, granted.as_ref().map_or(request.id, |(_, id, _)| *id), request.ttl);
         let (revision, id, ttl) = granted?;
@@ -53,12 +53,12 @@ impl pb::lease_server::Lease for Api {
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let _step = steps::lease_revoke(&request);
         let (credentials, request) = unpack(request);
-        let who = self.access.must_be_known(&credentials).await?;
+        let who = self.access.require_authenticated(&credentials).await?;
         let applied = self.server.propose.submit(proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id }), &who).await?;
         Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(applied.revision()) }))
     }
 
-    async fn lease_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAlives>, Status> {
+    async fn lease_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
         keep_alive(self, request).await
     }
 
@@ -68,7 +68,7 @@ impl pb::lease_server::Lease for Api {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let (credentials, pb::LeaseTimeToLiveRequest { id, keys }) = unpack(request);
         let state = &self.server.state;
-        self.access.must_be_known(&credentials).await?;
+        self.access.require_authenticated(&credentials).await?;
         let permit = if keys { Some(self.access.leases(&credentials, |may| state.may_read_lease(may, id)).await?) } else { None };
         let found = self.leader_leases.time_to_live(id, keys).await?;
         if let Some(permit) = permit {
@@ -88,9 +88,9 @@ impl pb::lease_server::Lease for Api {
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let state = &self.server.state;
-        let permit = self.access.leases(&unpack(request).0, |may| aside(|| state.may_read_leases(may))).await?;
+        let permit = self.access.leases(&unpack(request).0, |may| run_blocking(|| state.may_read_leases(may))).await?;
         // There may be a million leases, which must not block other requests.
-        let leases = aside(|| {
+        let leases = run_blocking(|| {
             let sorted = self.leases.by_remaining();
             let ids = sorted.unwrap_or_else(|| self.server.state.leases().iter().map(|lease| lease.id).collect());
             ids.into_iter().map(|id| pb::LeaseStatus { id }).collect()

@@ -1,9 +1,9 @@
 //! The Limits service, a rusd extension: manages per-prefix quotas, write rate limits and
 //! concurrency limits. `rusd limit` is its client.
 
-use super::{Api, reading, unpack};
+use super::{Api, blocking_read, unpack};
 use crate::access::Credentials;
-use crate::callers::Exceeded;
+use crate::callers::LimitExceeded;
 use crate::pb::limits as pb;
 use crate::server::Error;
 use bytes::Bytes;
@@ -28,14 +28,14 @@ impl Limits for Api {
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
-        self.access.must_be_root(&unpack(request).0).await?;
+        self.access.require_root(&unpack(request).0).await?;
         let server = self.server.clone();
-        let used = reading(move || Ok(server.limits.used())).await?;
+        let used = blocking_read(move || Ok(server.limits.used())).await?;
         let refusals = &self.metrics.callers.refusals;
         let limits = used.into_iter().map(|used| pb::Use {
             refused: refusals.of(&used.limit),
             used: used.used,
-            limit: Some(encode_limit(used.limit, used.most)),
+            limit: Some(encode_limit(used.limit, used.max)),
         });
         Ok(Response::new(pb::ListResponse { limits: limits.collect() }))
     }
@@ -48,11 +48,11 @@ impl Api {
         limits: Vec<pb::Limit>,
         change: impl FnOnce(Vec<Limit>) -> ChangeLimits,
     ) -> Result<(), Status> {
-        self.access.must_be_root(credentials).await?;
+        self.access.require_root(credentials).await?;
         if limits.is_empty() {
             return Err(Status::invalid_argument("no limit specified"));
         }
-        let limits = limits.into_iter().map(meant).collect::<Result<_, _>>().map_err(Status::invalid_argument)?;
+        let limits = limits.into_iter().map(decode_limit).collect::<Result<_, _>>().map_err(Status::invalid_argument)?;
         match self.propose(Command::ChangeLimits(change(limits)), credentials).await {
             Err(Error::NotCapable) => {
                 Err(Status::failed_precondition("a member runs an older release without support for limits; upgrade it first"))
@@ -63,7 +63,7 @@ impl Api {
 }
 
 /// Validates a limit and converts it to its stored form.
-fn meant(limit: pb::Limit) -> Result<Limit, &'static str> {
+fn decode_limit(limit: pb::Limit) -> Result<Limit, &'static str> {
     let kind = limit.kind();
     let name = match kind {
         Kind::None => return Err("unknown limit kind"),
@@ -81,7 +81,7 @@ fn meant(limit: pb::Limit) -> Result<Limit, &'static str> {
     Ok(Limit { kind: limit.kind, name, most: limit.most })
 }
 
-fn encode_limit(Exceeded { kind, name }: Exceeded, most: u64) -> pb::Limit {
+fn encode_limit(LimitExceeded { kind, name }: LimitExceeded, most: u64) -> pb::Limit {
     let (kind, text) = (kind as i32, String::from_utf8_lossy(&name).into_owned());
     match Kind::try_from(kind) {
         Ok(Kind::User | Kind::Client) => pb::Limit { kind, prefix: Bytes::new(), name: text, most },
@@ -90,7 +90,7 @@ fn encode_limit(Exceeded { kind, name }: Exceeded, most: u64) -> pb::Limit {
 }
 
 #[test]
-fn a_limit_comes_back_as_it_was_meant() {
+fn limits_round_trip_or_are_rejected() {
     let limit =
         |kind: Kind, prefix: &'static str, name: &str| pb::Limit { kind: kind as i32, prefix: prefix.into(), name: name.into(), most: 7 };
     for (given, back) in [
@@ -105,10 +105,10 @@ fn a_limit_comes_back_as_it_was_meant() {
         (limit(Kind::None, "/a/", ""), None),
         (pb::Limit { kind: 99, ..Default::default() }, None),
     ] {
-        let kept = meant(given.clone()).ok();
+        let kept = decode_limit(given.clone()).ok();
         let told = kept.map(|limit| {
             let kind = rusd_storage::command::limit::Kind::try_from(limit.kind).expect("known");
-            encode_limit(Exceeded { kind, name: limit.name }, limit.most)
+            encode_limit(LimitExceeded { kind, name: limit.name }, limit.most)
         });
         assert_eq!(told, back, "{given:?}");
     }

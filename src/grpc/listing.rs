@@ -9,15 +9,15 @@
 //! A sorted or filtered range must be read in full first. It waits for enough memory, and is then
 //! also sent in chunks, so that it is never held twice.
 
-use super::answer_memory::{Extent, LARGE_BYTES, Reserved};
-use super::{Api, holding, reading, weight};
+use super::answer_memory::{Buffering, LARGE_BYTES, Reservation};
+use super::{Api, with_reservation, blocking_read, weight};
 use crate::pb::etcdserverpb as pb;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{encoded_len_varint, key_len};
 use rusd_storage::KeyValue;
 use rusd_storage::command::Range;
-use rusd_storage::mvcc::{Listing, PIECE_BYTES_MIN, Shape};
+use rusd_storage::mvcc::{RangeListing, MIN_READ_BATCH_BYTES, KvShape};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -25,18 +25,18 @@ use tokio::sync::mpsc;
 use tonic::{Response, Status};
 
 /// Chunks encoded ahead of the client, so that reading and sending overlap.
-const PIECES_AHEAD: usize = 2;
+const CHUNKS_AHEAD: usize = 2;
 /// Target size of a chunk.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Time that a client gets to read a response, plus as much again for every
 /// [`BYTES_PER_SEND_TIMEOUT`]. A slower client's response is aborted, because it holds back
 /// compaction. The member's own read time does not count.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// With [`SEND_TIMEOUT`], this requires a client to read about 1 MiB/s.
-const PACE_BYTES: u32 = 64 << 20;
+const BYTES_PER_SEND_TIMEOUT: u32 = 64 << 20;
 /// Memory held per response: two chunks in transit, those encoded ahead, and one being built from
 /// data read from disk.
-const HELD_BYTES: usize = (PIECES_AHEAD + 3) * PIECE_BYTES + PIECE_BYTES_MIN;
+const HELD_BYTES: usize = (CHUNKS_AHEAD + 3) * CHUNK_BYTES + MIN_READ_BATCH_BYTES;
 /// A paginated response up to this size is buffered, so that the likely next page is read ahead
 /// with it (`mvcc/pages.rs`).
 const PAGE_BYTES: usize = 16 << 20;
@@ -44,26 +44,26 @@ const PAGE_BYTES: usize = 16 << 20;
 const PREFIX_BYTES: usize = 5;
 
 /// Receives the chunks of one response.
-pub struct Pieces {
-    pieces: mpsc::Receiver<Bytes>,
+pub struct ChunkReceiver {
+    chunks: mpsc::Receiver<Bytes>,
     left: u64,
 }
 
 /// The response to a range request.
-pub enum RangeAnswer {
+pub enum RangeOutput {
     /// A fully buffered message.
     Whole(Response<pb::RangeResponse>),
     /// A message that is sent while it is read.
-    InPieces(Pieces),
+    Chunked(ChunkReceiver),
 }
 
-impl Pieces {
+impl ChunkReceiver {
     /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
     /// The rest cannot be read, or the client was too slow.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        self.pieces.poll_recv(cx).map(|piece| match piece {
+        self.chunks.poll_recv(cx).map(|piece| match piece {
             Some(piece) if piece.len() as u64 <= self.left => {
                 self.left -= piece.len() as u64;
                 Some(Ok(piece))
@@ -76,15 +76,15 @@ impl Pieces {
 
 /// The size of a response.
 #[derive(Clone, Copy, Debug, Default)]
-struct Size {
+struct ResponseSize {
     keys: i64,
     bytes: usize,
     /// The largest key-value pair. A chunk may exceed its target by this much.
     longest: usize,
 }
 
-impl Size {
-    fn add(&mut self, shape: &Shape) {
+impl ResponseSize {
+    fn add(&mut self, shape: &KvShape) {
         let length = field_len(shape);
         (self.keys, self.bytes, self.longest) = (self.keys + 1, self.bytes + length, self.longest.max(length));
     }
@@ -96,21 +96,21 @@ impl Size {
 }
 
 /// Where keys come from.
-enum Source {
-    Store(Listing),
+enum KeySource {
+    Store(RangeListing),
     /// Keys already read for sorting or filtering.
     Memory(std::vec::IntoIter<KeyValue>),
 }
 
-impl Source {
+impl KeySource {
     /// Returns the keys of the next chunk; empty at the end.
     fn next(&mut self) -> Result<Vec<KeyValue>, crate::server::Error> {
         let Self::Memory(kvs) = self else {
             let Self::Store(listing) = self else { return Ok(Vec::new()) };
-            return Ok(listing.next(PIECE_BYTES)?);
+            return Ok(listing.next(CHUNK_BYTES)?);
         };
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while bytes < PIECE_BYTES
+        while bytes < CHUNK_BYTES
             && let Some(kv) = kvs.next()
         {
             bytes += kv.key.len() + kv.value.len();
@@ -121,7 +121,7 @@ impl Source {
 }
 
 /// A response's fields other than its keys.
-struct Frame {
+struct RangeMetadata {
     revision: i64,
     count: i64,
     more: bool,
@@ -129,11 +129,11 @@ struct Frame {
 
 /// Serves a range that is large, on disk, sorted or filtered. Without `allow_chunked` a large
 /// response is buffered too.
-pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeAnswer, Status> {
+pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeOutput, Status> {
     let store = api.server.state.store();
     if range.count_only {
-        let result = reading(move || Ok(store.range(&range)?)).await?;
-        return Ok(RangeAnswer::Whole(Response::new(pb::RangeResponse { header: api.header(result.revision), ..result.into() })));
+        let result = blocking_read(move || Ok(store.range(&range)?)).await?;
+        return Ok(RangeOutput::Whole(Response::new(pb::RangeResponse { header: api.header(result.revision), ..result.into() })));
     }
     // To sort or filter a range, all its keys must be read, whatever the limit.
     let whole = range.is_sorted() || range.is_filtered();
@@ -147,27 +147,27 @@ pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeAnswe
     let weighed = store.clone();
     let weigh = move || {
         if whole {
-            return Ok((None, Size { bytes: weight::of_search(&weighed, &wanted, limit, usize::MAX), ..Size::default() }));
+            return Ok((None, ResponseSize { bytes: weight::of_search(&weighed, &wanted, limit, usize::MAX), ..ResponseSize::default() }));
         }
-        let bytes = weighed.weight(&wanted, large);
+        let bytes = weighed.estimate_bytes(&wanted, large);
         if bytes < large {
-            return Ok((None, Size { bytes, ..Size::default() }));
+            return Ok((None, ResponseSize { bytes, ..ResponseSize::default() }));
         }
-        let mut size = Size::default();
+        let mut size = ResponseSize::default();
         let listing = weighed.listing(&wanted, &mut |shape| size.add(&shape))?;
         Ok((Some(listing), size))
     };
     // Measure a single key inline, so that only the read goes to another thread.
-    let alone = range.range_end.is_empty().then(|| store.weight(&range, usize::MAX));
+    let alone = range.range_end.is_empty().then(|| store.estimate_bytes(&range, usize::MAX));
     let (listing, size) = match alone {
-        Some(bytes) => (None, Size { keys: 1, bytes, longest: bytes }),
-        None => reading(weigh).await?,
+        Some(bytes) => (None, ResponseSize { keys: 1, bytes, longest: bytes }),
+        None => blocking_read(weigh).await?,
     };
     if let Some(listing) = listing {
         if in_pieces && size.is_large() {
-            let reserved = api.reserve_for(Extent::Pieces, HELD_BYTES + (PIECES_AHEAD + 3) * size.longest).await?;
-            let frame = Frame { revision: listing.revision(), count: listing.count(), more: size.keys < listing.count() };
-            return Ok(RangeAnswer::InPieces(send_in_pieces(api, Source::Store(listing), size, &frame, reserved)));
+            let reserved = api.reserve_for(Buffering::Chunked, HELD_BYTES + (CHUNKS_AHEAD + 3) * size.longest).await?;
+            let frame = RangeMetadata { revision: listing.revision(), count: listing.count(), more: size.keys < listing.count() };
+            return Ok(RangeOutput::Chunked(send_chunked(api, KeySource::Store(listing), size, &frame, reserved)));
         }
         if size.bytes > i32::MAX as usize {
             // grpc-go's message, as in etcd.
@@ -175,26 +175,26 @@ pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeAnswe
             return Err(Status::resource_exhausted(refusal));
         }
     }
-    let reserved = api.reserve_for(Extent::Whole, size.bytes).await?;
+    let reserved = api.reserve_for(Buffering::Whole, size.bytes).await?;
     let read = move || {
         let mut result = store.range(&range)?;
-        let mut size = Size::default();
-        result.kvs.iter().for_each(|kv| size.add(&Shape::of(kv)));
+        let mut size = ResponseSize::default();
+        result.kvs.iter().for_each(|kv| size.add(&KvShape::of(kv)));
         let large = (in_pieces && size.is_large()).then(|| (std::mem::take(&mut result.kvs), size));
         Ok((result.revision, pb::RangeResponse::from(result), large))
     };
-    let (revision, rest, large) = reading(read).await?;
+    let (revision, rest, large) = blocking_read(read).await?;
     Ok(match large {
         Some((kvs, size)) => {
-            let frame = Frame { revision, count: rest.count, more: rest.more };
-            RangeAnswer::InPieces(send_in_pieces(api, Source::Memory(kvs.into_iter()), size, &frame, reserved))
+            let frame = RangeMetadata { revision, count: rest.count, more: rest.more };
+            RangeOutput::Chunked(send_chunked(api, KeySource::Memory(kvs.into_iter()), size, &frame, reserved))
         }
-        None => RangeAnswer::Whole(holding(pb::RangeResponse { header: api.header(revision), ..rest }, Some(reserved))),
+        None => RangeOutput::Whole(with_reservation(pb::RangeResponse { header: api.header(revision), ..rest }, Some(reserved))),
     })
 }
 
 /// Sends keys as fast as the client reads them.
-fn send_in_pieces(api: &Api, source: Source, size: Size, frame: &Frame, reserved: Arc<Reserved>) -> Pieces {
+fn send_chunked(api: &Api, source: KeySource, size: ResponseSize, frame: &RangeMetadata, reserved: Arc<Reservation>) -> ChunkReceiver {
     let head = pb::RangeResponse { header: api.header(frame.revision), ..Default::default() };
     let tail = pb::RangeResponse { more: frame.more, count: frame.count, ..Default::default() };
     let length = u32::try_from(head.encoded_len() + size.bytes + tail.encoded_len()).expect("checked above");
@@ -203,30 +203,30 @@ fn send_in_pieces(api: &Api, source: Source, size: Size, frame: &Frame, reserved
     first.put_u32(length);
     head.encode(&mut first).expect("the buffer has capacity");
     let (first, last) = (first.freeze(), tail.encode_to_vec().into());
-    let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
-    let patience = PATIENCE * (1 + length / PACE_BYTES);
+    let (sender, pieces) = mpsc::channel(CHUNKS_AHEAD);
+    let patience = SEND_TIMEOUT * (1 + length / BYTES_PER_SEND_TIMEOUT);
     tokio::spawn(async move {
         tokio::select! {
             () = send(source, (first, last), patience, &reserved, sender) => {}
-            () = reserved.taken() => tracing::warn!("large range evicted to free memory: its client was too slow"),
+            () = reserved.evicted() => tracing::warn!("large range evicted to free memory: its client was too slow"),
         }
     });
-    Pieces { pieces, left: u64::from(length) + PREFIX_BYTES as u64 }
+    ChunkReceiver { chunks: pieces, left: u64::from(length) + PREFIX_BYTES as u64 }
 }
 
 /// Reads and encodes chunks as fast as the client consumes them. On failure it stops early, which
 /// the client detects from the message length.
-async fn send(mut source: Source, (first, last): (Bytes, Bytes), mut patience: Duration, reserved: &Reserved, pieces: mpsc::Sender<Bytes>) {
+async fn send(mut source: KeySource, (first, last): (Bytes, Bytes), mut patience: Duration, reserved: &Reservation, pieces: mpsc::Sender<Bytes>) {
     let mut piece = first;
-    while hand_over(piece, &mut patience, reserved, &pieces).await {
-        let read = reading(move || {
+    while send_chunk(piece, &mut patience, reserved, &pieces).await {
+        let read = blocking_read(move || {
             let kvs = source.next()?;
             let piece = pb::RangeResponse { kvs: kvs.into_iter().map(Into::into).collect(), ..Default::default() };
             Ok((source, piece.encode_to_vec()))
         });
         piece = match read.await {
             Ok((_, piece)) if piece.is_empty() => {
-                hand_over(last, &mut patience, reserved, &pieces).await;
+                send_chunk(last, &mut patience, reserved, &pieces).await;
                 return;
             }
             Ok((rest, piece)) => {
@@ -240,11 +240,11 @@ async fn send(mut source: Source, (first, last): (Bytes, Bytes), mut patience: D
 
 /// Sends a chunk within `time_left`, and deducts the wait from it. Returns false if the receiver is
 /// gone or the client was too slow.
-async fn hand_over(piece: Bytes, patience: &mut Duration, reserved: &Reserved, pieces: &mpsc::Sender<Bytes>) -> bool {
+async fn send_chunk(piece: Bytes, patience: &mut Duration, reserved: &Reservation, pieces: &mpsc::Sender<Bytes>) -> bool {
     let (length, begin) = (piece.len(), Instant::now());
-    reserved.offers();
+    reserved.mark_pending();
     let taken = tokio::time::timeout(*patience, pieces.send(piece)).await;
-    reserved.went(length);
+    reserved.sent(length);
     *patience = patience.saturating_sub(begin.elapsed());
     if taken.is_err() {
         tracing::warn!("large range timed out: its client was too slow");
@@ -253,7 +253,7 @@ async fn hand_over(piece: Bytes, patience: &mut Duration, reserved: &Reserved, p
 }
 
 /// Returns how many bytes a key takes in a `RangeResponse`, with its tag and length.
-fn field_len(shape: &Shape) -> usize {
+fn field_len(shape: &KvShape) -> usize {
     let bytes = |length: usize| if length == 0 { 0 } else { 1 + encoded_len_varint(length as u64) + length };
     let number = |number: i64| if number == 0 { 0 } else { 1 + encoded_len_varint(number.cast_unsigned()) };
     let numbers = [shape.create_revision, shape.mod_revision, shape.version, shape.lease];
@@ -267,12 +267,12 @@ mod tests {
     use crate::pb::mvccpb::KeyValue;
 
     #[test]
-    fn a_key_is_as_long_as_said() {
+    fn field_len_matches_the_encoding() {
         for (key, value, numbers) in [("k", "", [1, 1, 1, 0]), ("key", "value", [300, 40_000, 2, -5]), ("k", "v", [0, i64::MAX, 0, 7])] {
             for repeat in [1, 200, 20_000] {
                 let (key, value) = (key.repeat(repeat), value.repeat(repeat));
                 let [create_revision, mod_revision, version, lease] = numbers;
-                let shape = Shape { key: key.len(), value: value.len(), create_revision, mod_revision, version, lease };
+                let shape = KvShape { key: key.len(), value: value.len(), create_revision, mod_revision, version, lease };
                 let kv = KeyValue { key: key.into(), value: value.into(), create_revision, mod_revision, version, lease };
                 let answer = pb::RangeResponse { kvs: vec![kv], ..Default::default() };
                 assert_eq!(field_len(&shape), answer.encoded_len());

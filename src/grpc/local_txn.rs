@@ -1,27 +1,27 @@
 //! Read-only txns, served from local state without a log entry. `storage/src/apply/read_txn.rs`
 //! defines their semantics; this file chooses the thread and reserves response memory.
 
-use super::answer_memory::Reserved;
-use super::{Api, reading, weight};
+use super::answer_memory::Reservation;
+use super::{Api, blocking_read, weight};
 use crate::access::Credentials;
 use bytes::Bytes;
 use rusd_storage::apply::{may_read_txn, ranges, read_txn};
 use rusd_storage::command::{Compare, Range, Response, Txn};
-use rusd_storage::measure::Tally;
+use rusd_storage::measure::OperationCounts;
 use rusd_storage::mvcc::Store;
 use std::sync::Arc;
 use tonic::Status;
 
 /// A txn with more multi-key ranges than this runs on a blocking thread, so that it does not delay
 /// other requests.
-const WIDE_MAX: usize = 4;
+const INLINE_RANGES_MAX: usize = 4;
 
 impl Api {
     /// Serves a txn whose operations are all ranges.
-    pub(super) async fn local_txn(&self, txn: Txn, credentials: &Credentials) -> Result<(Response, Option<Arc<Reserved>>), Status> {
+    pub(super) async fn local_txn(&self, txn: Txn, credentials: &Credentials) -> Result<(Response, Option<Arc<Reservation>>), Status> {
         let permit = self.access.read(credentials, |may| may_read_txn(&txn, may)).await?;
         let store = self.server.state.store();
-        let at_hand = is_at_hand(&store, &txn);
+        let at_hand = can_run_inline(&store, &txn);
         let (txn, bytes) = if at_hand {
             let bytes = weight::of_txn(&store, &txn, usize::MAX);
             (txn, bytes)
@@ -31,30 +31,30 @@ impl Api {
                 let bytes = weight::of_txn(&store, &txn, usize::MAX);
                 Ok((txn, bytes))
             };
-            reading(weigh).await?
+            blocking_read(weigh).await?
         };
         let reserved = self.reserve(bytes).await?;
         let measures = self.server.measures.clone();
         let answer = move || {
-            let mut tally = Tally::default();
+            let mut tally = OperationCounts::default();
             let answer = read_txn(&store, &txn, &mut tally);
             measures.keys.add(tally);
             Ok(answer?)
         };
-        let answer = if at_hand { answer()? } else { reading(answer).await? };
+        let answer = if at_hand { answer()? } else { blocking_read(answer).await? };
         self.access.confirm(permit)?;
         Ok((answer, reserved))
     }
 }
 
 /// Whether everything that a txn reads and compares is in memory, and small enough to read inline.
-fn is_at_hand(store: &Store, txn: &Txn) -> bool {
+fn can_run_inline(store: &Store, txn: &Txn) -> bool {
     let all = || ranges(&txn.success).chain(ranges(&txn.failure));
     let compared = |compare: &Compare| {
         let range = Range { key: compare.key.clone(), range_end: compare.range_end.clone(), ..Default::default() };
-        store.has_at_hand(&range)
+        store.should_read_inline(&range)
     };
     let is_wide = |end: &Bytes| !end.is_empty();
     let wide = all().filter(|range| is_wide(&range.range_end)).count() + txn.compare.iter().filter(|one| is_wide(&one.range_end)).count();
-    wide <= WIDE_MAX && all().all(|range| store.has_at_hand(range)) && txn.compare.iter().all(compared)
+    wide <= INLINE_RANGES_MAX && all().all(|range| store.should_read_inline(range)) && txn.compare.iter().all(compared)
 }

@@ -21,7 +21,7 @@ impl Maintenance for Api {
             Ok(AlarmAction::Activate) => alarm::Action::Activate,
             Ok(AlarmAction::Deactivate) => alarm::Action::Deactivate,
             _ => {
-                self.access.must_be_known(&credentials).await?;
+                self.access.require_authenticated(&credentials).await?;
                 // etcd sends this request through the log, so the read must be linearizable.
                 self.server.read.linearizable().await?;
                 let mut alarms = self.server.state.alarms();
@@ -29,7 +29,7 @@ impl Maintenance for Api {
                 return Ok(Response::new(self.alarms(0, alarms)));
             }
         };
-        self.access.must_be_root(&credentials).await?;
+        self.access.require_root(&credentials).await?;
         let command = command::Alarm { action: action as i32, member_id: request.member_id, r#type: request.alarm };
         match self.propose(Command::Alarm(command), &credentials).await? {
             command::Response::Alarms { revision, alarms } => Ok(Response::new(self.alarms(revision, alarms))),
@@ -39,7 +39,7 @@ impl Maintenance for Api {
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        self.access.must_be_known(&unpack(request).0).await?;
+        self.access.require_authenticated(&unpack(request).0).await?;
         let server = &self.server;
         let (raft, alarms) = (server.consensus.status(), server.state.alarms());
         let size = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
@@ -51,7 +51,7 @@ impl Maintenance for Api {
         let sizes = server.state.sizes();
         Ok(Response::new(pb::StatusResponse {
             // The leader may change meanwhile, but header and body must agree.
-            header: self.header(0).map(|header| pb::ResponseHeader { leader_id: if self.for_later { raft.leader } else { 0 }, ..header }),
+            header: self.header(0).map(|header| pb::ResponseHeader { leader_id: if self.is_v3_8_client { raft.leader } else { 0 }, ..header }),
             version: crate::names::ETCD_VERSION.into(),
             db_size: size(sizes.held),
             leader: raft.leader,
@@ -70,18 +70,18 @@ impl Maintenance for Api {
 
     /// Responds once the file has shrunk. Other requests are served meanwhile.
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
-        self.access.must_be_root(&unpack(request).0).await?;
+        self.access.require_root(&unpack(request).0).await?;
         let (_running, watch) = (self.server.requests.defragmenting.begin(), Stopwatch::start());
-        let _away = self.server.config.leaves_to_defragment.then(|| self.absence.begin());
-        self.server.state.sweep_thoroughly();
+        let _away = self.server.config.stop_grpc_on_defrag.then(|| self.serving_state.stop_serving());
+        self.server.state.request_full_gc();
         self.compact_physically().await?;
         space::defragment(&self.server).await?;
         self.server.requests.defragment.took(watch.elapsed());
-        Ok(Response::new(pb::DefragmentResponse { header: self.later_header(0) }))
+        Ok(Response::new(pb::DefragmentResponse { header: self.header_since_v3_8(0) }))
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
-        self.access.must_be_root(&unpack(request).0).await?;
+        self.access.require_root(&unpack(request).0).await?;
         let store = self.server.state.store();
         let hash = blocking(move || Ok(store.hash()?)).await?;
         Ok(Response::new(pb::HashResponse { header: self.header(0), hash }))
@@ -89,34 +89,34 @@ impl Maintenance for Api {
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         let (credentials, request) = unpack(request);
-        self.access.must_be_root(&credentials).await?;
+        self.access.require_root(&credentials).await?;
         let (hash, compact_revision, hash_revision) = self.hash_at(request.revision).await?;
         Ok(Response::new(pb::HashKvResponse { header: self.header(0), hash, compact_revision, hash_revision }))
     }
 
-    type SnapshotStream = snapshot::Parts;
+    type SnapshotStream = snapshot::SnapshotResponses;
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.access.must_be_root(&unpack(request).0).await?;
+        self.access.require_root(&unpack(request).0).await?;
         Ok(Response::new(snapshot::stream(self).await?))
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let (credentials, request) = unpack(request);
-        self.access.must_be_root(&credentials).await?;
+        self.access.require_root(&credentials).await?;
         let server = &self.server;
         if server.consensus.status().leader != server.identity.member_id {
             return Err(Error::NotLeader.into());
         }
         let timeouts = server.consensus.timeouts();
-        server.members.hand_over().to(request.target_id, timeouts.election, timeouts.stall).await?;
-        Ok(Response::new(pb::MoveLeaderResponse { header: self.later_header(0) }))
+        server.members.leader_transfer().to(request.target_id, timeouts.election, timeouts.stall).await?;
+        Ok(Response::new(pb::MoveLeaderResponse { header: self.header_since_v3_8(0) }))
     }
 
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Result<Response<pb::DowngradeResponse>, Status> {
         use pb::downgrade_request::DowngradeAction;
         let (credentials, request) = unpack(request);
-        self.access.must_be_root(&credentials).await?;
+        self.access.require_root(&credentials).await?;
         let (server, who) = (&self.server, self.access.principal(&credentials).await?);
         let version = match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Validate) => downgrade::validate(server, &request.version).await?,

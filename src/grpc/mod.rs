@@ -41,7 +41,7 @@ use crate::server::{Error, Server};
 use crate::spans::Spans;
 use crate::watch::Hub;
 pub use recipe::prefix_end;
-use rusd_storage::apply::Outlook;
+use rusd_storage::apply::AuthPrecheck;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::command::{Response, proposal};
 use std::sync::{Arc, LazyLock};
@@ -57,7 +57,7 @@ pub struct Api {
     /// Counts requests and clients.
     pub metrics: Arc<Metrics>,
     /// The memory budget for responses.
-    pub answer_memory: Arc<answer_memory::AnswerMemory>,
+    pub response_budget: Arc<answer_memory::ResponseBudget>,
     /// The watch dispatcher.
     pub hub: Arc<Hub>,
     /// This member's lease timers, which run only while it is the leader.
@@ -65,30 +65,30 @@ pub struct Api {
     /// Lease operations on the leader, local or forwarded.
     pub leader_leases: Arc<dyn LeaderLeases>,
     /// The status that the gRPC health service reports.
-    pub absence: Arc<health::Absence>,
+    pub serving_state: Arc<health::ServingState>,
     /// Creates spans for traced RPCs; `None` if tracing is off.
     pub spans: Option<Arc<Spans>>,
     /// Whether the clients use the API of etcd 3.8 or later. They get extra header fields, which
     /// older clients do not, because those may compare responses byte by byte.
-    pub for_later: bool,
+    pub is_v3_8_client: bool,
 }
 
 impl Api {
     /// Reserves response memory, waiting until some is available.
-    async fn reserve_for(&self, extent: answer_memory::Extent, bytes: usize) -> Result<Arc<answer_memory::Reserved>, tonic::Status> {
-        let reserved = self.answer_memory.reserve(extent, bytes, self.server.config.request_timeout()).await;
-        reserved.map_err(|answer_memory::Full| Error::TooManyRequests.into())
+    async fn reserve_for(&self, extent: answer_memory::Buffering, bytes: usize) -> Result<Arc<answer_memory::Reservation>, tonic::Status> {
+        let reserved = self.response_budget.reserve(extent, bytes, self.server.config.request_timeout()).await;
+        reserved.map_err(|answer_memory::BudgetExhausted| Error::TooManyRequests.into())
     }
 
     /// Reserves memory for a buffered response, if it is large enough to count. `bytes` is the
     /// estimated size of its keys and values.
-    async fn reserve(&self, bytes: usize) -> Result<Option<Arc<answer_memory::Reserved>>, tonic::Status> {
+    async fn reserve(&self, bytes: usize) -> Result<Option<Arc<answer_memory::Reservation>>, tonic::Status> {
         if bytes < answer_memory::COUNTED_BYTES {
             return Ok(None);
         }
         // A large response is in memory twice while it is encoded.
         let bytes = if bytes < answer_memory::LARGE_BYTES { bytes } else { bytes.saturating_mul(2) };
-        self.reserve_for(answer_memory::Extent::Whole, bytes).await.map(Some)
+        self.reserve_for(answer_memory::Buffering::Whole, bytes).await.map(Some)
     }
 
     /// Proposes a command as the user of these credentials, and waits until this member has applied
@@ -97,7 +97,7 @@ impl Api {
         let who = self.access.principal(credentials).await?;
         let (state, limits) = (&self.server.state, &self.server.limits);
         // A request that will be rejected must not consume the write rate limit.
-        if limits.has(Kind::Writes) && state.outlook(who.name(), who.auth_revision(), &command) == Outlook::Good {
+        if limits.has(Kind::Writes) && state.precheck_auth(who.name(), who.auth_revision(), &command) == AuthPrecheck::Allowed {
             limits.admit(&command)?;
         }
         self.server.propose.submit(command, &who).await
@@ -116,7 +116,7 @@ pub fn cluster_version(server: &Server) -> String {
 }
 
 /// Builds a response that holds its memory reservation until the client has read it.
-fn holding<T>(message: T, reserved: Option<Arc<answer_memory::Reserved>>) -> tonic::Response<T> {
+fn with_reservation<T>(message: T, reserved: Option<Arc<answer_memory::Reservation>>) -> tonic::Response<T> {
     let mut response = tonic::Response::new(message);
     if let Some(reserved) = reserved {
         response.extensions_mut().insert(reserved);
@@ -126,11 +126,11 @@ fn holding<T>(message: T, reserved: Option<Arc<answer_memory::Reserved>>) -> ton
 
 /// Limits concurrent blocking reads. A hundred large ones would starve the async workers of CPU,
 /// and each holds its result in memory.
-static READERS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from)));
+static READ_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from)));
 
 /// Runs a large or disk-bound read on a blocking thread.
-async fn reading<T: Send + 'static>(read: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, tonic::Status> {
-    let turn = READERS.acquire().await.expect("never closed");
+async fn blocking_read<T: Send + 'static>(read: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, tonic::Status> {
+    let turn = READ_PERMITS.acquire().await.expect("never closed");
     let read = move || {
         // Hold the permit until the read ends, even if the request is cancelled.
         let _turn = turn;

@@ -3,7 +3,7 @@
 //! [`Kv::range`](super::kv), which always buffers.
 
 use super::Api;
-use super::listing::{Pieces, RangeAnswer};
+use super::listing::{ChunkReceiver, RangeOutput};
 use crate::pb;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use bytes::Bytes;
@@ -29,29 +29,29 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
     let pieces = Mutex::new(None);
-    let response = grpc.unary(Method { api, pieces: &pieces }, request).await;
+    let response = grpc.unary(RangeService { api, chunks: &pieces }, request).await;
     match pieces.into_inner() {
         None => response,
-        Some(pieces) => response.map(|rest| tonic::body::Body::new(InPieces { pieces, rest })),
+        Some(pieces) => response.map(|rest| tonic::body::Body::new(ChunkedBody { chunks: pieces, rest })),
     }
 }
 
-struct Method<'a> {
+struct RangeService<'a> {
     api: &'a Api,
     /// Receives a chunked response; tonic then gets an empty message.
-    pieces: &'a Mutex<Option<Pieces>>,
+    chunks: &'a Mutex<Option<ChunkReceiver>>,
 }
 
-impl<'a> UnaryService<RangeRequest> for Method<'a> {
+impl<'a> UnaryService<RangeRequest> for RangeService<'a> {
     type Response = RangeResponse;
     type Future = BoxFuture<'a, Result<Response<RangeResponse>, Status>>;
 
     fn call(&mut self, request: Request<RangeRequest>) -> Self::Future {
-        let (api, slot) = (self.api, self.pieces);
+        let (api, slot) = (self.api, self.chunks);
         Box::pin(async move {
-            match api.find(request, true).await? {
-                RangeAnswer::Whole(response) => Ok(response),
-                RangeAnswer::InPieces(pieces) => {
+            match api.serve_range(request, true).await? {
+                RangeOutput::Whole(response) => Ok(response),
+                RangeOutput::Chunked(pieces) => {
                     *slot.lock() = Some(pieces);
                     Ok(Response::new(RangeResponse::default()))
                 }
@@ -61,17 +61,17 @@ impl<'a> UnaryService<RangeRequest> for Method<'a> {
 }
 
 /// A message that is streamed as it is read, followed by the trailers of `rest`.
-struct InPieces {
-    pieces: Pieces,
+struct ChunkedBody {
+    chunks: ChunkReceiver,
     rest: tonic::body::Body,
 }
 
-impl Body for InPieces {
+impl Body for ChunkedBody {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(piece) = ready!(self.pieces.poll(cx)) {
+        if let Some(piece) = ready!(self.chunks.poll(cx)) {
             return Poll::Ready(Some(piece.map(Frame::data)));
         }
         // The message is complete. Skip tonic's empty placeholder message.

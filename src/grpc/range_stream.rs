@@ -11,8 +11,8 @@
 //! Only the last message has the header, `more` and `count`, as etcd's clients expect when they
 //! merge chunks. As in Range, `count` covers the whole range, regardless of the limit.
 
-use super::answer_memory::{Extent, Lost, Reserved};
-use super::{Api, reading};
+use super::answer_memory::{Buffering, Evicted, Reservation};
+use super::{Api, blocking_read};
 use crate::access::Permit;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
@@ -50,7 +50,7 @@ pub fn check(range: &Range) -> Result<(), Status> {
 }
 
 /// The state of one stream.
-struct Progress {
+struct RangeStreamState {
     api: Api,
     store: Arc<Store>,
     permit: Permit,
@@ -64,7 +64,7 @@ struct Progress {
     /// chunk.
     start: Option<(i64, i64)>,
     /// The memory reservation, made for the first chunk and reused.
-    reserved: Option<Arc<Reserved>>,
+    reserved: Option<Arc<Reservation>>,
     /// Size of the last chunk in bytes.
     last: usize,
 }
@@ -75,7 +75,7 @@ pub fn chunks(api: Api, range: Range, permit: Permit) -> Chunks {
     let limit = if range.limit > 0 { range.limit } else { i64::MAX };
     let rest = Range { limit: 0, ..range };
     let progress =
-        Progress { api, store, permit, rest, chunk_keys: FIRST_CHUNK_KEYS, limit, sent: 0, start: None, reserved: None, last: 0 };
+        RangeStreamState { api, store, permit, rest, chunk_keys: FIRST_CHUNK_KEYS, limit, sent: 0, start: None, reserved: None, last: 0 };
     Box::pin(futures::stream::try_unfold(Some(progress), |progress| async {
         match progress {
             Some(progress) => Ok(Some(progress.next().await?)),
@@ -84,16 +84,16 @@ pub fn chunks(api: Api, range: Range, permit: Permit) -> Chunks {
     }))
 }
 
-impl Progress {
+impl RangeStreamState {
     /// Returns the next message, and the rest of the stream if there is any.
     async fn next(mut self) -> Result<(pb::RangeStreamResponse, Option<Self>), Status> {
         let reserved = match self.reserved.take() {
             Some(reserved) => reserved,
-            None => self.api.reserve_for(Extent::Pieces, HELD_BYTES).await?,
+            None => self.api.reserve_for(Buffering::Chunked, HELD_BYTES).await?,
         };
-        reserved.went(self.last);
-        if reserved.is_lost() {
-            return Err(Status::resource_exhausted(Lost.to_string()));
+        reserved.sent(self.last);
+        if reserved.is_evicted() {
+            return Err(Status::resource_exhausted(Evicted.to_string()));
         }
         let (revision, count, kvs) = self.read().await?;
         // Check for revoked permissions before each chunk. etcd checks only at the end.
@@ -116,7 +116,7 @@ impl Progress {
         }
         self.last = chunk.encoded_len();
         self.chunk_keys = resized(self.chunk_keys, self.last, self.api.server.config.max_request_bytes.min(CHUNK_BYTES_MAX));
-        reserved.offers();
+        reserved.mark_pending();
         self.reserved = Some(reserved);
         Ok((pb::RangeStreamResponse { range_response: Some(chunk) }, Some(self)))
     }
@@ -125,11 +125,11 @@ impl Progress {
     async fn read(&self) -> Result<(i64, i64, Vec<KeyValue>), Status> {
         let left = usize::try_from(self.limit - self.sent).unwrap_or(usize::MAX);
         let keys = self.chunk_keys.min(left);
-        if self.store.is_at_hand(&self.rest, keys) {
+        if self.store.can_read_inline(&self.rest, keys) {
             return Ok(read(&self.store, &self.rest, keys)?);
         }
         let (store, rest) = (self.store.clone(), self.rest.clone());
-        reading(move || read(&store, &rest, store.keys_within(&rest, keys, CHUNK_BYTES_MAX))).await
+        blocking_read(move || read(&store, &rest, store.keys_within(&rest, keys, CHUNK_BYTES_MAX))).await
     }
 }
 

@@ -5,12 +5,12 @@
 use super::{Api, lease, status, unpack};
 use crate::access::Credentials;
 use crate::server::Error;
-use crate::watch::{Create, Response, WatchStream, stream};
+use crate::watch::{CreateRequest, Response, WatchStream, stream};
 use bytes::Bytes;
 use rusd_storage::command::{
     Compare, DeleteRange, Operation, Put, Range, Response as Applied, SortOrder, SortTarget, Txn, compare, operation, proposal,
 };
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use rusd_storage::{KeyValue, RangeResult};
 use tonic::Status;
 
@@ -26,7 +26,7 @@ pub struct Recipe {
 
 /// Converts an error of the in-process client for the caller: it keeps its message but loses its
 /// code.
-pub fn inner(error: Error) -> Status {
+pub fn client_error(error: Error) -> Status {
     let status = Status::from(error);
     status::as_exceeded(Status::unknown(status.message()), &status)
 }
@@ -44,7 +44,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 /// Returns the key and range end that cover `prefix`.
-pub fn beginning_with(prefix: &Bytes) -> (Bytes, Bytes) {
+pub fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
     if prefix.is_empty() {
         return (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
     }
@@ -93,7 +93,7 @@ pub fn first_created(prefix: &Bytes) -> Range {
 }
 
 /// The result of a txn.
-pub struct Done {
+pub struct TxnOutcome {
     /// The revision for the header.
     pub revision: i64,
     /// Whether the key had the expected create revision.
@@ -115,7 +115,7 @@ impl Recipe {
 
     /// Runs `success` if `key` was created at `revision`, and `failure` otherwise. Revision 0 means
     /// that the key doesn't exist.
-    pub async fn if_created(&self, key: &Bytes, revision: i64, success: Vec<Operation>, failure: Vec<Operation>) -> Result<Done, Error> {
+    pub async fn if_created(&self, key: &Bytes, revision: i64, success: Vec<Operation>, failure: Vec<Operation>) -> Result<TxnOutcome, Error> {
         let test = Compare {
             result: compare::Result::Equal as i32,
             key: key.clone(),
@@ -129,9 +129,9 @@ impl Recipe {
                     Applied::Range(range) => Some(range.kvs.into_iter().next()),
                     _ => None,
                 });
-                Ok(Done { revision, succeeded, found: found.collect() })
+                Ok(TxnOutcome { revision, succeeded, found: found.collect() })
             }
-            other => Ok(Done { revision: other.revision(), succeeded: false, found: Vec::new() }),
+            other => Ok(TxnOutcome { revision: other.revision(), succeeded: false, found: Vec::new() }),
         }
     }
 
@@ -146,7 +146,7 @@ impl Recipe {
         self.api.server.read.linearizable().await?;
         let permit = self.api.access.read(&self.credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
         let store = self.api.server.state.store();
-        let result = aside(|| store.range(range))?;
+        let result = run_blocking(|| store.range(range))?;
         self.api.access.confirm(permit)?;
         Ok(result)
     }
@@ -156,7 +156,7 @@ impl Recipe {
         if lease != 0 {
             return Ok(lease);
         }
-        let who = self.api.access.must_be_known(&self.credentials).await?;
+        let who = self.api.access.require_authenticated(&self.credentials).await?;
         Ok(lease::grant(&self.api.server, 0, SESSION_TTL_SECS, &who).await?.1)
     }
 
@@ -168,7 +168,7 @@ impl Recipe {
             if create_max <= 0 {
                 return Ok(());
             }
-            let found = self.read(&last).await.map_err(inner)?;
+            let found = self.read(&last).await.map_err(client_error)?;
             let Some(kv) = found.kvs.first() else { return Ok(()) };
             let mut watch = self.watch(kv.key.clone(), Bytes::new(), found.revision);
             while !next(&mut watch).await?.events().iter().any(|event| event.record.tombstone) {}
@@ -179,7 +179,7 @@ impl Recipe {
     pub fn watch(&self, key: Bytes, range_end: Bytes, revision: i64) -> WatchStream {
         let options = stream::Options { progress_interval: std::time::Duration::from_secs(600), fragment_bytes: usize::MAX };
         let mut watch = WatchStream::open(self.api.hub.clone(), options);
-        watch.create(Create { key, range_end, start_revision: revision, ..Create::default() });
+        watch.create(CreateRequest { key, range_end, start_revision: revision, ..CreateRequest::default() });
         watch
     }
 
@@ -202,13 +202,13 @@ pub async fn next(watch: &mut WatchStream) -> Result<Response, Status> {
 }
 
 /// Deletes a contender's key if its RPC is cancelled while it waits.
-pub struct Waiting {
+pub struct CleanupGuard {
     recipe: Recipe,
     key: Option<Bytes>,
     created: i64,
 }
 
-impl Waiting {
+impl CleanupGuard {
     /// Guards a key that this call has created at this revision.
     pub fn new(recipe: &Recipe, key: &Bytes, created: i64) -> Self {
         Self { recipe: recipe.clone(), key: Some(key.clone()), created }
@@ -220,7 +220,7 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for CleanupGuard {
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
         let (recipe, created) = (self.recipe.clone(), self.created);
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_as_gos() {
+    fn keys_match_the_go_client() {
         assert_eq!(member_key(b"lock", 0x1234_abcd), Bytes::from_static(b"lock/1234abcd"));
         assert_eq!(member_key(b"lock", -31), Bytes::from_static(b"lock/-1f"));
         assert_eq!(prefix_end(b"a/"), Bytes::from_static(b"a0"));

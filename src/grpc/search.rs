@@ -14,15 +14,15 @@ mod finds;
 mod pace;
 
 use super::range_stream::successor;
-use super::recipe::beginning_with;
+use super::recipe::prefix_range;
 use super::{Api, blocking};
 use crate::access::Credentials;
 use crate::pb::inspect::{Found, SearchRequest, SearchResponse};
 use crate::server::Error;
 use bytes::Bytes;
-use finds::{Finds, Part};
+use finds::{Matches, Pattern};
 use futures::Stream;
-use pace::Pace;
+use pace::SearchThrottle;
 use rusd_storage::command::Range;
 use rusd_storage::mvcc::Store;
 use std::pin::Pin;
@@ -33,19 +33,19 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 /// Maximum concurrent searches per member. They share one core, so more would only be slower.
-const SEARCHES: usize = 8;
+const CONCURRENT_SEARCHES_MAX: usize = 8;
 /// Default number of results: a few screens.
-const RESULTS: i64 = 100;
+const DEFAULT_LIMIT: i64 = 100;
 /// Maximum number of results. A script can paginate for more.
 const RESULTS_MAX: i64 = 1000;
 /// A search ends after this much work, which bounds abandoned searches. The client can resume it
 /// with a new request.
-const WORK_MAX: Duration = Duration::from_secs(30);
+const WORK_TIME_MAX: Duration = Duration::from_secs(30);
 /// It also ends after reading this much: twice the default quota.
 const READ_BYTES_MAX: u64 = 4 << 30;
 /// Interval between progress messages, unless much is read from disk. It looks like steady progress
 /// to a user.
-const MESSAGE_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Initial batch size for disk reads. It is small, because results may come early. Later batches
 /// are large, because each one touches nearly every frame.
 const DISK_KEYS: usize = 1 << 10;
@@ -59,37 +59,37 @@ const DISK_BYTES_MAX: usize = 512 << 20;
 const DISK_TIME_MAX: Duration = Duration::from_secs(10);
 /// Time that a client gets to read a message. Meanwhile it holds one of the
 /// [`CONCURRENT_SEARCHES_MAX`] permits.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-static PLACES: Semaphore = Semaphore::const_new(SEARCHES);
+static SEARCH_PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_SEARCHES_MAX);
 
 /// The response stream of a search.
-pub type Answers = Pin<Box<dyn Stream<Item = Result<SearchResponse, Status>> + Send>>;
+pub type SearchResponses = Pin<Box<dyn Stream<Item = Result<SearchResponse, Status>> + Send>>;
 
 /// Starts a search. Dropping the stream cancels it.
-pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest) -> Result<Answers, Status> {
+pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest) -> Result<SearchResponses, Status> {
     let left = match request.limit {
-        0 => RESULTS,
+        0 => DEFAULT_LIMIT,
         limit @ 1..=RESULTS_MAX => limit,
         _ => return Err(Status::invalid_argument(format!("invalid limit: a search returns up to {RESULTS_MAX} results"))),
     };
-    api.catch_up(true).await?;
+    api.read_barrier(true).await?;
     // Require read permission for the whole prefix.
-    let (key, range_end) = beginning_with(&request.prefix);
+    let (key, range_end) = prefix_range(&request.prefix);
     let permit = api.access.read(credentials, |permissions| permissions.may_read(&key, &range_end)).await?;
-    let place = PLACES.try_acquire().map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+    let place = SEARCH_PERMITS.try_acquire().map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
     let key = if request.after.is_empty() { key } else { key.max(successor(&request.after)) };
-    let hunt = Hunt {
+    let hunt = SearchScan {
         store: api.server.state.store(),
         range: Range { key, range_end, ..Range::default() },
         prefix: request.prefix.len(),
-        key_part: Part::new(&request.key_part),
-        value_part: Part::new(&request.value_part),
+        key_part: Pattern::new(&request.key_part),
+        value_part: Pattern::new(&request.value_part),
         left: usize::try_from(left).expect("checked above"),
         disk_keys: DISK_KEYS,
         is_slow: false,
         last: request.after,
-        searched: Searched::default(),
+        searched: ScanStats::default(),
     };
     let (sender, messages) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -117,21 +117,21 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
 }
 
 /// Searches until the end, an error, or a client timeout.
-async fn run(mut hunt: Hunt, messages: &mpsc::Sender<Result<SearchResponse, Status>>) {
+async fn run(mut hunt: SearchScan, messages: &mpsc::Sender<Result<SearchResponse, Status>>) {
     let gone = CancellationToken::new();
     // Dropping this future must stop the blocking thread.
     let _gone = gone.clone().drop_guard();
     loop {
         let token = gone.clone();
         let worked = blocking(move || {
-            let message = hunt.go_on(&token)?;
+            let message = hunt.advance(&token)?;
             Ok((hunt, message))
         });
         let (rest, message) = match worked.await {
             Ok((rest, message)) => ((!message.done).then_some(rest), Ok(message)),
             Err(status) => (None, Err(status)),
         };
-        let sent = tokio::time::timeout(PATIENCE, messages.send(message)).await;
+        let sent = tokio::time::timeout(SEND_TIMEOUT, messages.send(message)).await;
         match rest {
             Some(rest) if matches!(sent, Ok(Ok(()))) => hunt = rest,
             _ => return,
@@ -141,21 +141,21 @@ async fn run(mut hunt: Hunt, messages: &mpsc::Sender<Result<SearchResponse, Stat
 
 /// Work done so far.
 #[derive(Default)]
-struct Searched {
+struct ScanStats {
     keys: u64,
     bytes: u64,
     took: Duration,
 }
 
 /// The state of one search.
-struct Hunt {
+struct SearchScan {
     store: Arc<Store>,
     /// The remaining range. The first step fixes its revision.
     range: Range,
     /// Length of the key prefix, which is not searched.
     prefix: usize,
-    key_part: Part,
-    value_part: Part,
+    key_part: Pattern,
+    value_part: Pattern,
     /// Number of results still wanted.
     left: usize,
     /// Size of the next disk batch.
@@ -164,35 +164,35 @@ struct Hunt {
     is_slow: bool,
     /// The last key scanned.
     last: Bytes,
-    searched: Searched,
+    searched: ScanStats,
 }
 
-impl Hunt {
+impl SearchScan {
     /// Scans for a few hundred milliseconds, or longer if much is read from disk, and returns the
     /// matches. Returns none once `cancelled`.
-    fn go_on(&mut self, gone: &CancellationToken) -> Result<SearchResponse, Error> {
-        let (began, mut pace) = (Instant::now(), Pace::new(gone));
+    fn advance(&mut self, gone: &CancellationToken) -> Result<SearchResponse, Error> {
+        let (began, mut pace) = (Instant::now(), SearchThrottle::new(gone));
         let mut search = self.store.search(&self.range)?;
-        let mut finds = Finds::new(self.left);
+        let mut finds = Matches::new(self.left);
         let (prefix, key_part, value_part) = (self.prefix, &mut self.key_part, &mut self.value_part);
         let mut wants = |key: &[u8]| key_part.find(&key[prefix..]).is_some();
-        while search.rest().is_some() && pace.goes_on() {
-            search.look(&mut wants, &mut |sight| {
-                finds.look_at(sight, value_part);
-                pace.rest();
+        while search.rest().is_some() && pace.should_continue() {
+            search.scan_next(&mut wants, &mut |sight| {
+                finds.check(sight, value_part);
+                pace.yield_if_due();
             });
             // Without a value pattern, every pending key is a match.
             let results = finds.len() + if value_part.is_empty() { search.waiting() } else { 0 };
             let is_much = search.waiting() >= self.disk_keys || search.waiting_bytes() >= DISK_BYTES_MAX;
             // With many pending values, each message costs a read of nearly every frame.
-            let pause = if search.waiting() < DISK_KEYS { MESSAGE_EVERY } else { MESSAGE_EVERY * 5 };
+            let pause = if search.waiting() < DISK_KEYS { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL * 5 };
             if results >= self.left || finds.is_full() || is_much || began.elapsed() >= pause {
                 break;
             }
         }
         let (are_few, is_portion, reading) = (self.disk_keys == DISK_KEYS, search.waiting() >= DISK_KEYS, Instant::now());
-        let mut goes_on = || pace.goes_on() && (are_few || reading.elapsed() < DISK_TIME_MAX);
-        let is_read = search.read(&mut |sight| finds.look_at(sight, value_part), &mut goes_on)?;
+        let mut goes_on = || pace.should_continue() && (are_few || reading.elapsed() < DISK_TIME_MAX);
+        let is_read = search.read(&mut |sight| finds.check(sight, value_part), &mut goes_on)?;
         self.range.revision = search.revision();
         self.searched.bytes += finds.read_bytes;
         self.searched.took += began.elapsed();
@@ -202,7 +202,7 @@ impl Hunt {
             return Ok(self.message(Vec::new(), Some(self.range.key.clone())));
         }
         if is_portion && !self.is_slow {
-            self.disk_keys = DISK_KEYS_MAX / (SEARCHES - PLACES.available_permits()).max(1);
+            self.disk_keys = DISK_KEYS_MAX / (CONCURRENT_SEARCHES_MAX - SEARCH_PERMITS.available_permits()).max(1);
         }
         self.searched.keys += search.keys() as u64;
         let (found, is_cut) = finds.into_found();
@@ -224,7 +224,7 @@ impl Hunt {
     /// Builds a response. The search resumes at `rest`, unless it is complete or has hit a limit.
     fn message(&mut self, found: Vec<Found>, rest: Option<Bytes>) -> SearchResponse {
         self.left -= found.len();
-        let is_enough = self.left == 0 || self.searched.took >= WORK_MAX || self.searched.bytes >= READ_BYTES_MAX;
+        let is_enough = self.left == 0 || self.searched.took >= WORK_TIME_MAX || self.searched.bytes >= READ_BYTES_MAX;
         // Until a key has been scanned there is no cursor to resume from.
         let done = rest.is_none() || is_enough && !self.last.is_empty();
         let next = if done && rest.is_some() { self.last.clone() } else { Bytes::new() };

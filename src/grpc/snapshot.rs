@@ -10,9 +10,9 @@ use crate::pb::etcdserverpb::{ResponseHeader, SnapshotResponse};
 use crate::server::Error;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use rusd_etcdfiles::bolt::Sealing;
+use rusd_etcdfiles::bolt::DigestWriter;
 use rusd_etcdfiles::bolt::write::WriteError;
-use rusd_storage::transfer::Moment;
+use rusd_storage::transfer::PinnedState;
 use std::future::ready;
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -25,30 +25,30 @@ use tonic::Status;
 /// Blob size, as etcd's clients expect it. Only the last blob may be shorter.
 const BLOB_BYTES: usize = 32 << 10;
 /// Blobs generated ahead of the client, so that reading and sending overlap.
-const AHEAD: usize = 16;
+const BLOBS_AHEAD: usize = 16;
 /// A snapshot is aborted if its client reads nothing for this long, because it holds back
 /// compaction.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum concurrent snapshots. Each takes a thread and holds back compaction.
-const AT_ONCE: usize = 4;
+const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 /// A snapshot is also aborted if its client averages less than this, after a grace period of
 /// [`STALL_TIMEOUT`].
-const PACE_BYTES: u64 = 64 << 10;
+const MIN_BYTES_PER_SEC: u64 = 64 << 10;
 
-static TURNS: Semaphore = Semaphore::const_new(AT_ONCE);
+static SNAPSHOT_PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_SNAPSHOTS_MAX);
 
-type Blobs = mpsc::Sender<Result<SnapshotResponse, Status>>;
+type BlobSender = mpsc::Sender<Result<SnapshotResponse, Status>>;
 /// The response stream.
-pub type Parts = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
+pub type SnapshotResponses = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
 /// Starts a snapshot of this member's applied state.
-pub async fn stream(api: &Api) -> Result<Parts, Status> {
-    let turn = tokio::time::timeout(api.server.config.request_timeout(), TURNS.acquire()).await;
+pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
+    let turn = tokio::time::timeout(api.server.config.request_timeout(), SNAPSHOT_PERMITS.acquire()).await;
     let turn = turn.map_err(|_| Error::TooManyRequests)?.expect("never closed");
-    let moment = api.server.consensus.moment().await?;
-    let header = api.later_header(moment.revision());
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let moment = api.server.consensus.pinned_state().await?;
+    let header = api.header_since_v3_8(moment.revision());
+    let (sender, receiver) = mpsc::channel(BLOBS_AHEAD);
     // The outcome has its own channel, because the blob queue may be full.
     let (end, ended) = oneshot::channel();
     let (runtime, measures) = (Handle::current(), api.server.measures.clone());
@@ -80,21 +80,21 @@ fn status_of(error: ExportError) -> Status {
     }
 }
 
-fn send(moment: Moment, header: Option<ResponseHeader>, sender: &Blobs, runtime: &Handle) -> Result<(u64, Duration), ExportError> {
+fn send(moment: PinnedState, header: Option<ResponseHeader>, sender: &BlobSender, runtime: &Handle) -> Result<(u64, Duration), ExportError> {
     let began = Instant::now();
     let export = Export::measure(moment, &|| !sender.is_closed())?;
     let (bytes, version) = (export.bytes(), export.storage_version());
     let (waited, blob) = (Duration::ZERO, Vec::with_capacity(BLOB_BYTES));
-    let blobs = Sending { header, sender, runtime, version, bytes, left: bytes, waited, blob };
-    let (mut blobs, digest) = export.write(Sealing::new(blobs))?.finish();
+    let blobs = BlobWriter { header, sender, runtime, version, bytes, left: bytes, waited, blob };
+    let (mut blobs, digest) = export.write(DigestWriter::new(blobs))?.finish();
     blobs.send(digest.to_vec()).map_err(WriteError::Io)?;
     Ok((bytes, began.elapsed()))
 }
 
 /// Splits written bytes into blobs, and blocks while the client is behind.
-struct Sending<'a> {
+struct BlobWriter<'a> {
     header: Option<ResponseHeader>,
-    sender: &'a Blobs,
+    sender: &'a BlobSender,
     runtime: &'a Handle,
     version: String,
     /// Size of the database.
@@ -106,7 +106,7 @@ struct Sending<'a> {
     blob: Vec<u8>,
 }
 
-impl Sending<'_> {
+impl BlobWriter<'_> {
     fn send(&mut self, blob: Vec<u8>) -> io::Result<()> {
         let (header, version) = (self.header, self.version.clone());
         let response = SnapshotResponse { header, remaining_bytes: self.left, blob: Bytes::from(blob), version };
@@ -116,8 +116,8 @@ impl Sending<'_> {
                 return Ok(());
             }
             Err(_) => {
-                let (began, allowed) = (Instant::now(), PATIENCE + Duration::from_secs((self.bytes - self.left) / PACE_BYTES));
-                let patience = PATIENCE.min(allowed.saturating_sub(self.waited));
+                let (began, allowed) = (Instant::now(), STALL_TIMEOUT + Duration::from_secs((self.bytes - self.left) / MIN_BYTES_PER_SEC));
+                let patience = STALL_TIMEOUT.min(allowed.saturating_sub(self.waited));
                 let sent = self.runtime.block_on(tokio::time::timeout(patience, self.sender.send(Ok(response))));
                 self.waited += began.elapsed();
                 sent
@@ -137,7 +137,7 @@ impl Sending<'_> {
     }
 }
 
-impl Write for Sending<'_> {
+impl Write for BlobWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(BLOB_BYTES - self.blob.len());
         self.blob.extend_from_slice(&bytes[..taken]);

@@ -3,10 +3,10 @@
 //! Some of etcd's errors have the code Unknown, because its own table lacks them. Clients rely on
 //! that.
 
-use crate::callers::Exceeded;
-use crate::pb::Refusal;
+use crate::callers::LimitExceeded;
+use crate::pb::ValidationError;
 use crate::server::Error;
-use crate::server::error::NoDowngrade;
+use crate::server::error::DowngradeError;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::{AuthRejection, LimitRejection, Rejection, StorageError};
 use std::error::Error as _;
@@ -40,17 +40,17 @@ fn entry(error: &Error) -> Option<(Code, &'static str)> {
         Error::LearnerNotReady => (Code::FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader"),
         Error::InvalidToken => (Code::Unauthenticated, "etcdserver: invalid auth token"),
         Error::NotCapable => (Code::FailedPrecondition, "etcdserver: not capable"),
-        Error::Downgrade(why) => no_downgrade(*why),
+        Error::Downgrade(why) => downgrade_error(*why),
         Error::Login(_) | Error::Storage(_) => return None,
     })
 }
 
-fn no_downgrade(why: NoDowngrade) -> (Code, &'static str) {
+fn downgrade_error(why: DowngradeError) -> (Code, &'static str) {
     match why {
-        NoDowngrade::Format => (Code::InvalidArgument, "etcdserver: wrong downgrade target version format"),
-        NoDowngrade::Target => (Code::InvalidArgument, "etcdserver: invalid downgrade target version"),
-        NoDowngrade::NoVersion => (Code::FailedPrecondition, "etcdserver: cluster version not found during downgrade"),
-        NoDowngrade::UnderWay => (Code::FailedPrecondition, "etcdserver: cluster has a downgrade job in progress"),
+        DowngradeError::Format => (Code::InvalidArgument, "etcdserver: wrong downgrade target version format"),
+        DowngradeError::Target => (Code::InvalidArgument, "etcdserver: invalid downgrade target version"),
+        DowngradeError::NoVersion => (Code::FailedPrecondition, "etcdserver: cluster version not found during downgrade"),
+        DowngradeError::UnderWay => (Code::FailedPrecondition, "etcdserver: cluster has a downgrade job in progress"),
     }
 }
 
@@ -101,7 +101,7 @@ fn auth(rejection: AuthRejection) -> (Code, &'static str) {
 }
 
 /// Returns the limit that rejected an RPC, so that the middleware can attribute it to the client.
-pub fn exceeded(status: &Status) -> Option<&Exceeded> {
+pub fn exceeded(status: &Status) -> Option<&LimitExceeded> {
     status.source()?.downcast_ref()
 }
 
@@ -120,7 +120,7 @@ impl From<Error> for Status {
                 let mut status = Status::new(code, text);
                 let exceeded = match error {
                     Error::Limited(exceeded) => Some(exceeded),
-                    Error::Rejected(Rejection::PrefixFull(name)) => Some(Exceeded { kind: Kind::Size, name }),
+                    Error::Rejected(Rejection::PrefixFull(name)) => Some(LimitExceeded { kind: Kind::Size, name }),
                     _ => None,
                 };
                 if let Some(exceeded) = exceeded {
@@ -137,16 +137,16 @@ impl From<Error> for Status {
     }
 }
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
+impl From<ValidationError> for Status {
+    fn from(refusal: ValidationError) -> Self {
         Status::invalid_argument(match refusal {
-            Refusal::EmptyKey => "etcdserver: key is not provided",
-            Refusal::EmptyOperation => "etcdserver: key not found",
-            Refusal::ValueProvided => "etcdserver: value is provided",
-            Refusal::LeaseProvided => "etcdserver: lease is provided",
-            Refusal::TooManyOps => "etcdserver: too many operations in txn request",
-            Refusal::DuplicateKey => "etcdserver: duplicate key given in txn request",
-            Refusal::InvalidSortOption => "etcdserver: invalid sort option",
+            ValidationError::EmptyKey => "etcdserver: key is not provided",
+            ValidationError::EmptyOperation => "etcdserver: key not found",
+            ValidationError::ValueProvided => "etcdserver: value is provided",
+            ValidationError::LeaseProvided => "etcdserver: lease is provided",
+            ValidationError::TooManyOps => "etcdserver: too many operations in txn request",
+            ValidationError::DuplicateKey => "etcdserver: duplicate key given in txn request",
+            ValidationError::InvalidSortOption => "etcdserver: invalid sort option",
         })
     }
 }
@@ -182,8 +182,8 @@ mod tests {
     }
 
     #[test]
-    fn who_exceeds_a_limit_gets_etcds_words_and_is_known() {
-        let limit = |kind| Exceeded { kind, name: "/a/".into() };
+    fn exceeded_limits_use_etcds_messages_and_keep_their_source() {
+        let limit = |kind| LimitExceeded { kind, name: "/a/".into() };
         let status = Status::from(Error::Limited(limit(Kind::Writes)));
         assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
         assert_eq!(exceeded(&status), Some(&limit(Kind::Writes)));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn rejections_carry_etcds_words() {
+    fn rejections_use_etcds_messages() {
         // Each message is "etcdserver: " (plus "mvcc: " for store errors) and the rejection's own
         // message.
         use Rejection::*;

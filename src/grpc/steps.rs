@@ -2,7 +2,7 @@
 //! dropped. An untraced RPC has none, and costs one lookup in a mostly empty map.
 
 use crate::pb::etcdserverpb as pb;
-use crate::spans::{Branch, Span, text};
+use crate::spans::{ParentSpan, Span, text};
 use futures::{Stream, StreamExt};
 use opentelemetry::KeyValue;
 use opentelemetry::trace::Span as _;
@@ -10,13 +10,13 @@ use pb::request_op::Request as Operation;
 use tonic::Request;
 
 /// Returns the parent of an RPC's child spans, if it is traced.
-pub fn branch<T>(request: &Request<T>) -> Option<Branch> {
-    request.extensions().get::<Branch>().cloned()
+pub fn parent_span<T>(request: &Request<T>) -> Option<ParentSpan> {
+    request.extensions().get::<ParentSpan>().cloned()
 }
 
 /// Starts a child span, if the RPC is traced.
 fn begin<T>(request: &Request<T>, name: &'static str, attributes: impl FnOnce(&T) -> Vec<KeyValue>) -> Option<Span> {
-    let branch = request.extensions().get::<Branch>()?;
+    let branch = request.extensions().get::<ParentSpan>()?;
     Some(branch.begin(name, attributes(request.get_ref())))
 }
 
@@ -117,12 +117,12 @@ pub fn lease_revoke(request: &Request<pb::LeaseRevokeRequest>) -> Option<Span> {
 }
 
 /// Starts the span of one keep-alive.
-pub fn lease_renew(branch: Option<&Branch>, id: i64) -> Option<Span> {
+pub fn lease_renew(branch: Option<&ParentSpan>, id: i64) -> Option<Span> {
     branch.map(|branch| branch.begin("lease_renew", vec![KeyValue::new("id", id)]))
 }
 
 /// Starts the span of a watch, which lasts as long as the watch.
-pub fn watch(branch: Option<&Branch>, create: &pb::WatchCreateRequest) -> Option<Span> {
+pub fn watch(branch: Option<&ParentSpan>, create: &pb::WatchCreateRequest) -> Option<Span> {
     let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
     // As in etcd, a single zero byte means an open-ended range, and is omitted.
     let end: &[u8] = if create.range_end[..] == [0] { &[] } else { &create.range_end };

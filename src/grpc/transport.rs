@@ -1,13 +1,13 @@
 //! grpc-go compatibility for errors that occur before a service sees a request. Translates tonic's
 //! messages into the ones that clients and their tests expect.
 
-use crate::pb::Refusal;
+use crate::pb::ValidationError;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use tonic::{Code, Status};
 
 /// What was being decoded, which determines grpc-go's error message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum MessageKind {
     /// The single request of a unary RPC.
     Request,
     /// One message of a stream.
@@ -17,20 +17,20 @@ pub enum Reading {
 /// Disables response compression unless the client compresses its requests, as grpc-go does. tonic
 /// would compress for every client that accepts it. Many, such as kube-apiserver, accept it but do
 /// not want it: compressing takes many times longer than sending.
-pub fn compress_for_who_compresses(headers: &mut HeaderMap) {
+pub fn mirror_compression(headers: &mut HeaderMap) {
     if headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity") {
         headers.remove("grpc-accept-encoding");
     }
 }
 
 /// Translates a tonic decode error into grpc-go's; `None` for any other status.
-pub fn unreadable(status: &Status, reading: Reading) -> Option<Status> {
+pub fn decode_error(status: &Status, reading: MessageKind) -> Option<Status> {
     if !matches!(status.code(), Code::Internal | Code::OutOfRange | Code::ResourceExhausted | Code::Unimplemented) {
         return None;
     }
     let message = status.message();
     if nested_too_deep(message) {
-        return Some(Refusal::TooManyOps.into());
+        return Some(ValidationError::TooManyOps.into());
     }
     too_large(message)
         .map(Status::resource_exhausted)
@@ -60,12 +60,12 @@ fn nested_too_deep(message: &str) -> bool {
     message.contains("RequestOp.request") && message.contains("recursion limit reached")
 }
 
-fn malformed(message: &str, reading: Reading) -> Option<String> {
+fn malformed(message: &str, reading: MessageKind) -> Option<String> {
     let message = message.strip_suffix(", while sending request").unwrap_or(message);
     if let Some(detail) = message.strip_prefix("failed to decode Protobuf message: ") {
         let doing = match reading {
-            Reading::Request => "error unmarshalling request",
-            Reading::Stream => "failed to unmarshal the received message",
+            MessageKind::Request => "error unmarshalling request",
+            MessageKind::Stream => "failed to unmarshal the received message",
         };
         let what = if detail.contains("not UTF-8") {
             "string field contains invalid UTF-8"
@@ -105,7 +105,7 @@ pub enum ContentType {
     /// gRPC. Messages are decoded as protobuf, whichever format the type names.
     Grpc,
     /// Resembles gRPC, but is rejected.
-    Unfit,
+    Unsupported,
     /// Anything else: plain HTTP.
     Other,
 }
@@ -115,7 +115,7 @@ pub fn content_type(headers: &HeaderMap) -> ContentType {
     let rest = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     match rest {
         Some([] | [b'+' | b';', ..]) => ContentType::Grpc,
-        Some(_) => ContentType::Unfit,
+        Some(_) => ContentType::Unsupported,
         None => ContentType::Other,
     }
 }
@@ -135,41 +135,41 @@ mod tests {
     use crate::pb::etcdserverpb::{RequestOp, TxnRequest, request_op};
     use prost::Message as _;
 
-    fn translated(status: Status, reading: Reading) -> (Code, String) {
-        let status = unreadable(&status, reading).expect("a known decode error");
+    fn translated(status: Status, reading: MessageKind) -> (Code, String) {
+        let status = decode_error(&status, reading).expect("a known decode error");
         (status.code(), status.message().to_string())
     }
 
     #[test]
-    fn a_message_over_the_limit_is_told_in_go_words() {
+    fn oversized_messages_get_grpc_go_errors() {
         let tonic = Status::out_of_range("Error, decoded message length too large: found 3000000 bytes, the limit is: 2097152 bytes");
         assert_eq!(
-            translated(tonic, Reading::Request),
+            translated(tonic, MessageKind::Request),
             (Code::ResourceExhausted, "grpc: received message larger than max (3000000 vs. 2097152)".into())
         );
         let tonic = Status::resource_exhausted("Error decompressing: size limit, of 2097152 bytes, exceeded while decompressing message");
         assert_eq!(
-            translated(tonic, Reading::Request),
+            translated(tonic, MessageKind::Request),
             (Code::ResourceExhausted, "grpc: received message after decompression larger than max 2097152".into())
         );
     }
 
     #[test]
-    fn malformed_messages_are_told_in_go_words() {
+    fn malformed_messages_get_grpc_go_errors() {
         let decode = || Status::internal("failed to decode Protobuf message: RangeRequest.key: buffer underflow");
         let text = "proto: cannot parse invalid wire-format data";
-        assert_eq!(translated(decode(), Reading::Request), (Code::Internal, format!("grpc: error unmarshalling request: {text}")));
+        assert_eq!(translated(decode(), MessageKind::Request), (Code::Internal, format!("grpc: error unmarshalling request: {text}")));
         assert_eq!(
-            translated(decode(), Reading::Stream),
+            translated(decode(), MessageKind::Stream),
             (Code::Internal, format!("grpc: failed to unmarshal the received message: {text}"))
         );
         for innocent in [Status::cancelled("x"), Status::internal("x"), Status::unimplemented("auth is not implemented yet")] {
-            assert!(unreadable(&innocent, Reading::Request).is_none());
+            assert!(decode_error(&innocent, MessageKind::Request).is_none());
         }
     }
 
     #[test]
-    fn txns_without_end_have_too_many_operations() {
+    fn deeply_nested_txns_have_too_many_operations() {
         let request = (0..400).fold(TxnRequest::default(), |inner, _| {
             let request = Some(request_op::Request::RequestTxn(rusd_storage::command::Nested(inner)));
             TxnRequest { success: vec![RequestOp { request }], ..TxnRequest::default() }
@@ -177,11 +177,11 @@ mod tests {
         let error = TxnRequest::decode(&request.encode_to_vec()[..]).expect_err("there is a bound");
         let status = Status::internal(format!("failed to decode Protobuf message: {error}"));
         let text = "etcdserver: too many operations in txn request";
-        assert_eq!(translated(status, Reading::Request), (Code::InvalidArgument, text.into()));
+        assert_eq!(translated(status, MessageKind::Request), (Code::InvalidArgument, text.into()));
     }
 
     #[test]
-    fn paths_are_told_apart() {
+    fn unknown_paths_are_classified() {
         let text = |path: &str| unknown_path(path, |service| service == "etcdserverpb.KV").message().to_string();
         assert_eq!(text("/etcdserverpb.KV/Nope"), "unknown method Nope for service etcdserverpb.KV");
         assert_eq!(text("/a/b/c"), "unknown service a/b");
@@ -189,12 +189,12 @@ mod tests {
     }
 
     #[test]
-    fn content_types_are_told_apart() {
+    fn content_types_are_classified() {
         for (text, kind) in [
             ("application/grpc", ContentType::Grpc),
             ("application/grpc+proto", ContentType::Grpc),
             ("application/grpc;x=y", ContentType::Grpc),
-            ("application/grpc-web", ContentType::Unfit),
+            ("application/grpc-web", ContentType::Unsupported),
             ("application/json", ContentType::Other),
         ] {
             let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(text))]);

@@ -5,16 +5,16 @@
 //! unless requests arrive faster than they are handled. A client that does not read is not polled,
 //! and costs only its bounded queue.
 
-use super::ahead::Requests;
-use super::transport::{self, Reading};
+use super::ahead::RequestReader;
+use super::transport::{self, MessageKind};
 use super::{Api, steps, unpack};
 use crate::access::Credentials;
-use crate::callers::Caller;
+use crate::callers::ClientConn;
 use crate::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use crate::pb::mvccpb;
-use crate::spans::{Branch, Span};
+use crate::spans::{ParentSpan, Span};
 use crate::watch::watcher::Filters;
-use crate::watch::{Create, Event, Response, WatchStream, stream};
+use crate::watch::{CreateRequest, Event, Response, WatchStream, stream};
 use futures::Stream;
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -25,15 +25,15 @@ use tonic::{Code, Request, Status, Streaming};
 /// overhead.
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
-type Responses = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status>> + Send>>;
+type WatchResponses = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl pb::watch_server::Watch for Api {
-    type WatchStream = Responses;
+    type WatchStream = WatchResponses;
 
-    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<tonic::Response<Responses>, Status> {
-        let branch = steps::branch(&request);
-        let caller = request.extensions().get::<Arc<Caller>>().cloned();
+    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<tonic::Response<WatchResponses>, Status> {
+        let branch = steps::parent_span(&request);
+        let caller = request.extensions().get::<Arc<ClientConn>>().cloned();
         let (credentials, requests) = unpack(request);
         let config = &self.server.config;
         let options = stream::Options {
@@ -41,8 +41,8 @@ impl pb::watch_server::Watch for Api {
             fragment_bytes: config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         };
         let stream = WatchStream::open_for(caller.clone(), self.hub.clone(), options);
-        let requests = Some(Requests::new(requests));
-        let session = Session { api: self.clone(), credentials, caller, stream, requests, branch, steps: HashMap::new() };
+        let requests = Some(RequestReader::new(requests));
+        let session = WatchSession { api: self.clone(), credentials, caller, stream, requests, parent_span: branch, steps: HashMap::new() };
         let responses = futures::stream::unfold(Some(session), |session| async move {
             let mut session = session?;
             match session.next().await {
@@ -54,23 +54,23 @@ impl pb::watch_server::Watch for Api {
     }
 }
 
-struct Session {
+struct WatchSession {
     api: Api,
     /// The stream's credentials. A token covers all watches created on the stream while it is
     /// valid.
     credentials: Credentials,
     /// The client, for logs and metrics.
-    caller: Option<Arc<Caller>>,
+    caller: Option<Arc<ClientConn>>,
     stream: WatchStream,
     /// None once the client has closed its half, which does not end the stream.
-    requests: Option<Requests<pb::WatchRequest>>,
+    requests: Option<RequestReader<pb::WatchRequest>>,
     /// Parent of the watches' spans; `None` if the stream is not traced.
-    branch: Option<Branch>,
+    parent_span: Option<ParentSpan>,
     /// The watches' spans, by watch ID.
     steps: HashMap<i64, Span>,
 }
 
-impl Session {
+impl WatchSession {
     async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
         loop {
             if let Some(response) = self.stream.pop().await {
@@ -78,12 +78,12 @@ impl Session {
             }
             tokio::select! {
                 request = next_request(&mut self.requests) => match request {
-                    Ok(Some(request)) => self.take(request).await,
+                    Ok(Some(request)) => self.handle_request(request).await,
                     Ok(None) => self.requests = None,
                     // The request is malformed, or the client disconnected.
                     Err(status) => {
-                        let nonsense = transport::unreadable(&status, Reading::Stream);
-                        let nonsense = nonsense.inspect(|_| self.api.metrics.unreadable_stream("watch"));
+                        let nonsense = transport::decode_error(&status, MessageKind::Stream);
+                        let nonsense = nonsense.inspect(|_| self.api.metrics.count_stream_failure("watch"));
                         return Err(nonsense.unwrap_or_else(|| Status::new(Code::Cancelled, "etcdserver: watch canceled")));
                     }
                 },
@@ -92,7 +92,7 @@ impl Session {
         }
     }
 
-    async fn take(&mut self, request: pb::WatchRequest) {
+    async fn handle_request(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 // etcd checks the key it will use and the range end as it came.
@@ -101,13 +101,13 @@ impl Session {
                     // As in etcd, the permission is not checked again: a watch outlives its token
                     // and revoked permissions.
                     Ok(_) => {
-                        self.name_caller().await;
-                        self.caller.iter().for_each(|caller| caller.client().asks.note("Watch", key, false));
-                        let step = steps::watch(self.branch.as_ref(), &create);
+                        self.identify_client().await;
+                        self.caller.iter().for_each(|caller| caller.client().samples.record("Watch", key, false));
+                        let step = steps::watch(self.parent_span.as_ref(), &create);
                         let id = self.stream.create(decode(create));
                         self.steps.extend(id.zip(step));
                     }
-                    Err(error) => self.stream.refuse(reason(&error.into())),
+                    Err(error) => self.stream.reject(reason(&error.into())),
                 }
             }
             Some(RequestUnion::CancelRequest(cancel)) => {
@@ -122,7 +122,7 @@ impl Session {
 
     /// Records the client's user. It may have authenticated on another connection, so this one may
     /// not know it yet.
-    async fn name_caller(&mut self) {
+    async fn identify_client(&mut self) {
         if let Some(caller) = &self.caller
             && self.api.server.state.is_auth_enabled()
             && caller.client().user.is_empty()
@@ -133,7 +133,7 @@ impl Session {
     }
 }
 
-async fn next_request(requests: &mut Option<Requests<pb::WatchRequest>>) -> Result<Option<pb::WatchRequest>, Status> {
+async fn next_request(requests: &mut Option<RequestReader<pb::WatchRequest>>) -> Result<Option<pb::WatchRequest>, Status> {
     match requests {
         Some(requests) => requests.next().await,
         None => std::future::pending().await,
@@ -150,10 +150,10 @@ fn reason(status: &Status) -> String {
     format!("rpc error: code = {code} desc = {}", status.message())
 }
 
-fn decode(create: pb::WatchCreateRequest) -> Create {
+fn decode(create: pb::WatchCreateRequest) -> CreateRequest {
     use pb::watch_create_request::FilterType;
     let has = |filter: FilterType| create.filters.contains(&(filter as i32));
-    Create {
+    CreateRequest {
         filters: Filters { no_put: has(FilterType::Noput), no_delete: has(FilterType::Nodelete) },
         key: create.key,
         range_end: create.range_end,
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_read_as_gos() {
+    fn cancel_reasons_match_go() {
         let denied = Status::new(Code::PermissionDenied, "etcdserver: permission denied");
         assert_eq!(reason(&denied), "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
     }

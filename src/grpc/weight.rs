@@ -7,7 +7,7 @@ use rusd_storage::mvcc::Store;
 
 /// Estimates the bytes of keys and values in a command's response. Stops counting at `cap`.
 pub fn of_command(store: &Store, command: &Command, enough: usize) -> usize {
-    let sum = Sum { store, enough };
+    let sum = SizeEstimator { store, cap: enough };
     match command {
         Command::Put(put) if put.prev_kv => sum.keys(&put.key, &Bytes::new(), 0),
         Command::DeleteRange(delete) if delete.prev_kv => sum.keys(&delete.key, &delete.range_end, 0),
@@ -21,17 +21,17 @@ pub fn of_command(store: &Store, command: &Command, enough: usize) -> usize {
 pub fn of_search(store: &Store, range: &Range, limit: i64, enough: usize) -> usize {
     let by_value = range.sort_target == SortTarget::Value as i32;
     let values = usize::try_from(limit).ok().filter(|limit| *limit > 0 && !by_value).map(|limit| limit.saturating_mul(PROPOSAL_BYTES_MAX));
-    let Some(values) = values else { return store.weight(range, enough) };
-    let all = store.weight(range, enough.min(values));
+    let Some(values) = values else { return store.estimate_bytes(range, enough) };
+    let all = store.estimate_bytes(range, enough.min(values));
     if all < values {
         return all;
     }
-    store.weight(&Range { keys_only: true, ..range.clone() }, enough).saturating_add(values)
+    store.estimate_bytes(&Range { keys_only: true, ..range.clone() }, enough).saturating_add(values)
 }
 
 /// Estimates the bytes of keys and values in a txn's response. Stops counting at `cap`.
 pub fn of_txn(store: &Store, txn: &Txn, enough: usize) -> usize {
-    Sum { store, enough }.txn(txn, 0)
+    SizeEstimator { store, cap: enough }.txn(txn, 0)
 }
 
 /// Returns the bytes of existing values that a txn rewrites (`ignore_value`). Stops counting at
@@ -42,7 +42,7 @@ pub fn rewritten(store: &Store, txn: &Txn, enough: usize) -> usize {
         operations.iter().fold(bytes, |bytes, operation| match &operation.operation {
             _ if bytes >= enough => bytes,
             Some(operation::Operation::Put(put)) if put.ignore_value => {
-                bytes + store.weight(&Range { key: put.key.clone(), ..Range::default() }, usize::MAX)
+                bytes + store.estimate_bytes(&Range { key: put.key.clone(), ..Range::default() }, usize::MAX)
             }
             Some(operation::Operation::Txn(nested)) => both(store, &nested.0, enough, bytes),
             _ => bytes,
@@ -54,19 +54,19 @@ pub fn rewritten(store: &Store, txn: &Txn, enough: usize) -> usize {
     both(store, txn, enough, 0)
 }
 
-struct Sum<'a> {
+struct SizeEstimator<'a> {
     store: &'a Store,
-    enough: usize,
+    cap: usize,
 }
 
-impl Sum<'_> {
+impl SizeEstimator<'_> {
     /// Adds the size of these keys to `bytes`.
     fn keys(&self, key: &Bytes, range_end: &Bytes, bytes: usize) -> usize {
         self.range(&Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() }, bytes)
     }
 
     fn range(&self, range: &Range, bytes: usize) -> usize {
-        if bytes >= self.enough { bytes } else { bytes + self.store.weight(range, self.enough - bytes) }
+        if bytes >= self.cap { bytes } else { bytes + self.store.estimate_bytes(range, self.cap - bytes) }
     }
 
     /// Either branch may run, so count the larger.
@@ -79,8 +79,8 @@ impl Sum<'_> {
         operations.iter().fold(bytes, |bytes, operation| match &operation.operation {
             Some(Op::Range(range)) if range.count_only => bytes,
             // Sorting or filtering scans all keys in the range, regardless of the limit.
-            Some(Op::Range(range)) if (range.is_sorted() || range.is_filtered()) && bytes < self.enough => {
-                bytes + of_search(self.store, &Range { limit: 0, ..range.clone() }, range.limit, self.enough - bytes)
+            Some(Op::Range(range)) if (range.is_sorted() || range.is_filtered()) && bytes < self.cap => {
+                bytes + of_search(self.store, &Range { limit: 0, ..range.clone() }, range.limit, self.cap - bytes)
             }
             Some(Op::Range(range)) => self.range(range, bytes),
             Some(Op::DeleteRange(delete)) if delete.prev_kv => self.keys(&delete.key, &delete.range_end, bytes),

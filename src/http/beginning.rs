@@ -25,37 +25,37 @@ pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum bytes read ahead to detect a disconnect.
-const AHEAD_BYTES_MAX: usize = 16 << 10;
+const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
 
 /// A connection that detects its protocol: HTTP/2 after the complete preface, HTTP/1 from the first
 /// byte that differs from it.
-pub struct Beginning<I>(Arc<Mutex<State<I>>>);
+pub struct MonitoredConn<I>(Arc<Mutex<MonitorState<I>>>);
 
 /// A handle to the state of a [`MonitoredConn`].
-pub struct Observer<I>(Arc<Mutex<State<I>>>);
+pub struct ConnObserver<I>(Arc<Mutex<MonitorState<I>>>);
 
-struct State<I> {
+struct MonitorState<I> {
     io: I,
     read: usize,
     /// Whether the protocol is known.
-    is_plain: bool,
+    is_protocol_known: bool,
     /// The request header being received, for HTTP/1.
-    head: Option<Head>,
+    head: Option<RequestHead>,
     /// Bytes read ahead.
     ahead: Vec<u8>,
     /// Whether a read is pending.
-    is_wanted: bool,
+    has_reader: bool,
     /// Whether the client has closed its side.
-    has_left: bool,
+    is_closed: bool,
 }
 
 /// An HTTP/1 request header, which ends with an empty line.
 #[derive(Default)]
-struct Head {
+struct RequestHead {
     /// Consecutive line endings seen.
     line_ends: u8,
     /// The deadline; `None` before the first byte and after the last.
-    limit: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
     /// Whether a response was just written, and nothing has been read since.
     is_next: bool,
     /// Whether anything but empty lines, which may precede a request, has arrived.
@@ -65,7 +65,7 @@ struct Head {
 /// How requests start. During a response, the next bytes may instead be more of its request's body.
 const METHODS: [&[u8]; 7] = [b"GET ", b"POST", b"HEAD", b"PUT ", b"OPTI", b"DELE", b"PATC"];
 
-impl Head {
+impl RequestHead {
     fn note(&mut self, bytes: &[u8]) {
         if std::mem::take(&mut self.is_next) && !METHODS.iter().any(|method| bytes.starts_with(method)) {
             self.line_ends = 2;
@@ -81,24 +81,24 @@ impl Head {
                 _ => (self.begun, self.line_ends) = (true, 0),
             }
             if self.line_ends == 2 {
-                self.limit = None;
+                self.deadline = None;
                 return;
             }
         }
-        self.limit.get_or_insert_with(|| Box::pin(tokio::time::sleep(HEADER_TIMEOUT)));
+        self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(HEADER_TIMEOUT)));
     }
 }
 
-impl<I> Beginning<I> {
+impl<I> MonitoredConn<I> {
     /// Wraps a connection that has not been read from.
-    pub fn new(io: I) -> (Self, Observer<I>) {
-        let state = State { io, read: 0, is_plain: false, head: None, ahead: Vec::new(), is_wanted: false, has_left: false };
+    pub fn new(io: I) -> (Self, ConnObserver<I>) {
+        let state = MonitorState { io, read: 0, is_protocol_known: false, head: None, ahead: Vec::new(), has_reader: false, is_closed: false };
         let state = Arc::new(Mutex::new(state));
-        (Self(state.clone()), Observer(state))
+        (Self(state.clone()), ConnObserver(state))
     }
 }
 
-impl<I> State<I> {
+impl<I> MonitorState<I> {
     fn note(&mut self, bytes: &[u8]) {
         if self.read == PREFACE.len() {
             self.head.iter_mut().for_each(|head| head.note(bytes));
@@ -109,23 +109,23 @@ impl<I> State<I> {
         self.read += common;
         let differs = bytes[..common] != expected[..common];
         if differs && !bytes.is_empty() {
-            self.head.insert(Head::default()).note(bytes);
+            self.head.insert(RequestHead::default()).note(bytes);
         }
         if self.read == PREFACE.len() || differs {
             self.read = PREFACE.len();
-            self.is_plain = true;
+            self.is_protocol_known = true;
         }
     }
 
     /// Records a response. The next request header follows it, unless it switches protocols.
-    fn answered(&mut self, bytes: &[u8]) {
+    fn note_response(&mut self, bytes: &[u8]) {
         if self.head.is_some() {
-            self.head = (!bytes.starts_with(b"HTTP/1.1 101 ")).then(|| Head { is_next: true, ..Head::default() });
+            self.head = (!bytes.starts_with(b"HTTP/1.1 101 ")).then(|| RequestHead { is_next: true, ..RequestHead::default() });
         }
     }
 }
 
-impl<I: AsyncRead + Unpin> State<I> {
+impl<I: AsyncRead + Unpin> MonitorState<I> {
     fn poll_next(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if !self.ahead.is_empty() {
             let size = self.ahead.len().min(buffer.remaining());
@@ -133,53 +133,53 @@ impl<I: AsyncRead + Unpin> State<I> {
             self.ahead.drain(..size);
             return Poll::Ready(Ok(()));
         }
-        if self.has_left { Poll::Ready(Ok(())) } else { Pin::new(&mut self.io).poll_read(cx, buffer) }
+        if self.is_closed { Poll::Ready(Ok(())) } else { Pin::new(&mut self.io).poll_read(cx, buffer) }
     }
 }
 
-impl<I> Observer<I> {
+impl<I> ConnObserver<I> {
     /// Whether the protocol is known.
-    pub fn is_plain(&self) -> bool {
-        self.0.lock().is_plain
+    pub fn is_protocol_known(&self) -> bool {
+        self.0.lock().is_protocol_known
     }
 }
 
-impl<I: AsyncRead + Unpin> Observer<I> {
+impl<I: AsyncRead + Unpin> ConnObserver<I> {
     /// Resolves when an HTTP/1 client has closed its side. It may still be reading, but a
     /// half-close is indistinguishable from a disconnect, and Go's servers treat it as one. Must be
     /// polled after each poll of the connection, because it wakes the same task.
-    pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_closed(&self, cx: &mut Context<'_>) -> Poll<()> {
         let state = &mut *self.0.lock();
-        let is_wanted = std::mem::take(&mut state.is_wanted);
+        let is_wanted = std::mem::take(&mut state.has_reader);
         if state.head.is_none() {
             return Poll::Pending;
         }
-        while !state.has_left && !is_wanted && state.ahead.len() < AHEAD_BYTES_MAX {
+        while !state.is_closed && !is_wanted && state.ahead.len() < READ_AHEAD_BYTES_MAX {
             let mut piece = [0; 1 << 10];
             let mut more = ReadBuf::new(&mut piece);
             let read = ready!(Pin::new(&mut state.io).poll_read(cx, &mut more));
-            state.has_left = read.is_err() || more.filled().is_empty();
+            state.is_closed = read.is_err() || more.filled().is_empty();
             state.ahead.extend_from_slice(more.filled());
         }
-        if state.has_left { Poll::Ready(()) } else { Poll::Pending }
+        if state.is_closed { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for Beginning<I> {
+impl<I: AsyncRead + Unpin> AsyncRead for MonitoredConn<I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let state = &mut *self.0.lock();
         let before = buffer.filled().len();
         let read = state.poll_next(cx, buffer);
-        state.is_wanted = read.is_pending();
+        state.has_reader = read.is_pending();
         if let Poll::Ready(read) = read {
             let bytes = &buffer.filled()[before..];
-            state.has_left |= read.is_err() || (bytes.is_empty() && buffer.remaining() > 0);
+            state.is_closed |= read.is_err() || (bytes.is_empty() && buffer.remaining() > 0);
             if state.read < PREFACE.len() || state.head.is_some() {
                 state.note(bytes);
             }
             return Poll::Ready(read);
         }
-        if let Some(limit) = state.head.as_mut().and_then(|head| head.limit.as_mut()) {
+        if let Some(limit) = state.head.as_mut().and_then(|head| head.deadline.as_mut()) {
             ready!(limit.as_mut().poll(cx));
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request header")));
         }
@@ -187,10 +187,10 @@ impl<I: AsyncRead + Unpin> AsyncRead for Beginning<I> {
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for Beginning<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for MonitoredConn<I> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let state = &mut *self.0.lock();
-        state.answered(bytes);
+        state.note_response(bytes);
         Pin::new(&mut state.io).poll_write(cx, bytes)
     }
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -201,7 +201,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Beginning<I> {
     }
     fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let state = &mut *self.0.lock();
-        state.answered(slices.first().map_or(&[], |slice| slice));
+        state.note_response(slices.first().map_or(&[], |slice| slice));
         Pin::new(&mut state.io).poll_write_vectored(cx, slices)
     }
     fn is_write_vectored(&self) -> bool {
@@ -214,10 +214,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_half_a_head_has_a_time_limit() {
+    async fn only_a_partial_header_times_out() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let (mut client, server) = tokio::io::duplex(1 << 10);
-        let (mut server, _) = Beginning::new(server);
+        let (mut server, _) = MonitoredConn::new(server);
         let mut buffer = [0; 64];
         for _ in 0..2 {
             client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("room");
@@ -236,14 +236,14 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
 
         let (mut client, server) = tokio::io::duplex(1 << 10);
-        let (mut server, _) = Beginning::new(server);
+        let (mut server, _) = MonitoredConn::new(server);
         client.write_all(b"\r\n\r\nGET / HTTP/1.1\r\nHost:").await.expect("room");
         assert!(server.read(&mut buffer).await.expect("half of it") > 0);
         server.read(&mut buffer).await.expect_err("empty lines before it end no head");
     }
 
     #[tokio::test]
-    async fn a_protocol_is_plain_after_its_preface_or_at_the_first_other_byte() {
+    async fn the_protocol_is_known_after_the_preface_or_a_mismatch() {
         for (pieces, expected) in [
             (&[&PREFACE[..10]][..], false),
             (&[&PREFACE[..10], &PREFACE[10..]], true),
@@ -252,21 +252,21 @@ mod tests {
             (&[b"GET"], true),
             (&[], false),
         ] {
-            let (beginning, observer) = Beginning::new(());
+            let (beginning, observer) = MonitoredConn::new(());
             pieces.iter().for_each(|piece| beginning.0.lock().note(piece));
-            assert_eq!(observer.is_plain(), expected, "{pieces:?}");
+            assert_eq!(observer.is_protocol_known(), expected, "{pieces:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_client_that_leaves_is_noticed_although_nobody_reads() {
+    async fn a_disconnect_is_detected_without_a_reader() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let (mut client, server) = tokio::io::duplex(1 << 10);
-        let (mut server, observer) = Beginning::new(server);
+        let (mut server, observer) = MonitoredConn::new(server);
         let mut buffer = [0; 16];
         client.write_all(b"GET / HTTP/1.1\r\n\r\nmore than that").await.expect("room");
         assert_eq!(server.read(&mut buffer).await.expect("a begin"), 16);
-        let left = || std::future::poll_fn(|cx| observer.poll_left(cx));
+        let left = || std::future::poll_fn(|cx| observer.poll_closed(cx));
         assert!(futures::poll!(std::pin::pin!(left())).is_pending(), "the client is still connected");
         drop(client);
         left().await;

@@ -6,14 +6,14 @@ use std::sync::{Arc, LazyLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// File descriptors that accepted connections never use. etcd reserves as many.
-const KEPT_BACK: usize = 150;
+const RESERVED_FDS: usize = 150;
 
 /// Process-wide, like the file descriptor limit.
-static CROWD: LazyLock<Crowd> = LazyLock::new(|| Crowd::of(open_files_max()));
+static LIMITER: LazyLock<ConnLimiter> = LazyLock::new(|| ConnLimiter::of(open_files_max()));
 
 /// The class of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Guest {
+pub enum ConnKind {
     /// A client. Clients cannot use the last eighth of the permits, so that peers can always
     /// connect.
     Client,
@@ -22,39 +22,39 @@ pub enum Guest {
 }
 
 /// The permit for one connection, released on drop.
-pub struct Place(#[allow(dead_code)] Vec<OwnedSemaphorePermit>);
+pub struct ConnPermit(#[allow(dead_code)] Vec<OwnedSemaphorePermit>);
 
-struct Crowd {
+struct ConnLimiter {
     all: Arc<Semaphore>,
     clients: Arc<Semaphore>,
     clients_max: usize,
 }
 
-impl Crowd {
+impl ConnLimiter {
     fn of(files: usize) -> Self {
-        let places = files.saturating_sub(KEPT_BACK).max(files / 2).clamp(8, Semaphore::MAX_PERMITS);
+        let places = files.saturating_sub(RESERVED_FDS).max(files / 2).clamp(8, Semaphore::MAX_PERMITS);
         let clients_max = places - places / 8;
         Self { all: Arc::new(Semaphore::new(places)), clients: Arc::new(Semaphore::new(clients_max)), clients_max }
     }
 
-    async fn place(&self, guest: Guest) -> Place {
+    async fn acquire(&self, guest: ConnKind) -> ConnPermit {
         let mut permits = Vec::with_capacity(2);
-        let wanted = if guest == Guest::Client { &[&self.clients, &self.all][..] } else { &[&self.all] };
+        let wanted = if guest == ConnKind::Client { &[&self.clients, &self.all][..] } else { &[&self.all] };
         for semaphore in wanted {
             permits.push(Arc::clone(semaphore).acquire_owned().await.expect("never closed"));
         }
-        Place(permits)
+        ConnPermit(permits)
     }
 }
 
 /// Waits for a connection permit.
-pub async fn place(guest: Guest) -> Place {
-    CROWD.place(guest).await
+pub async fn acquire(guest: ConnKind) -> ConnPermit {
+    LIMITER.acquire(guest).await
 }
 
 /// Returns the number of client connections.
 pub fn clients() -> usize {
-    CROWD.clients_max.saturating_sub(CROWD.clients.available_permits())
+    LIMITER.clients_max.saturating_sub(LIMITER.clients.available_permits())
 }
 
 /// Returns the process's file descriptor limit.
@@ -74,16 +74,16 @@ mod tests {
     /// Runs outside a runtime, whose cooperative budget would interrupt this many immediate
     /// acquisitions.
     #[test]
-    fn clients_leave_places_for_peers() {
-        let crowd = Crowd::of(KEPT_BACK + 160);
+    fn clients_leave_capacity_for_peers() {
+        let crowd = ConnLimiter::of(RESERVED_FDS + 160);
         let mut clients = Vec::new();
-        while let Some(permit) = crowd.place(Guest::Client).now_or_never() {
+        while let Some(permit) = crowd.acquire(ConnKind::Client).now_or_never() {
             clients.push(permit);
         }
         assert_eq!(clients.len(), 140);
-        let peers: Vec<_> = std::iter::from_fn(|| crowd.place(Guest::Other).now_or_never()).collect();
+        let peers: Vec<_> = std::iter::from_fn(|| crowd.acquire(ConnKind::Other).now_or_never()).collect();
         assert_eq!(peers.len(), 20);
         clients.pop();
-        assert!(crowd.place(Guest::Client).now_or_never().is_some(), "a released permit is available again");
+        assert!(crowd.acquire(ConnKind::Client).now_or_never().is_some(), "a released permit is available again");
     }
 }

@@ -2,8 +2,8 @@
 //! paths, check the host whitelist, and reject gateway requests that rely on a certificate's common
 //! name. Also implements CORS.
 
-use super::lines;
-use super::serve::Visit;
+use super::plain_text;
+use super::serve::ConnInfo;
 use rusd_gocompat::quote;
 use crate::server::Server;
 use axum::extract::Request;
@@ -19,18 +19,18 @@ pub const GATEWAY_BETA: &str = "/v3beta/";
 
 /// Admits or rejects requests. Shared by all connections.
 #[derive(Clone)]
-pub struct Gate {
+pub struct AccessControl {
     server: Arc<Server>,
 }
 
-impl Gate {
+impl AccessControl {
     /// Creates the access control for this member's flags.
     pub fn new(server: Arc<Server>) -> Self {
         Self { server }
     }
 
     /// Returns `None` to admit a request, or the response that rejects it.
-    pub fn refuse(&self, visit: &Visit, request: &mut Request) -> Option<Response> {
+    pub fn check(&self, visit: &ConnInfo, request: &mut Request) -> Option<Response> {
         let renewed = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
         if let Some(Ok(path)) = renewed.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}"))) {
             let mut parts = request.uri().clone().into_parts();
@@ -38,23 +38,23 @@ impl Gate {
             *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
         }
         if !visit.is_tls {
-            return self.refuse_host(request);
+            return self.check_host(request);
         }
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
-        (self.is_named(visit) && request.uri().path().starts_with(GATEWAY)).then(|| lines(StatusCode::BAD_REQUEST, text))
+        (self.has_cert_user(visit) && request.uri().path().starts_with(GATEWAY)).then(|| plain_text(StatusCode::BAD_REQUEST, text))
     }
 
     /// DNS rebinding protection: a web page whose host name resolves to this member could reach it
     /// through a browser, but cannot forge the `Host` header.
-    fn refuse_host(&self, request: &Request) -> Option<Response> {
+    fn check_host(&self, request: &Request) -> Option<Response> {
         let field = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let host = without_port(request.uri().authority().map(|authority| authority.as_str()).or(field).unwrap_or_default());
-        if lists(&self.server.config.host_whitelist, host) {
+        if is_listed(&self.server.config.host_whitelist, host) {
             return None;
         }
         tracing::warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
         let quoted = quote(host);
-        Some(lines(
+        Some(plain_text(
             StatusCode::MISDIRECTED_REQUEST,
             format!(
                 "\netcd received your request, but the Host header was unrecognized.\n\n\
@@ -68,7 +68,7 @@ impl Gate {
     }
 
     /// Whether the client certificate names a user, as whom a gRPC request would be authenticated.
-    fn is_named(&self, visit: &Visit) -> bool {
+    fn has_cert_user(&self, visit: &ConnInfo) -> bool {
         let config = &self.server.config;
         let named = visit.remote.certificate.as_ref().is_some_and(|certificate| !certificate.common_name.is_empty());
         named && config.gateway && config.security.clients.settings.client_cert_auth && self.server.state.is_auth_enabled()
@@ -86,14 +86,14 @@ impl Gate {
 }
 
 /// Adds the CORS headers.
-pub fn allow(origin: HeaderValue, response: &mut Response) {
+pub fn add_cors_headers(origin: HeaderValue, response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));
 }
 
-fn lists(allowed: &[String], one: &str) -> bool {
+fn is_listed(allowed: &[String], one: &str) -> bool {
     allowed.iter().any(|allowed| allowed == "*" || allowed == one)
 }
 
@@ -107,7 +107,7 @@ fn without_port(text: &str) -> &str {
 }
 
 #[test]
-fn hosts_are_told_from_ports_as_in_go() {
+fn host_and_port_split_as_in_go() {
     for (text, host) in [
         ("localhost:2379", "localhost"),
         ("localhost", "localhost"),

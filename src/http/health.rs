@@ -1,7 +1,7 @@
 //! Health checks: `/health`, `/livez` and `/readyz`, for load balancers, kubelet probes and
 //! operators. Failures are logged with etcd's messages, because alerts match on them.
 
-use super::lines;
+use super::plain_text;
 use crate::metrics::Metrics;
 use crate::names::alarm_name;
 use crate::server::{Error, Server};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// What the health checks need from a member.
-pub trait Checked: Send + Sync + 'static {
+pub trait HealthTarget: Send + Sync + 'static {
     /// Returns the types of the active alarms.
     fn alarms(&self) -> Vec<i32>;
     /// Whether a leader is known.
@@ -28,7 +28,7 @@ pub trait Checked: Send + Sync + 'static {
     fn read(&self, linearizable: bool) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
-impl Checked for Server {
+impl HealthTarget for Server {
     fn alarms(&self) -> Vec<i32> {
         self.state.alarms().into_iter().map(|alarm| alarm.r#type).collect()
     }
@@ -52,7 +52,7 @@ impl Checked for Server {
 }
 
 /// The state of the health endpoints.
-pub struct Checks<M> {
+pub struct HealthChecker<M> {
     /// The member that is checked.
     pub member: Arc<M>,
     /// Timeout of a read.
@@ -61,7 +61,7 @@ pub struct Checks<M> {
     pub metrics: Arc<Metrics>,
 }
 
-impl<M> Clone for Checks<M> {
+impl<M> Clone for HealthChecker<M> {
     fn clone(&self) -> Self {
         Self { member: self.member.clone(), timeout: self.timeout, metrics: self.metrics.clone() }
     }
@@ -71,23 +71,23 @@ type Params = Query<Vec<(String, String)>>;
 
 /// Serves the three endpoints, and the individual checks under `/livez` and `/readyz`. Only GET is
 /// allowed.
-pub fn router<M: Checked>(checks: Checks<M>) -> Router {
+pub fn router<M: HealthTarget>(checks: HealthChecker<M>) -> Router {
     Router::new()
         .route("/health", get(health::<M>))
-        .route("/livez", get(|State(checks): State<Checks<M>>, params: Params| async move { checks.run(&LIVE, LIVE.checks, params).await }))
+        .route("/livez", get(|State(checks): State<HealthChecker<M>>, params: Params| async move { checks.run(&LIVE, LIVE.checks, params).await }))
         .route(
             "/readyz",
-            get(|State(checks): State<Checks<M>>, params: Params| async move { checks.run(&READY, READY.checks, params).await }),
+            get(|State(checks): State<HealthChecker<M>>, params: Params| async move { checks.run(&READY, READY.checks, params).await }),
         )
         .route(
             "/livez/{name}",
-            get(|State(checks): State<Checks<M>>, Path(name): Path<String>, params: Params| async move {
+            get(|State(checks): State<HealthChecker<M>>, Path(name): Path<String>, params: Params| async move {
                 checks.run_one(&LIVE, &name, params).await
             }),
         )
         .route(
             "/readyz/{name}",
-            get(|State(checks): State<Checks<M>>, Path(name): Path<String>, params: Params| async move {
+            get(|State(checks): State<HealthChecker<M>>, Path(name): Path<String>, params: Params| async move {
                 checks.run_one(&READY, &name, params).await
             }),
         )
@@ -109,11 +109,11 @@ async fn only_get(request: Request, next: Next) -> Response {
     response
 }
 
-async fn health<M: Checked>(State(checks): State<Checks<M>>, Query(params): Params) -> Response {
+async fn health<M: HealthTarget>(State(checks): State<HealthChecker<M>>, Query(params): Params) -> Response {
     let value = |name: &str| params.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.clone()).collect::<Vec<_>>();
     let serializable = value("serializable").first().is_some_and(|value| value == "true");
-    let reason = checks.why_unhealthy(serializable, &value("exclude")).await;
-    checks.metrics.health.answered(reason.is_none());
+    let reason = checks.unhealthy_reason(serializable, &value("exclude")).await;
+    checks.metrics.health.count_health(reason.is_none());
     if let Some(reason) = &reason {
         let status_code = StatusCode::SERVICE_UNAVAILABLE.as_u16();
         tracing::warn!(output = unhealthy(reason), status_code, "/health error");
@@ -125,7 +125,7 @@ async fn health<M: Checked>(State(checks): State<Checks<M>>, Query(params): Para
 pub fn page(reason: Option<String>) -> Response {
     let Some(reason) = reason else { return r#"{"health":"true","reason":""}"#.into_response() };
     // As in Go, the response is plain text, and an error ends with a newline.
-    lines(StatusCode::SERVICE_UNAVAILABLE, unhealthy(&reason) + "\n")
+    plain_text(StatusCode::SERVICE_UNAVAILABLE, unhealthy(&reason) + "\n")
 }
 
 fn unhealthy(reason: &str) -> String {
@@ -142,14 +142,14 @@ enum Check {
 }
 
 /// A probe endpoint and its checks.
-struct Page {
+struct Probe {
     name: &'static str,
     checks: &'static [Check],
 }
 
-const LIVE: Page = Page { name: "livez", checks: &[Check::SerializableRead] };
-const READY: Page =
-    Page { name: "readyz", checks: &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner] };
+const LIVE: Probe = Probe { name: "livez", checks: &[Check::SerializableRead] };
+const READY: Probe =
+    Probe { name: "readyz", checks: &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner] };
 
 impl Check {
     fn name(self) -> &'static str {
@@ -162,9 +162,9 @@ impl Check {
     }
 }
 
-impl<M: Checked> Checks<M> {
+impl<M: HealthTarget> HealthChecker<M> {
     /// Returns why the member is unhealthy, or `None`. Checks alarms, then the leader, then a read.
-    async fn why_unhealthy(&self, serializable: bool, excluded: &[String]) -> Option<String> {
+    async fn unhealthy_reason(&self, serializable: bool, excluded: &[String]) -> Option<String> {
         let alarms = self.member.alarms();
         if let Some(alarm) = alarms.into_iter().map(alarm_name).find(|name| !excluded.iter().any(|excluded| excluded == name)) {
             tracing::warn!(alarm, "serving /health false due to an alarm");
@@ -199,7 +199,7 @@ impl<M: Checked> Checks<M> {
         }
     }
 
-    async fn run_one(&self, page: &Page, name: &str, params: Params) -> Response {
+    async fn run_one(&self, page: &Probe, name: &str, params: Params) -> Response {
         match page.checks.iter().find(|check| check.name() == name) {
             Some(check) => self.run(page, std::slice::from_ref(check), params).await,
             None => super::not_found().await,
@@ -207,14 +207,14 @@ impl<M: Checked> Checks<M> {
     }
 
     /// Runs some of a probe's checks.
-    async fn run(&self, page: &Page, checks: &[Check], Query(params): Params) -> Response {
+    async fn run(&self, page: &Probe, checks: &[Check], Query(params): Params) -> Response {
         let has =
             |name: &str, value: Option<&str>| params.iter().any(|(key, given)| key == name && value.is_none_or(|value| value == given));
         let mut report = String::new();
         let mut failed = false;
         for check in checks.iter().filter(|check| !has("exclude", Some(check.name()))) {
             let outcome = self.check(*check).await;
-            self.metrics.health.checked(page.name, check.name(), outcome.is_ok());
+            self.metrics.health.count_check(page.name, check.name(), outcome.is_ok());
             match outcome {
                 Ok(()) => report.push_str(&format!("[+]{} ok\n", check.name())),
                 Err(error) => {
@@ -232,13 +232,13 @@ impl<M: Checked> Checks<M> {
             let status_code = StatusCode::SERVICE_UNAVAILABLE.as_u16();
             tracing::error!(path = format!("/{}", page.name), reason = report, status_code, "Health check error");
             report.push('\n');
-            return lines(StatusCode::SERVICE_UNAVAILABLE, report);
+            return plain_text(StatusCode::SERVICE_UNAVAILABLE, report);
         }
         if !has("verbose", None) {
             report.clear();
         }
         report.push_str("ok\n");
-        lines(StatusCode::OK, report)
+        plain_text(StatusCode::OK, report)
     }
 }
 
@@ -255,7 +255,7 @@ mod tests {
         learner: bool,
     }
 
-    impl Checked for Fake {
+    impl HealthTarget for Fake {
         fn alarms(&self) -> Vec<i32> {
             self.alarms.clone()
         }
@@ -270,8 +270,8 @@ mod tests {
         }
     }
 
-    async fn ask(fake: Fake, uri: &str) -> (u16, String) {
-        let checks = Checks { member: Arc::new(fake), timeout: Duration::from_secs(7), metrics: Arc::default() };
+    async fn get_path(fake: Fake, uri: &str) -> (u16, String) {
+        let checks = HealthChecker { member: Arc::new(fake), timeout: Duration::from_secs(7), metrics: Arc::default() };
         let request = axum::http::Request::get(uri).body(axum::body::Body::empty()).expect("a request");
         let response = router(checks).oneshot(request).await.expect("a router is infallible");
         let status = response.status().as_u16();
@@ -279,37 +279,37 @@ mod tests {
         (status, String::from_utf8(body.to_vec()).expect("text"))
     }
 
-    fn answer(status: u16, text: &str) -> (u16, String) {
+    fn reply(status: u16, text: &str) -> (u16, String) {
         (status, text.to_string())
     }
 
     #[tokio::test]
-    async fn health_looks_at_alarms_then_leader() {
+    async fn health_checks_alarms_then_the_leader() {
         let nospace = || Fake { alarms: vec![1], ..Fake::default() };
         let leaderless = || Fake { leaderless: true, ..Fake::default() };
-        let well = answer(200, r#"{"health":"true","reason":""}"#);
-        assert_eq!(ask(Fake::default(), "/health").await, well);
-        assert_eq!(ask(nospace(), "/health").await, answer(503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
-        assert_eq!(ask(nospace(), "/health?exclude=NOSPACE").await, well);
-        assert_eq!(ask(leaderless(), "/health").await, answer(503, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"));
-        assert_eq!(ask(leaderless(), "/health?serializable=true").await, well);
+        let well = reply(200, r#"{"health":"true","reason":""}"#);
+        assert_eq!(get_path(Fake::default(), "/health").await, well);
+        assert_eq!(get_path(nospace(), "/health").await, reply(503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
+        assert_eq!(get_path(nospace(), "/health?exclude=NOSPACE").await, well);
+        assert_eq!(get_path(leaderless(), "/health").await, reply(503, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"));
+        assert_eq!(get_path(leaderless(), "/health?serializable=true").await, well);
     }
 
     #[tokio::test]
-    async fn livez_and_readyz_tell_what_failed() {
+    async fn livez_and_readyz_report_failed_checks() {
         let leaderless = || Fake { leaderless: true, ..Fake::default() };
-        assert_eq!(ask(leaderless(), "/livez").await, answer(200, "ok\n"));
-        assert_eq!(ask(leaderless(), "/livez?verbose").await, answer(200, "[+]serializable_read ok\nok\n"));
-        let (status, text) = ask(leaderless(), "/readyz").await;
+        assert_eq!(get_path(leaderless(), "/livez").await, reply(200, "ok\n"));
+        assert_eq!(get_path(leaderless(), "/livez?verbose").await, reply(200, "[+]serializable_read ok\nok\n"));
+        let (status, text) = get_path(leaderless(), "/readyz").await;
         assert_eq!(status, 503);
         assert!(text.contains("[-]linearizable_read failed: etcdserver: leader changed\n"), "{text}");
-        assert_eq!(ask(leaderless(), "/readyz?exclude=linearizable_read").await, answer(200, "ok\n"));
-        assert_eq!(ask(leaderless(), "/readyz/data_corruption").await, answer(200, "ok\n"));
-        assert_eq!(ask(leaderless(), "/readyz/nonsense").await.0, 404);
+        assert_eq!(get_path(leaderless(), "/readyz?exclude=linearizable_read").await, reply(200, "ok\n"));
+        assert_eq!(get_path(leaderless(), "/readyz/data_corruption").await, reply(200, "ok\n"));
+        assert_eq!(get_path(leaderless(), "/readyz/nonsense").await.0, 404);
         let corrupt = Fake { alarms: vec![2], learner: true, ..Fake::default() };
-        let (_, text) = ask(corrupt, "/readyz").await;
+        let (_, text) = get_path(corrupt, "/readyz").await;
         assert!(text.contains("[-]data_corruption failed: alarm activated: CORRUPT\n"), "{text}");
         assert!(text.contains("[-]non_learner failed: not supported for learner\n"), "{text}");
-        assert_eq!(ask(Fake { alarms: vec![1], ..Fake::default() }, "/readyz").await.0, 200, "NOSPACE doesn't matter");
+        assert_eq!(get_path(Fake { alarms: vec![1], ..Fake::default() }, "/readyz").await.0, 200, "NOSPACE doesn't matter");
     }
 }

@@ -21,83 +21,83 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A frame header has the length, type, flags and stream ID.
-const HEAD_BYTES: usize = 9;
+const FRAME_HEADER_BYTES: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 /// An unassigned frame type. Receivers ignore unknown types.
-const NOTHING: u8 = 0xff;
+const UNKNOWN_TYPE: u8 = 0xff;
 const END_STREAM: u8 = 1;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 0x20;
 /// The pseudo-headers (method, scheme, path, authority) precede all other fields.
 const FIRST_FIELDS: usize = 4;
 /// If the first fields of a request are longer than this, they pass unchanged.
-const KEPT_BACK_MAX: usize = 8 << 10;
+const HELD_BACK_MAX: usize = 8 << 10;
 /// Read size while bytes are held back.
-const PIECE_BYTES: usize = 1 << 10;
+const READ_BYTES: usize = 1 << 10;
 
 /// A connection that tolerates the HTTP/2 input that a Go server does.
-pub struct Legible<I> {
+pub struct H2Compat<I> {
     io: I,
     /// `None` once the client is known not to use HTTP/2.
-    frames: Option<Frames>,
+    frames: Option<FrameRewriter>,
     /// Bytes read but not yet returned.
-    kept: Vec<u8>,
+    held: Vec<u8>,
     /// How many of them have been processed and may be returned.
     seen: usize,
 }
 
-impl<I> Legible<I> {
+impl<I> H2Compat<I> {
     /// Wraps a connection that has not been read from.
     pub fn new(io: I) -> Self {
-        Self { io, frames: Some(Frames { preface: PREFACE, left: 0 }), kept: Vec::new(), seen: 0 }
+        Self { io, frames: Some(FrameRewriter { preface: PREFACE, left: 0 }), held: Vec::new(), seen: 0 }
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for Legible<I> {
+impl<I: AsyncRead + Unpin> AsyncRead for H2Compat<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
             if this.seen > 0 {
                 let size = this.seen.min(buffer.remaining());
-                buffer.put_slice(&this.kept[..size]);
-                this.kept.drain(..size);
+                buffer.put_slice(&this.held[..size]);
+                this.held.drain(..size);
                 this.seen -= size;
-                if this.kept.is_empty() {
+                if this.held.is_empty() {
                     // An idle connection needs no memory.
-                    this.kept = Vec::new();
+                    this.held = Vec::new();
                 }
                 return Poll::Ready(Ok(()));
             }
             let Some(frames) = &mut this.frames else { return Pin::new(&mut this.io).poll_read(cx, buffer) };
-            if this.kept.is_empty() {
+            if this.held.is_empty() {
                 let before = buffer.filled().len();
                 ready!(Pin::new(&mut this.io).poll_read(cx, buffer))?;
                 let data = &mut buffer.filled_mut()[before..];
-                let Some(seen) = frames.mend(data) else {
+                let Some(seen) = frames.rewrite(data) else {
                     this.frames = None;
                     return Poll::Ready(Ok(()));
                 };
-                this.kept.extend_from_slice(&data[seen..]);
+                this.held.extend_from_slice(&data[seen..]);
                 buffer.set_filled(before + seen);
                 // Returning no bytes signals EOF, so read more if everything was held back.
-                if seen > 0 || this.kept.is_empty() {
+                if seen > 0 || this.held.is_empty() {
                     return Poll::Ready(Ok(()));
                 }
             } else {
-                let mut piece = [0; PIECE_BYTES];
+                let mut piece = [0; READ_BYTES];
                 let mut more = ReadBuf::new(&mut piece);
                 ready!(Pin::new(&mut this.io).poll_read(cx, &mut more))?;
-                this.kept.extend_from_slice(more.filled());
+                this.held.extend_from_slice(more.filled());
                 // At EOF the held bytes can never be completed.
                 let is_end = more.filled().is_empty();
-                this.seen = frames.mend(&mut this.kept).filter(|_| !is_end).unwrap_or(this.kept.len());
+                this.seen = frames.rewrite(&mut this.held).filter(|_| !is_end).unwrap_or(this.held.len());
             }
         }
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for Legible<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for H2Compat<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
@@ -110,17 +110,17 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Legible<I> {
 }
 
 /// Parses and rewrites a client's frames.
-struct Frames {
+struct FrameRewriter {
     /// The part of the connection preface still expected.
     preface: &'static [u8],
     /// Bytes remaining in the current frame.
     left: usize,
 }
 
-impl Frames {
+impl FrameRewriter {
     /// Rewrites the next bytes in place, and returns how many may be passed on. The rest must be
     /// supplied again with more data. Returns `None` if this is not HTTP/2.
-    fn mend(&mut self, data: &mut [u8]) -> Option<usize> {
+    fn rewrite(&mut self, data: &mut [u8]) -> Option<usize> {
         let begin = self.preface.len().min(data.len());
         if data[..begin] != self.preface[..begin] {
             return None;
@@ -133,26 +133,26 @@ impl Frames {
             if at == data.len() {
                 return Some(at);
             }
-            let Some((head, payload)) = data[at..].split_at_mut_checked(HEAD_BYTES) else { return Some(at) };
+            let Some((head, payload)) = data[at..].split_at_mut_checked(FRAME_HEADER_BYTES) else { return Some(at) };
             let size = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
             match head[3] {
-                DATA if size == 0 && head[4] & (END_STREAM | PADDED) == 0 => head[3] = NOTHING,
+                DATA if size == 0 && head[4] & (END_STREAM | PADDED) == 0 => head[3] = UNKNOWN_TYPE,
                 HEADERS => {
                     let here = payload.len().min(size);
-                    if mend(&mut payload[..here], &mut head[4]).is_none() && here < size.min(KEPT_BACK_MAX) {
+                    if rewrite(&mut payload[..here], &mut head[4]).is_none() && here < size.min(HELD_BACK_MAX) {
                         return Some(at);
                     }
                 }
                 _ => {}
             }
-            (self.left, at) = (size, at + HEAD_BYTES);
+            (self.left, at) = (size, at + FRAME_HEADER_BYTES);
         }
     }
 }
 
 /// Makes the authority among a header block's first fields valid. Returns `None` if the block ends
 /// before them.
-fn mend(block: &mut [u8], flags: &mut u8) -> Option<()> {
+fn rewrite(block: &mut [u8], flags: &mut u8) -> Option<()> {
     let mut at = usize::from(*flags & PADDED != 0) + if *flags & PRIORITY == 0 { 0 } else { 5 };
     let mut fields = 0;
     while fields < FIRST_FIELDS {
@@ -185,11 +185,11 @@ fn mend(block: &mut [u8], flags: &mut u8) -> Option<()> {
                 };
                 let value = text(block, &mut at)?;
                 if name.as_ref().is_none_or(|name| name.read(block).is_some_and(|name| name == b":authority")) {
-                    value.mend(block);
+                    value.rewrite(block);
                     // An empty authority is never valid, so rename the field to `set-cookie`, which
                     // has the same length and no meaning in a request. This works only if it
                     // follows method, scheme and path.
-                    if let Some(Text { place, is_coded: false }) = name.filter(|_| value.place.is_empty()) {
+                    if let Some(HpackString { range: place, is_huffman: false }) = name.filter(|_| value.range.is_empty()) {
                         block[place].copy_from_slice(b"set-cookie");
                     }
                     return Some(());
@@ -201,39 +201,39 @@ fn mend(block: &mut [u8], flags: &mut u8) -> Option<()> {
 }
 
 /// The location of an HPACK string literal.
-struct Text {
-    place: Range<usize>,
+struct HpackString {
+    range: Range<usize>,
     /// Whether it is Huffman-coded (see [`huffman_decode`]).
-    is_coded: bool,
+    is_huffman: bool,
 }
 
-impl Text {
+impl HpackString {
     fn read(&self, block: &[u8]) -> Option<Vec<u8>> {
-        let bytes = &block[self.place.clone()];
-        if self.is_coded { decoded(bytes) } else { Some(bytes.to_vec()) }
+        let bytes = &block[self.range.clone()];
+        if self.is_huffman { huffman_decode(bytes) } else { Some(bytes.to_vec()) }
     }
 
     /// Overwrites an invalid authority with a valid one of the same length.
-    fn mend(&self, block: &mut [u8]) {
+    fn rewrite(&self, block: &mut [u8]) {
         let Some(authority) = self.read(block) else { return };
         if Authority::try_from(&authority[..]).is_ok() {
             return;
         }
-        let bytes = &mut block[self.place.clone()];
-        match self.is_coded {
-            true => encode_some(authority.len(), bytes),
+        let bytes = &mut block[self.range.clone()];
+        match self.is_huffman {
+            true => huffman_fill(authority.len(), bytes),
             false => bytes.fill(b'x'),
         }
     }
 }
 
 /// Parses a string literal's length and skips its content.
-fn text(block: &[u8], at: &mut usize) -> Option<Text> {
+fn text(block: &[u8], at: &mut usize) -> Option<HpackString> {
     let is_coded = block.get(*at)? & 0x80 != 0;
     let length = number(block, at, 7)?;
     let place = *at..*at + length;
     *at = place.end;
-    (place.end <= block.len()).then_some(Text { place, is_coded })
+    (place.end <= block.len()).then_some(HpackString { range: place, is_huffman: is_coded })
 }
 
 /// Decodes an HPACK integer with a prefix of `bits` (RFC 7541, 5.1). h2 rejects those longer than
@@ -261,12 +261,12 @@ fn number(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
 
 /// Number of symbols with a code of 1, 2, 3... bits (RFC 7541, appendix B). The Huffman code is
 /// canonical, so these counts determine it.
-const CODES: [u32; 30] = [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 3];
+const CODE_COUNTS: [u32; 30] = [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 3];
 /// The symbols with the shortest codes, in code order. No others are valid in an authority.
-const LETTERS: &[u8; 95] = b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz&*,;XZ!\"()?'+|#>\0$@[]~^}<`{";
+const SYMBOLS: &[u8; 95] = b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz&*,;XZ!\"()?'+|#>\0$@[]~^}<`{";
 
 /// Decodes a Huffman-coded string. Other symbols become zeros. Returns `None` if it is malformed.
-fn decoded(bytes: &[u8]) -> Option<Vec<u8>> {
+fn huffman_decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     // The code so far, the first code of its length, the number of symbols with shorter codes, and
     // its length.
@@ -274,10 +274,10 @@ fn decoded(bytes: &[u8]) -> Option<Vec<u8>> {
     for byte in bytes {
         for bit in (0..8).rev() {
             (code, first) = (code << 1 | u32::from(byte >> bit & 1), first << 1);
-            let letters = *CODES.get(length)?;
+            let letters = *CODE_COUNTS.get(length)?;
             length += 1;
             if code - first < letters {
-                text.push(LETTERS.get((shorter + code - first) as usize).copied().unwrap_or(0));
+                text.push(SYMBOLS.get((shorter + code - first) as usize).copied().unwrap_or(0));
                 (code, first, shorter, length) = (0, 0, 0, 0);
             } else {
                 (first, shorter) = (first + letters, shorter + letters);
@@ -290,7 +290,7 @@ fn decoded(bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// Fills `bytes` exactly with the codes of this many symbols. Codes of five to eight bits suffice:
 /// a string is Huffman-coded only if that shortens it, and no code is under five bits.
-fn encode_some(letters: usize, bytes: &mut [u8]) {
+fn huffman_fill(letters: usize, bytes: &mut [u8]) {
     const SOME: [(u32, u32); 4] = [(0b0_0011, 5), (0b10_0011, 6), (0b111_0101, 7), (0b1111_1100, 8)];
     let Some(mut beyond) = (bytes.len() * 8).checked_sub(letters * 5).filter(|beyond| *beyond <= letters * 3) else { return };
     let (mut codes, mut bits, mut at) = (0, 0, 0);
@@ -321,9 +321,9 @@ mod tests {
 
     /// Returns a symbol's code and its length.
     fn code(letter: u8) -> (u32, usize) {
-        let at = LETTERS.iter().position(|known| *known == letter).expect("a known symbol");
+        let at = SYMBOLS.iter().position(|known| *known == letter).expect("a known symbol");
         let (mut first, mut shorter) = (0, 0);
-        for (length, letters) in (1..).zip(CODES) {
+        for (length, letters) in (1..).zip(CODE_COUNTS) {
             first <<= 1;
             if at < shorter + letters as usize {
                 return (first + (at - shorter) as u32, length);
@@ -348,22 +348,22 @@ mod tests {
     }
 
     #[test]
-    fn the_code_is_that_of_the_examples() {
+    fn huffman_code_matches_the_examples() {
         for (text, bytes) in [
             ("www.example.com", &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff][..]),
             ("no-cache", &[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf]),
         ] {
-            assert_eq!((&*encoded(text), decoded(bytes)), (bytes, Some(text.into())));
+            assert_eq!((&*encoded(text), huffman_decode(bytes)), (bytes, Some(text.into())));
         }
         let german = [0xf7, 0xff, 0xfc, 0x7f, 0xff, 0xf8, 0x58, 0x62, 0x4e, 0xb9, 0x7c, 0x8e, 0x9a, 0xe8, 0x2f];
-        assert_eq!(decoded(&german).as_deref(), Some(&b"z\0\0rich.example"[..]), "non-ASCII symbols are only counted");
-        assert_eq!(decoded(&[0b1111_1110]), None, "a code without its end");
-        assert_eq!(decoded(&[0xff; 5]), None, "no symbol has this code");
+        assert_eq!(huffman_decode(&german).as_deref(), Some(&b"z\0\0rich.example"[..]), "non-ASCII symbols are only counted");
+        assert_eq!(huffman_decode(&[0b1111_1110]), None, "a code without its end");
+        assert_eq!(huffman_decode(&[0xff; 5]), None, "no symbol has this code");
         for letters in 1_usize..40 {
             for bytes in (letters * 5).div_ceil(8)..=letters {
                 let mut some = vec![0; bytes];
-                encode_some(letters, &mut some);
-                let text = decoded(&some).expect("it is well-formed");
+                huffman_fill(letters, &mut some);
+                let text = huffman_decode(&some).expect("it is well-formed");
                 assert!(text.len() == letters && Authority::try_from(&text[..]).is_ok(), "{letters} in {bytes}: {text:?}");
             }
         }
@@ -427,7 +427,7 @@ mod tests {
             }
         });
         let server =
-            hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(Legible::new(server)), service);
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(H2Compat::new(server)), service);
         let server = tokio::spawn(server);
         let (mut answers, mut questions) = tokio::io::split(client);
         let reader = tokio::spawn(async move { tokio::io::copy(&mut answers, &mut tokio::io::sink()).await });
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_arrive_whatever_their_client_calls_the_server() {
+    async fn requests_arrive_with_any_authority() {
         for authority in [
             "#initially=[127.0.0.1:2379]",
             "#initially=[http://a:2379;http://b:2379]",
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_arrives_makes_it_stumble_or_wait_for_ever() {
+    fn random_input_never_panics_or_stalls() {
         let seed: u64 = rand::random();
         println!("seed {seed}");
         let mut state = seed | 1;
@@ -483,8 +483,8 @@ mod tests {
             let size = random() as usize % 60;
             let payload: Vec<u8> = (0..size).map(|_| random() as u8 & [0xff, 0x7f, 0x41][random() as usize % 3]).collect();
             let mut bytes = [PREFACE, &frame(HEADERS, random() as u8, 1, &payload)].concat();
-            let mut frames = Frames { preface: PREFACE, left: 0 };
-            assert_eq!(frames.mend(&mut bytes), Some(PREFACE.len() + HEAD_BYTES + size), "a whole frame is never held back");
+            let mut frames = FrameRewriter { preface: PREFACE, left: 0 };
+            assert_eq!(frames.rewrite(&mut bytes), Some(PREFACE.len() + FRAME_HEADER_BYTES + size), "a whole frame is never held back");
         }
     }
 }

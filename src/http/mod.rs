@@ -14,8 +14,8 @@ pub mod squeezed;
 mod ui;
 mod vars;
 
-use crate::config::Visitors;
-use crate::grpc::front::Front;
+use crate::config::UiAccess;
+use crate::grpc::front::Middleware;
 use crate::grpc::{self, Api};
 use crate::identity::remote;
 use crate::metrics::Sources;
@@ -28,45 +28,45 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
-use gate::Gate;
+use gate::AccessControl;
 use gateway::Gateway;
 use http_body_util::BodyExt;
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use serde_json::json;
-use serve::Visit;
+use serve::ConnInfo;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt;
 
 /// How much of an unused request body is drained, as in Go's servers. Some clients treat a response
 /// that arrives while they send as a broken connection.
-const REST_BYTES_MAX: usize = 256 << 10;
+const DRAIN_BYTES_MAX: usize = 256 << 10;
 /// Timeout for draining an unused request body. A slower client may see a broken connection.
-const REST_PATIENCE: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves everything on the client port except gRPC. The gateway dispatches to `middleware`.
-pub fn client_router(api: Api, front: &Front) -> Router {
+pub fn client_router(api: Api, front: &Middleware) -> Router {
     let server = api.server.clone();
     let pages = metrics_router(api).merge(version_router(server.clone())).merge(vars::router(server.clone()));
     let pages = pages.merge(revisions_router(server.clone())).merge(ui::router(server.clone()));
-    let has_ui = server.config.ui.visitors != Visitors::Nobody;
-    let pages = pages.fallback(move |request: Request| nothing_here(request, has_ui));
-    let pages = if server.config.profiles { pages.merge(profiles::router()) } else { pages };
+    let has_ui = server.config.ui.access != UiAccess::Off;
+    let pages = pages.fallback(move |request: Request| not_found_with_hint(request, has_ui));
+    let pages = if server.config.enable_pprof { pages.merge(profiles::router()) } else { pages };
     let gateway = server.config.gateway.then(|| Gateway::new(front.clone()));
-    Router::new().fallback(client_page).with_state(Pages { gate: Gate::new(server), gateway, pages })
+    Router::new().fallback(handle_client_request).with_state(ClientRoutes { access_control: AccessControl::new(server), gateway, routes: pages })
 }
 
 /// The client port's HTTP routes and their access control.
 #[derive(Clone)]
-struct Pages {
-    gate: Gate,
+struct ClientRoutes {
+    access_control: AccessControl,
     gateway: Option<Gateway>,
-    pages: Router,
+    routes: Router,
 }
 
-async fn client_page(
-    State(Pages { gate, gateway, pages }): State<Pages>,
-    Extension(visit): Extension<Visit>,
+async fn handle_client_request(
+    State(ClientRoutes { access_control: gate, gateway, routes: pages }): State<ClientRoutes>,
+    Extension(visit): Extension<ConnInfo>,
     mut request: Request,
 ) -> Response {
     let elsewhere = paths::redirect(&request, gateway.as_ref().map(|_| gate::GATEWAY));
@@ -74,8 +74,8 @@ async fn client_page(
         let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::CONNECTION, "close")];
         return (StatusCode::BAD_REQUEST, headers, "400 Bad Request").into_response();
     }
-    if let Some(refusal) = gate.refuse(&visit, &mut request) {
-        take_rest(request.into_body()).await;
+    if let Some(refusal) = gate.check(&visit, &mut request) {
+        drain_body(request.into_body()).await;
         return refusal;
     }
     let origin = gate.allowed(request.headers().get(header::ORIGIN));
@@ -83,7 +83,7 @@ async fn client_page(
     let mut response = match gateway.filter(|_| asks_gateway && elsewhere.is_none()) {
         Some(gateway) => gateway.answer(&visit, request).await,
         None => {
-            take_rest(std::mem::take(request.body_mut())).await;
+            drain_body(std::mem::take(request.body_mut())).await;
             match elsewhere {
                 _ if request.method() == Method::OPTIONS => StatusCode::OK.into_response(),
                 Some(elsewhere) => elsewhere,
@@ -92,42 +92,42 @@ async fn client_page(
         }
     };
     if let Some(origin) = origin.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
-        gate::allow(origin, &mut response);
+        gate::add_cors_headers(origin, &mut response);
     }
     response
 }
 
 /// Drains an unused request body, within a size limit and a timeout.
-async fn take_rest(mut body: Body) {
+async fn drain_body(mut body: Body) {
     let rest = async {
         let mut bytes = 0;
         while let Some(Ok(frame)) = body.frame().await
-            && bytes < REST_BYTES_MAX
+            && bytes < DRAIN_BYTES_MAX
         {
             bytes += frame.into_data().map_or(0, |data| data.len());
         }
     };
     // A client that sends more gets the response anyway.
-    let _ = tokio::time::timeout(REST_PATIENCE, rest).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
 }
 
 /// Serves only health and metrics, for `--listen-metrics-urls`.
 pub fn metrics_router(api: Api) -> Router {
-    let checks = health::Checks { timeout: api.server.config.request_timeout(), metrics: api.metrics.clone(), member: api.server.clone() };
+    let checks = health::HealthChecker { timeout: api.server.config.request_timeout(), metrics: api.metrics.clone(), member: api.server.clone() };
     Router::new().route("/metrics", any(metrics)).with_state(api).merge(health::router(checks))
 }
 
 /// Serves the plain HTTP endpoints of the peer port.
 pub fn peer_router(server: Arc<Server>) -> Router {
-    let later = Router::new().route("/leases", any(ask_again)).route("/leases/internal", any(ask_again));
+    let later = Router::new().route("/leases", any(retry_lease_request)).route("/leases/internal", any(retry_lease_request));
     let downgrade = Router::new().route("/downgrade/enabled", get(is_downgrading)).layer(axum::middleware::from_fn(only_get));
     Router::new().route("/members", get(members)).merge(downgrade).with_state(server.clone()).merge(version_router(server)).merge(later)
 }
 
 /// Makes an etcd member retry a lease request. It sends one here if this member was its leader just
 /// before becoming a rusd. It would take a 404 for an expired lease, and report that to its client.
-async fn ask_again() -> Response {
-    lines(StatusCode::REQUEST_TIMEOUT, "waiting for node to catch up its applied index has timed out\n")
+async fn retry_lease_request() -> Response {
+    plain_text(StatusCode::REQUEST_TIMEOUT, "waiting for node to catch up its applied index has timed out\n")
 }
 
 fn version_router(server: Arc<Server>) -> Router {
@@ -141,24 +141,24 @@ fn revisions_router(server: Arc<Server>) -> Router {
 
 /// Returns this member's samples of (age in seconds, revision).
 async fn revisions(State(server): State<Arc<Server>>) -> Response {
-    let ages: Vec<_> = server.times.ages().into_iter().map(|(ago, revision)| (ago.as_secs_f64(), revision)).collect();
+    let ages: Vec<_> = server.revision_times.ages().into_iter().map(|(ago, revision)| (ago.as_secs_f64(), revision)).collect();
     axum::Json(json!({"known_seconds": ages.first().map_or(0.0, |(oldest, _)| *oldest), "revisions": ages})).into_response()
 }
 
 /// Builds a plain text response with `nosniff`, like Go's `http.Error`.
-fn lines(status: StatusCode, text: impl Into<Body>) -> Response {
+fn plain_text(status: StatusCode, text: impl Into<Body>) -> Response {
     let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
     (status, headers, text.into()).into_response()
 }
 
 /// Returns Go's 404 response.
 async fn not_found() -> Response {
-    lines(StatusCode::NOT_FOUND, "404 page not found\n")
+    plain_text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
 /// Returns Go's 404 response, with usage hints for interactive clients.
-async fn nothing_here(request: Request, has_ui: bool) -> Response {
-    if !is_asked_by_hand(request.headers()) {
+async fn not_found_with_hint(request: Request, has_ui: bool) -> Response {
+    if !is_interactive(request.headers()) {
         return not_found().await;
     }
     let for_people = if has_ui { "Web UI: /ui\n" } else { "" };
@@ -166,7 +166,7 @@ async fn nothing_here(request: Request, has_ui: bool) -> Response {
         This is rusd, an etcd v3 server. Keys are read and written over gRPC, by `etcdctl` for example, and with curl:\n\
         curl http://localhost:2379/v3/kv/put -d '{\"key\":\"Zm9v\",\"value\":\"YmFy\"}'\n\
         Other endpoints: /health, /livez, /readyz, /version and /metrics.\n";
-    lines(StatusCode::NOT_FOUND, format!("{text}{for_people}"))
+    plain_text(StatusCode::NOT_FOUND, format!("{text}{for_people}"))
 }
 
 /// Responds to clients that mistook the peer port for the client port.
@@ -176,14 +176,14 @@ pub async fn wrong_port(request: Request, clients_at: String) -> Response {
     if is_grpc {
         return tonic::Status::unimplemented(text).into_http::<Body>();
     }
-    match is_asked_by_hand(request.headers()) {
-        true => lines(StatusCode::NOT_FOUND, format!("404 page not found\n\n{text}\n")),
+    match is_interactive(request.headers()) {
+        true => plain_text(StatusCode::NOT_FOUND, format!("404 page not found\n\n{text}\n")),
         false => not_found().await,
     }
 }
 
 /// Whether the client looks interactive: a browser, curl or wget.
-fn is_asked_by_hand(headers: &HeaderMap) -> bool {
+fn is_interactive(headers: &HeaderMap) -> bool {
     let has = |name, words: &[&str]| {
         headers.get(name).and_then(|value| value.to_str().ok()).is_some_and(|text| words.iter().any(|word| text.contains(word)))
     };
@@ -195,13 +195,13 @@ async fn only_get(request: Request, next: Next) -> Response {
     if request.method() == Method::GET {
         return next.run(request).await;
     }
-    ([(header::ALLOW, "GET")], lines(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")).into_response()
+    ([(header::ALLOW, "GET")], plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")).into_response()
 }
 
 async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
     // With `--metrics=extensive` this scans the index.
-    let text = aside(|| api.metrics.render(Sources { server: &api.server, hub: &api.hub, leases: &api.leases }));
-    squeezed::page(&headers, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
+    let text = run_blocking(|| api.metrics.render(Sources { server: &api.server, hub: &api.hub, leases: &api.leases }));
+    squeezed::response(&headers, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
 }
 
 /// Returns exactly etcd's JSON, because some clients reject other fields. rusd's own version is in
@@ -214,7 +214,7 @@ async fn version(State(server): State<Arc<Server>>) -> Response {
         crate::names::ETCD_VERSION,
         grpc::cluster_version(&server)
     );
-    let commit = Commit::of_program();
+    let commit = Commit::current();
     let build = [
         ("rusd-version", env!("CARGO_PKG_VERSION").to_owned()),
         ("rusd-commit", commit.short().to_owned()),
@@ -233,7 +233,7 @@ async fn is_downgrading(State(server): State<Arc<Server>>) -> Response {
         }
         Err(error) => {
             let text = format!("failed linearized read: {}\n", tonic::Status::from(error).message());
-            lines(StatusCode::INTERNAL_SERVER_ERROR, text)
+            plain_text(StatusCode::INTERNAL_SERVER_ERROR, text)
         }
     };
     if let Ok(id) = HeaderValue::try_from(format!("{:x}", server.identity.cluster_id)) {

@@ -8,13 +8,13 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 
 /// The path has an invalid percent escape, which Go's servers reject.
-pub struct Malformed;
+pub struct MalformedPath;
 
 /// Percent-decodes a request's path. Only the gateway treats an escaped slash as a slash.
 ///
 /// # Errors
 /// The path has an invalid escape.
-pub fn unescape(request: &mut Request) -> Result<(), Malformed> {
+pub fn unescape(request: &mut Request) -> Result<(), MalformedPath> {
     let path = request.uri().path();
     if !path.contains('%') {
         return Ok(());
@@ -37,12 +37,12 @@ pub fn unescape(request: &mut Request) -> Result<(), Malformed> {
 }
 
 /// Percent-decodes a path segment. Invalid UTF-8 matches no route, so it is replaced.
-fn unescaped(part: &str) -> Result<String, Malformed> {
+fn unescaped(part: &str) -> Result<String, MalformedPath> {
     let mut bytes = Vec::with_capacity(part.len());
     let mut rest = part.bytes();
     while let Some(byte) = rest.next() {
         bytes.push(if byte == b'%' {
-            let mut digit = || rest.next().and_then(|digit| char::from(digit).to_digit(16)).ok_or(Malformed);
+            let mut digit = || rest.next().and_then(|digit| char::from(digit).to_digit(16)).ok_or(MalformedPath);
             (digit()? * 16 + digit()?) as u8
         } else {
             byte
@@ -69,7 +69,7 @@ pub fn redirect(request: &Request, folder: Option<&str>) -> Option<Response> {
     let mut response = (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response();
     if matches!(*request.method(), Method::GET | Method::HEAD) {
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-        *response.body_mut() = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", for_html(&clean)).into();
+        *response.body_mut() = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", escape_html(&clean)).into();
     }
     Some(response)
 }
@@ -88,14 +88,14 @@ fn clean(path: &str) -> String {
     format!("/{}{end}", parts.join("/"))
 }
 
-fn for_html(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")]
         .iter()
         .fold(text.to_owned(), |text, (letter, name)| text.replace(*letter, name))
 }
 
 #[test]
-fn escaped_letters_are_letters() {
+fn percent_escapes_are_decoded() {
     for (path, expected) in [
         ("/%68ealth?a=%62", Some("/health?a=%62")),
         ("/%763/kv%2Frange", Some("/v3/kv/range")),

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// A frame header has the length, type, flags and stream ID.
-const HEAD_BYTES: usize = 9;
+const FRAME_HEADER_BYTES: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -27,18 +27,18 @@ const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 
 /// Number of strikes tolerated, as in grpc-go.
-const FORGIVEN: u8 = 2;
+const MAX_PING_STRIKES: u8 = 2;
 /// Minimum ping interval without open streams, as in grpc-go.
-const IDLE_APART: Duration = Duration::from_secs(2 * 60 * 60);
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 /// How long a client gets to read the GOAWAY.
-const FAREWELL: Duration = Duration::from_secs(1);
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Optional work that runs on a connection after its last response.
-pub type Sequel = Arc<Mutex<Option<BoxFuture<'static, ()>>>>;
+pub type Continuation = Arc<Mutex<Option<BoxFuture<'static, ()>>>>;
 
 /// Which connections are subject to enforcement, and the minimum ping interval with open streams.
 #[derive(Clone, Copy, Debug)]
-pub enum Counted {
+pub enum PingPolicy {
     /// No enforcement.
     Never,
     /// Plaintext connections only. With TLS, etcd serves a shared gRPC and HTTP port with Go's HTTP
@@ -48,19 +48,19 @@ pub enum Counted {
     Always(Duration),
 }
 
-impl Counted {
+impl PingPolicy {
     /// Returns a tracker for a new connection, if the policy applies to it.
-    pub fn on(self, is_tls: bool) -> Option<Pings> {
+    pub fn tracker(self, is_tls: bool) -> Option<PingTracker> {
         match self {
-            Self::Always(apart) => Some(Pings::new(apart)),
-            Self::WithoutTls(apart) if !is_tls => Some(Pings::new(apart)),
+            Self::Always(apart) => Some(PingTracker::new(apart)),
+            Self::WithoutTls(apart) if !is_tls => Some(PingTracker::new(apart)),
             Self::WithoutTls(_) | Self::Never => None,
         }
     }
 }
 
 /// An HTTP/2 frame header.
-struct Frame {
+struct FrameHeader {
     kind: u8,
     flags: u8,
     stream: u32,
@@ -68,59 +68,59 @@ struct Frame {
 
 /// Finds frame headers in a byte stream, across chunk boundaries.
 #[derive(Default)]
-struct Frames {
-    head: [u8; HEAD_BYTES],
+struct FrameParser {
+    head: [u8; FRAME_HEADER_BYTES],
     known: usize,
     /// Payload bytes remaining in the current frame.
     left: usize,
 }
 
-impl Frames {
+impl FrameParser {
     /// Consumes bytes from `data` until the next header is complete.
-    fn next(&mut self, data: &mut &[u8]) -> Option<Frame> {
+    fn next(&mut self, data: &mut &[u8]) -> Option<FrameHeader> {
         let skipped = self.left.min(data.len());
         self.left -= skipped;
-        let taken = (HEAD_BYTES - self.known).min(data.len() - skipped);
+        let taken = (FRAME_HEADER_BYTES - self.known).min(data.len() - skipped);
         self.head[self.known..self.known + taken].copy_from_slice(&data[skipped..skipped + taken]);
         self.known += taken;
         *data = &data[skipped + taken..];
-        if self.known < HEAD_BYTES {
+        if self.known < FRAME_HEADER_BYTES {
             return None;
         }
         let [a, b, c, kind, flags, stream @ ..] = self.head;
         (self.known, self.left) = (0, u32::from_be_bytes([0, a, b, c]) as usize);
-        Some(Frame { kind, flags, stream: u32::from_be_bytes(stream) & 0x7fff_ffff })
+        Some(FrameHeader { kind, flags, stream: u32::from_be_bytes(stream) & 0x7fff_ffff })
     }
 
     /// Whether the next byte begins a frame.
-    fn are_whole(&self) -> bool {
+    fn is_at_boundary(&self) -> bool {
         self.known == 0 && self.left == 0
     }
 }
 
 /// Tracks the pings of one connection.
-pub struct Pings {
+pub struct PingTracker {
     /// Minimum ping interval with open streams.
-    apart: Duration,
+    min_interval: Duration,
     /// The part of the connection preface still expected.
     preface: &'static [u8],
-    received: Frames,
-    sent: Frames,
+    received: FrameParser,
+    sent: FrameParser,
     /// Streams whose responses are incomplete.
     open: BTreeSet<u32>,
     /// The highest stream ID.
-    newest: u32,
+    last_stream_id: u32,
     last: Option<Instant>,
     /// Whether headers or data were sent since the last ping.
-    answered: bool,
+    sent_data: bool,
     /// Number of pings that came too soon.
-    hasty: u8,
+    strikes: u8,
 }
 
-impl Pings {
+impl PingTracker {
     fn new(apart: Duration) -> Self {
-        let (received, sent) = (Frames::default(), Frames::default());
-        Self { apart, preface: PREFACE, received, sent, open: BTreeSet::new(), newest: 0, last: None, answered: false, hasty: 0 }
+        let (received, sent) = (FrameParser::default(), FrameParser::default());
+        Self { min_interval: apart, preface: PREFACE, received, sent, open: BTreeSet::new(), last_stream_id: 0, last: None, sent_data: false, strikes: 0 }
     }
 
     /// Parses bytes from the client. Returns false if they are not HTTP/2.
@@ -132,8 +132,8 @@ impl Pings {
         (self.preface, data) = (&self.preface[begin..], &data[begin..]);
         while let Some(frame) = self.received.next(&mut data) {
             match frame.kind {
-                HEADERS if frame.stream > self.newest => {
-                    self.newest = frame.stream;
+                HEADERS if frame.stream > self.last_stream_id => {
+                    self.last_stream_id = frame.stream;
                     self.open.insert(frame.stream);
                 }
                 RST_STREAM => drop(self.open.remove(&frame.stream)),
@@ -148,7 +148,7 @@ impl Pings {
     fn send(&mut self, mut data: &[u8]) {
         while let Some(frame) = self.sent.next(&mut data) {
             let answers = matches!(frame.kind, DATA | HEADERS);
-            self.answered |= answers;
+            self.sent_data |= answers;
             if frame.kind == RST_STREAM || (answers && frame.flags & END_STREAM != 0) {
                 self.open.remove(&frame.stream);
             }
@@ -157,64 +157,64 @@ impl Pings {
 
     fn count(&mut self, now: Instant) {
         let last = self.last.replace(now);
-        if std::mem::take(&mut self.answered) {
-            self.hasty = 0;
+        if std::mem::take(&mut self.sent_data) {
+            self.strikes = 0;
             return;
         }
-        let apart = if self.open.is_empty() { IDLE_APART } else { self.apart };
+        let apart = if self.open.is_empty() { IDLE_PING_INTERVAL } else { self.min_interval };
         if last.is_some_and(|last| now.duration_since(last) < apart) {
-            self.hasty = self.hasty.saturating_add(1);
+            self.strikes = self.strikes.saturating_add(1);
         }
     }
 
     /// Whether to close the connection. GOAWAY cannot be sent in the middle of a frame.
     fn are_too_many(&self) -> bool {
-        self.hasty > FORGIVEN && self.sent.are_whole()
+        self.strikes > MAX_PING_STRIKES && self.sent.is_at_boundary()
     }
 
     /// Builds the GOAWAY frame.
-    fn farewell(&self) -> Vec<u8> {
-        const WORDS: &[u8] = b"too_many_pings";
+    fn goaway(&self) -> Vec<u8> {
+        const DEBUG_DATA: &[u8] = b"too_many_pings";
         const ENHANCE_YOUR_CALM: u32 = 11;
-        let mut frame = vec![0, 0, 8 + WORDS.len() as u8, 7, 0, 0, 0, 0, 0];
-        frame.extend(self.newest.to_be_bytes());
+        let mut frame = vec![0, 0, 8 + DEBUG_DATA.len() as u8, 7, 0, 0, 0, 0, 0];
+        frame.extend(self.last_stream_id.to_be_bytes());
         frame.extend(ENHANCE_YOUR_CALM.to_be_bytes());
-        frame.extend(WORDS);
+        frame.extend(DEBUG_DATA);
         frame
     }
 }
 
 /// A connection that closes when its client pings too often.
-pub struct Patient<I> {
+pub struct PingEnforcer<I> {
     /// `None` once the connection is being closed.
     io: Option<I>,
     /// `None` without enforcement.
-    pings: Option<Pings>,
+    pings: Option<PingTracker>,
     /// Receives the task that sends GOAWAY, which runs while the connection still holds its permit.
-    sequel: Sequel,
+    continuation: Continuation,
 }
 
-impl<I> Patient<I> {
+impl<I> PingEnforcer<I> {
     /// Wraps a connection that has not been read from. Without `pings` there is no enforcement.
-    pub fn new(io: I, pings: Option<Pings>, sequel: Sequel) -> Self {
-        Self { io: Some(io), pings, sequel }
+    pub fn new(io: I, pings: Option<PingTracker>, sequel: Continuation) -> Self {
+        Self { io: Some(io), pings, continuation: sequel }
     }
 
     fn io(&mut self) -> io::Result<Pin<&mut I>>
     where
         I: Unpin,
     {
-        self.io.as_mut().map(Pin::new).ok_or_else(sent_away)
+        self.io.as_mut().map(Pin::new).ok_or_else(too_many_pings)
     }
 }
 
-fn sent_away() -> io::Error {
+fn too_many_pings() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "got too many pings from the client")
 }
 
 /// Sends GOAWAY and drains the connection until the client closes it. Closing with unread data
 /// causes a TCP reset, and the client might never see the frame.
-async fn say_farewell(mut io: impl AsyncRead + AsyncWrite + Unpin, words: Vec<u8>) {
+async fn send_goaway(mut io: impl AsyncRead + AsyncWrite + Unpin, words: Vec<u8>) {
     let told = async {
         io.write_all(&words).await?;
         io.shutdown().await?;
@@ -222,10 +222,10 @@ async fn say_farewell(mut io: impl AsyncRead + AsyncWrite + Unpin, words: Vec<u8
         while io.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    let _ = tokio::time::timeout(FAREWELL, told).await;
+    let _ = tokio::time::timeout(GOAWAY_TIMEOUT, told).await;
 }
 
-impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncRead for Patient<I> {
+impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncRead for PingEnforcer<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(self.io()?.poll_read(cx, buffer))?;
@@ -236,15 +236,15 @@ impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncRead for Patient<I
         } else if pings.are_too_many()
             && let Some(io) = this.io.take()
         {
-            let farewell = say_farewell(io, pings.farewell());
-            *this.sequel.lock() = Some(Box::pin(farewell));
-            return Poll::Ready(Err(sent_away()));
+            let farewell = send_goaway(io, pings.goaway());
+            *this.continuation.lock() = Some(Box::pin(farewell));
+            return Poll::Ready(Err(too_many_pings()));
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for Patient<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for PingEnforcer<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(self.io()?.poll_write(cx, bytes))?;
         if let Some(pings) = &mut self.pings {
@@ -267,20 +267,20 @@ mod tests {
     fn frame(kind: u8, flags: u8, stream: u32, payload: usize) -> Vec<u8> {
         let mut frame = vec![0, 0, u8::try_from(payload).expect("short"), kind, flags];
         frame.extend(stream.to_be_bytes());
-        frame.resize(HEAD_BYTES + payload, 0xff);
+        frame.resize(FRAME_HEADER_BYTES + payload, 0xff);
         frame
     }
 
     /// A connection after its preface, whose client may ping every second.
-    fn begun() -> Pings {
-        let mut pings = Pings::new(Duration::from_secs(1));
+    fn begun() -> PingTracker {
+        let mut pings = PingTracker::new(Duration::from_secs(1));
         assert!(pings.receive(&PREFACE[..5]) && pings.receive(&[&PREFACE[5..], &frame(4, 0, 0, 6)].concat()));
         pings
     }
 
     /// Pings at this interval until the limit is hit or ten were sent, and returns how many were
     /// tolerated.
-    fn endured(pings: &mut Pings, millis: u64, mut meanwhile: impl FnMut(&mut Pings)) -> u64 {
+    fn pings_tolerated(pings: &mut PingTracker, millis: u64, mut meanwhile: impl FnMut(&mut PingTracker)) -> u64 {
         let begin = Instant::now();
         let ping = |number: u64| {
             pings.count(begin + Duration::from_millis(number * millis));
@@ -291,20 +291,20 @@ mod tests {
     }
 
     #[test]
-    fn the_third_hasty_ping_ends_it() {
+    fn the_third_strike_closes_the_connection() {
         let call = frame(HEADERS, 4, 1, 20);
-        assert_eq!(endured(&mut begun(), 1, |_| {}), 3, "the first ping is free, and two more are forgiven");
-        assert_eq!(endured(&mut begun(), 60_000, |_| {}), 3, "without a call there is no reason to ping, not even slowly");
-        assert_eq!(endured(&mut begun(), IDLE_APART.as_millis() as u64, |_| {}), 10);
+        assert_eq!(pings_tolerated(&mut begun(), 1, |_| {}), 3, "the first ping is free, and two more are forgiven");
+        assert_eq!(pings_tolerated(&mut begun(), 60_000, |_| {}), 3, "without a call there is no reason to ping, not even slowly");
+        assert_eq!(pings_tolerated(&mut begun(), IDLE_PING_INTERVAL.as_millis() as u64, |_| {}), 10);
         let mut calling = begun();
         calling.receive(&call);
-        assert_eq!(endured(&mut calling, 1000, |_| {}), 10);
+        assert_eq!(pings_tolerated(&mut calling, 1000, |_| {}), 10);
         let mut eager = begun();
         eager.receive(&call);
-        assert_eq!(endured(&mut eager, 999, |_| {}), 3);
+        assert_eq!(pings_tolerated(&mut eager, 999, |_| {}), 3);
         let mut answered = begun();
         answered.receive(&call);
-        assert_eq!(endured(&mut answered, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))), 10, "a client that receives data may measure the RTT");
+        assert_eq!(pings_tolerated(&mut answered, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))), 10, "a client that receives data may measure the RTT");
     }
 
     #[test]
@@ -321,24 +321,24 @@ mod tests {
             assert_eq!(pings.open.len(), 2, "the client has finished sending, and waits");
             pings.send(&sent);
             pings.receive(&received);
-            assert_eq!((pings.open.len(), pings.newest), (1, 3));
+            assert_eq!((pings.open.len(), pings.last_stream_id), (1, 3));
         }
     }
 
     #[test]
-    fn frames_are_found_wherever_the_bytes_are_cut() {
+    fn frame_parsing_is_independent_of_chunking() {
         let bytes = [frame(DATA, 0, 7, 30), frame(PING, 0, 0, 8), frame(4, 0, 0, 0), frame(PING, ACK, 0, 8)].concat();
         for size in 1..=bytes.len() {
-            let (mut frames, mut kinds) = (Frames::default(), Vec::new());
+            let (mut frames, mut kinds) = (FrameParser::default(), Vec::new());
             for mut piece in bytes.chunks(size) {
                 while let Some(frame) = frames.next(&mut piece) {
                     kinds.push((frame.kind, frame.flags, frame.stream));
                 }
             }
-            assert!(frames.are_whole());
+            assert!(frames.is_at_boundary());
             assert_eq!(kinds, [(DATA, 0, 7), (PING, 0, 0), (4, 0, 0), (PING, ACK, 0)], "chunk size {size}");
         }
-        assert!(!Pings::new(IDLE_APART).receive(b"GET / HTTP/1.1\r\n"));
-        assert!(!Pings::new(IDLE_APART).receive(b"PROPFIND / HTTP/1.1\r\n"));
+        assert!(!PingTracker::new(IDLE_PING_INTERVAL).receive(b"GET / HTTP/1.1\r\n"));
+        assert!(!PingTracker::new(IDLE_PING_INTERVAL).receive(b"PROPFIND / HTTP/1.1\r\n"));
     }
 }

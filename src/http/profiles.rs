@@ -17,9 +17,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// The default duration of a profile, as in Go.
-const SECONDS: u64 = 30;
+const DEFAULT_SECONDS: u64 = 30;
 /// A longer profile would add no information.
-const SECONDS_MAX: u64 = 600;
+const MAX_SECONDS: u64 = 600;
 
 /// The routes under `/debug/pprof/`.
 pub fn router() -> Router {
@@ -37,9 +37,9 @@ async fn unknown() -> Response {
 }
 
 async fn profile(Query(parameters): Query<HashMap<String, String>>) -> Response {
-    let seconds = parameters.get("seconds").and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0).unwrap_or(SECONDS);
+    let seconds = parameters.get("seconds").and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_SECONDS);
     let failed = |why: String| (StatusCode::INTERNAL_SERVER_ERROR, format!("Could not enable CPU profiling: {why}\n")).into_response();
-    let samples = match sampler::sample(Duration::from_secs(seconds.min(SECONDS_MAX))).await {
+    let samples = match sampler::sample(Duration::from_secs(seconds.min(MAX_SECONDS))).await {
         Ok(samples) => samples,
         Err(error) => return failed(error.to_string()),
     };

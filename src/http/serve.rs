@@ -4,14 +4,14 @@
 //! A graceful shutdown stops accepting, sends GOAWAY on every connection, and closes the remaining
 //! ones after the grace period.
 
-use super::beginning::{Beginning, HEADER_TIMEOUT, Observer};
+use super::beginning::{MonitoredConn, HEADER_TIMEOUT, ConnObserver};
 use super::crowd;
-pub use super::crowd::{Guest, clients};
-use super::legible::Legible;
-pub use super::pings::Counted;
-use super::pings::{Patient, Sequel};
+pub use super::crowd::{ConnKind, clients};
+use super::legible::H2Compat;
+pub use super::pings::PingPolicy;
+use super::pings::{PingEnforcer, Continuation};
 use crate::config::KeepAlive;
-use crate::grpc::front::{Front, Sent};
+use crate::grpc::front::{Middleware, RequestBody};
 use axum::Router;
 use axum::body::Body;
 use http::{Extensions, Request, Response};
@@ -19,10 +19,10 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use rusd_transport::limits::{
-    CALLS_MAX, CONNECTION_WINDOW_BYTES, ERRORS_MAX, GIVEN_UP_MAX, HEADER_BYTES_MAX, HEADER_FIELDS_MAX, PEER_FRAME_BYTES_MAX,
+    MAX_CONCURRENT_STREAMS, CONNECTION_WINDOW_BYTES, MAX_ERROR_RESETS, MAX_PENDING_RESET_STREAMS, MAX_HEADER_BYTES, MAX_HEADER_FIELDS, MAX_PEER_FRAME_BYTES,
     STREAM_WINDOW_BYTES,
 };
-use rusd_transport::{Arrival, Cork, Listening, Refused, Remote};
+use rusd_transport::{AcceptedConnection, Cork, Listener, RejectedConnection, RemotePeer};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -35,11 +35,11 @@ use tower::ServiceExt;
 
 /// Settings for serving a port.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct ServeOptions {
     /// The endpoint's name in the log: `client` or `peer`.
     pub endpoint: &'static str,
     /// The class of its connections, for the connection limit.
-    pub guest: Guest,
+    pub conn_kind: ConnKind,
     /// Starts the shutdown when cancelled.
     pub shutdown: CancellationToken,
     /// How long open RPCs may continue after the shutdown starts.
@@ -47,33 +47,33 @@ pub struct Terms {
     /// Keepalive ping interval and timeout for silent clients.
     pub keep_alive: KeepAlive,
     /// The keepalive enforcement policy.
-    pub pings: Counted,
+    pub pings: PingPolicy,
 }
 
 /// Connection details for HTTP handlers.
 #[derive(Clone)]
-pub struct Visit {
+pub struct ConnInfo {
     /// The remote end.
-    pub remote: Remote,
+    pub remote: RemotePeer,
     /// The local address; `None` for a Unix socket.
     pub local: Option<SocketAddr>,
     /// Whether the connection is encrypted.
     pub is_tls: bool,
     /// Cancelled when an HTTP/1 client disconnects, although its request may still be served.
     /// HTTP/2 requests are simply dropped then.
-    pub left: CancellationToken,
-    sequel: Sequel,
+    pub disconnected: CancellationToken,
+    continuation: Continuation,
 }
 
-impl Visit {
+impl ConnInfo {
     /// Sets the work that runs in the connection's task after the last response: an upgraded
     /// protocol.
-    pub fn go_on_with(&self, sequel: impl Future<Output = ()> + Send + 'static) {
-        *self.sequel.lock() = Some(Box::pin(sequel));
+    pub fn continue_with(&self, sequel: impl Future<Output = ()> + Send + 'static) {
+        *self.continuation.lock() = Some(Box::pin(sequel));
     }
 
     /// Returns the extensions that make this available to HTTP handlers.
-    fn introduction(&self) -> Extensions {
+    fn extensions(&self) -> Extensions {
         let mut introduction = Extensions::new();
         introduction.insert(self.clone());
         introduction
@@ -81,36 +81,36 @@ impl Visit {
 }
 
 /// Serves clients until the shutdown.
-pub async fn serve(port: Listening, front: Front, terms: Terms) {
+pub async fn serve(port: Listener, front: Middleware, terms: ServeOptions) {
     let streams = front.max_concurrent_streams();
-    let service = move |visit: &Visit| {
-        let front = front.serving(&visit.remote, visit.local, visit.introduction());
-        hyper::service::service_fn(move |request: Request<Incoming>| front.answer(request.map(Sent::Connection)))
+    let service = move |visit: &ConnInfo| {
+        let front = front.for_connection(&visit.remote, visit.local, visit.extensions());
+        hyper::service::service_fn(move |request: Request<Incoming>| front.answer(request.map(RequestBody::Connection)))
     };
     serve_with(port, service, builder(&terms, streams), terms).await;
 }
 
 /// Serves clients without gRPC.
-pub async fn serve_pages(port: Listening, pages: Router, terms: Terms) {
-    let service = move |visit: &Visit| {
-        let (pages, introduction) = (pages.clone(), visit.introduction());
+pub async fn serve_http(port: Listener, pages: Router, terms: ServeOptions) {
+    let service = move |visit: &ConnInfo| {
+        let (pages, introduction) = (pages.clone(), visit.extensions());
         hyper::service::service_fn(move |request: Request<Incoming>| {
             let mut request = request.map(Body::new);
             request.extensions_mut().extend(introduction.clone());
             pages.clone().oneshot(request)
         })
     };
-    serve_with(port, service, builder(&terms, CALLS_MAX), terms).await;
+    serve_with(port, service, builder(&terms, MAX_CONCURRENT_STREAMS), terms).await;
 }
 
 /// Serves a plain HTTP router.
-pub async fn serve_router(port: Listening, router: Router, terms: Terms) {
-    serve_calls(port, router, CALLS_MAX, terms).await;
+pub async fn serve_router(port: Listener, router: Router, terms: ServeOptions) {
+    serve_with_stream_limit(port, router, MAX_CONCURRENT_STREAMS, terms).await;
 }
 
 /// Serves a router with a limit on concurrent streams per connection.
-pub async fn serve_calls(port: Listening, router: Router, streams: u32, terms: Terms) {
-    let service = move |_: &Visit| {
+pub async fn serve_with_stream_limit(port: Listener, router: Router, streams: u32, terms: ServeOptions) {
+    let service = move |_: &ConnInfo| {
         let router = router.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| router.clone().oneshot(request.map(Body::new)))
     };
@@ -119,21 +119,21 @@ pub async fn serve_calls(port: Listening, router: Router, streams: u32, terms: T
 
 /// Serves a port until the shutdown. `service` makes the service for one connection.
 async fn serve_with<S, B>(
-    port: Listening,
-    service: impl Fn(&Visit) -> S + Clone + Send + 'static,
+    port: Listener,
+    service: impl Fn(&ConnInfo) -> S + Clone + Send + 'static,
     builder: Builder<TokioExecutor>,
-    Terms { endpoint, guest, shutdown, grace, keep_alive, pings }: Terms,
+    ServeOptions { endpoint, conn_kind: guest, shutdown, grace, keep_alive, pings }: ServeOptions,
 ) where
     S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = std::convert::Infallible> + Send + 'static,
     S::Future: Send + 'static,
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let port = port.with_patience(keep_alive.timeout);
+    let port = port.with_user_timeout(keep_alive.timeout);
     let (connections, end) = (TaskTracker::new(), CancellationToken::new());
     loop {
         let accept = async {
-            let place = crowd::place(guest).await;
+            let place = crowd::acquire(guest).await;
             (place, port.accept().await)
         };
         let (place, arrival) = tokio::select! {
@@ -157,7 +157,7 @@ async fn serve_with<S, B>(
     }
 }
 
-fn builder(terms: &Terms, streams: u32) -> Builder<TokioExecutor> {
+fn builder(terms: &ServeOptions, streams: u32) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -168,8 +168,8 @@ fn builder(terms: &Terms, streams: u32) -> Builder<TokioExecutor> {
         // A client that half-closes, as `nc` does, still gets its response.
         // `ConnInfo::disconnected` detects one that is gone.
         .half_close(true)
-        .max_headers(HEADER_FIELDS_MAX)
-        .max_buf_size(HEADER_BYTES_MAX as usize);
+        .max_headers(MAX_HEADER_FIELDS)
+        .max_buf_size(MAX_HEADER_BYTES as usize);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -177,23 +177,23 @@ fn builder(terms: &Terms, streams: u32) -> Builder<TokioExecutor> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(streams)
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .max_pending_accept_reset_streams(GIVEN_UP_MAX)
-        .max_local_error_reset_streams(ERRORS_MAX)
+        .max_header_list_size(MAX_HEADER_BYTES)
+        .max_pending_accept_reset_streams(MAX_PENDING_RESET_STREAMS)
+        .max_local_error_reset_streams(MAX_ERROR_RESETS)
         .keep_alive_interval(terms.keep_alive.interval)
         .keep_alive_timeout(terms.keep_alive.timeout);
-    if terms.guest == Guest::Other {
-        builder.http2().max_frame_size(PEER_FRAME_BYTES_MAX);
+    if terms.conn_kind == ConnKind::Other {
+        builder.http2().max_frame_size(MAX_PEER_FRAME_BYTES);
     }
     builder
 }
 
 async fn serve_one<S, B>(
-    arrival: Arrival,
-    service: impl Fn(&Visit) -> S,
+    arrival: AcceptedConnection,
+    service: impl Fn(&ConnInfo) -> S,
     builder: Builder<TokioExecutor>,
     endpoint: &'static str,
-    pings: Counted,
+    pings: PingPolicy,
     shutdown: CancellationToken,
 ) where
     S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = std::convert::Infallible> + Send + 'static,
@@ -203,29 +203,29 @@ async fn serve_one<S, B>(
 {
     let stream = match shutdown.run_until_cancelled(Box::pin(arrival.open())).await {
         Some(Ok(stream)) => stream,
-        Some(Err(refused)) => return complain(&refused, endpoint),
+        Some(Err(refused)) => return log_rejected(&refused, endpoint),
         None => return,
     };
     let (remote, local) = (stream.remote().clone(), stream.local_address());
-    let visit = Visit { remote, local, is_tls: stream.is_tls(), left: CancellationToken::new(), sequel: Arc::default() };
-    let (service, pings) = (service(&visit), pings.on(visit.is_tls));
-    let (io, client) = Beginning::new(Patient::new(Legible::new(Cork::new(stream)), pings, visit.sequel.clone()));
+    let visit = ConnInfo { remote, local, is_tls: stream.is_tls(), disconnected: CancellationToken::new(), continuation: Arc::default() };
+    let (service, pings) = (service(&visit), pings.tracker(visit.is_tls));
+    let (io, client) = MonitoredConn::new(PingEnforcer::new(H2Compat::new(Cork::new(stream)), pings, visit.continuation.clone()));
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(io), service));
     let undecided = async {
         tokio::time::sleep(HEADER_TIMEOUT).await;
-        if client.is_plain() {
+        if client.is_protocol_known() {
             std::future::pending().await
         }
     };
     let ended = tokio::select! {
-        ended = attend(connection.as_mut(), &client, &visit.left) => ended,
+        ended = drive(connection.as_mut(), &client, &visit.disconnected) => ended,
         () = undecided => return,
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            attend(connection.as_mut(), &client, &visit.left).await
+            drive(connection.as_mut(), &client, &visit.disconnected).await
         }
     };
-    let sequel = visit.sequel.lock().take();
+    let sequel = visit.continuation.lock().take();
     match (ended, sequel) {
         (_, Some(sequel)) => sequel.await,
         (Err(error), None) => tracing::debug!(%error, "connection failed"),
@@ -234,10 +234,10 @@ async fn serve_one<S, B>(
 }
 
 /// Drives a connection to completion, and signals when its client disconnects.
-async fn attend<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, client: &Observer<I>, left: &CancellationToken) -> C::Output {
+async fn drive<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, client: &ConnObserver<I>, left: &CancellationToken) -> C::Output {
     poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
-        if ended.is_pending() && !left.is_cancelled() && client.poll_left(cx).is_ready() {
+        if ended.is_pending() && !left.is_cancelled() && client.poll_closed(cx).is_ready() {
             left.cancel();
         }
         ended
@@ -247,8 +247,8 @@ async fn attend<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, cl
 
 /// Logs a rejected connection with etcd's message, which its tests and many alerts match on, and
 /// adds the certificate and the reason.
-fn complain(refused: &Refused, endpoint: &str) {
-    let Refused { remote, server_name, error, why, hung_up } = refused;
+fn log_rejected(refused: &RejectedConnection, endpoint: &str) {
+    let RejectedConnection { remote, server_name, error, explanation: why, hung_up } = refused;
     let (address, why) = (remote.address, Some(why.as_str()).filter(|why| !why.is_empty()));
     if *hung_up {
         return tracing::debug!(remote_addr = %address, server_name, error, "rejected connection on {endpoint} endpoint");
@@ -264,7 +264,7 @@ fn complain(refused: &Refused, endpoint: &str) {
                 dns_names = ?$certificate.hosts,
                 subject = $certificate.subject(),
                 issuer = $certificate.issuer(),
-                ends = $certificate.ends(),
+                ends = $certificate.not_after(),
                 error,
                 why,
                 $message
@@ -291,8 +291,8 @@ mod tests {
         let port = Port::bind(&url::Url::parse("http://127.0.0.1:0").expect("a URL"), false).expect("a free port");
         let (address, shutdown) = (port.to_string(), CancellationToken::new());
         let router = Router::new().route("/", axum::routing::get(|| async { "hello" }));
-        let (guest, grace, keep_alive) = (Guest::Other, Duration::from_millis(200), KeepAlive::default());
-        let terms = Terms { endpoint: "client", guest, shutdown: shutdown.clone(), grace, keep_alive, pings: Counted::Never };
+        let (guest, grace, keep_alive) = (ConnKind::Other, Duration::from_millis(200), KeepAlive::default());
+        let terms = ServeOptions { endpoint: "client", conn_kind: guest, shutdown: shutdown.clone(), grace, keep_alive, pings: PingPolicy::Never };
         let server = tokio::spawn(serve_router(port.listen().expect("a runtime"), router, terms));
 
         let mut idle = TcpStream::connect(&address).await.expect("it accepts");

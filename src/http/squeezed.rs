@@ -6,14 +6,14 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, header};
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use std::io::{self, Write};
 
 /// Builds a response of this content type, compressed if the request headers prefer it.
-pub fn page(headers: &HeaderMap, kind: &'static str, text: impl Into<Bytes>) -> Response {
+pub fn response(headers: &HeaderMap, kind: &'static str, text: impl Into<Bytes>) -> Response {
     let (kind, text) = ((header::CONTENT_TYPE, kind), text.into());
     if prefers_gzip(headers)
-        && let Ok(squeezed) = aside(|| gzip(&text))
+        && let Ok(squeezed) = run_blocking(|| gzip(&text))
     {
         return ([kind, (header::CONTENT_ENCODING, "gzip")], squeezed).into_response();
     }
@@ -47,7 +47,7 @@ fn prefers_gzip(headers: &HeaderMap) -> bool {
 }
 
 #[test]
-fn only_who_prefers_it_gets_it_compressed() {
+fn gzip_is_used_only_if_preferred() {
     for (accepted, expected) in [
         (&["gzip"][..], true),
         (&["deflate, gzip;q=1.0, *;q=0.5"], true),

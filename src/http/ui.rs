@@ -7,9 +7,9 @@
 //! The Content Security Policy forbids external resources and inline scripts, so markup in a key
 //! cannot cause XSS.
 
-use super::serve::Visit;
-use super::{lines, squeezed};
-use crate::config::Visitors;
+use super::serve::ConnInfo;
+use super::{plain_text, squeezed};
+use crate::config::UiAccess;
 use crate::server::Server;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -19,7 +19,7 @@ use axum::{Extension, Json, Router};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use rusd_transport::{Address, Remote};
+use rusd_transport::{Address, RemotePeer};
 use serde_json::json;
 use sha1::{Digest, Sha1};
 use std::net::{IpAddr, SocketAddr};
@@ -70,7 +70,7 @@ const FILES: &[(&str, &str)] = files![
 const PAGE: &str = "page.html";
 
 /// Content types by file extension.
-const TYPES: [(&str, &str); 4] = [
+const CONTENT_TYPES: [(&str, &str); 4] = [
     (".html", "text/html; charset=utf-8"),
     (".css", "text/css; charset=utf-8"),
     (".js", "text/javascript; charset=utf-8"),
@@ -78,12 +78,12 @@ const TYPES: [(&str, &str); 4] = [
 ];
 
 /// The Content Security Policy. `connect-src` allows the gateway.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Headers of every response under `/ui`.
 const HEADERS: [(HeaderName, &str); 4] = [
-    (header::CONTENT_SECURITY_POLICY, POLICY),
+    (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::REFERRER_POLICY, "no-referrer"),
     // Browsers may cache a file, but must revalidate it.
@@ -91,29 +91,29 @@ const HEADERS: [(HeaderName, &str); 4] = [
 ];
 
 /// Headers in which a proxy names the original client.
-const FOR_OTHERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
+const FORWARDING_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 
 /// Serves the web UI, unless it is disabled.
 pub fn router(server: Arc<Server>) -> Router {
-    if server.config.ui.visitors == Visitors::Nobody {
+    if server.config.ui.access == UiAccess::Off {
         return Router::new();
     }
     let about = Router::new().route("/ui/about.json", get(about)).with_state(server.clone());
     let pages = FILES.iter().fold(about, |pages, (name, text)| {
-        let file = File::new(name, text);
-        let answer = get(move |headers: HeaderMap| std::future::ready(file.answer(&headers)));
+        let file = Asset::new(name, text);
+        let answer = get(move |headers: HeaderMap| std::future::ready(file.respond(&headers)));
         let pages = if *name == PAGE { pages.route("/ui", answer.clone()) } else { pages };
         pages.route(&format!("/ui/{name}"), answer)
     });
     // Asset URLs are relative to `/ui`, so that a reverse proxy may add a path prefix.
-    pages.route("/ui/", get(|| async { Redirect::temporary("../ui") })).layer(from_fn_with_state(server, receive))
+    pages.route("/ui/", get(|| async { Redirect::temporary("../ui") })).layer(from_fn_with_state(server, check_access))
 }
 
 /// Enforces access control and adds the security headers.
-async fn receive(State(server): State<Arc<Server>>, Extension(visit): Extension<Visit>, request: Request, next: Next) -> Response {
-    let mut response = match refusal(&server, &visit, request.headers()) {
+async fn check_access(State(server): State<Arc<Server>>, Extension(visit): Extension<ConnInfo>, request: Request, next: Next) -> Response {
+    let mut response = match denial_reason(&server, &visit, request.headers()) {
         None => next.run(request).await,
-        Some(refusal) => lines(StatusCode::FORBIDDEN, refusal),
+        Some(refusal) => plain_text(StatusCode::FORBIDDEN, refusal),
     };
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -122,9 +122,9 @@ async fn receive(State(server): State<Arc<Server>>, Extension(visit): Extension<
 }
 
 /// Returns why access is denied; `None` if it is allowed.
-fn refusal(server: &Server, visit: &Visit, headers: &HeaderMap) -> Option<&'static str> {
-    let is_open = server.config.ui.visitors == Visitors::All || visit.is_tls || server.state.is_auth_enabled();
-    if !is_open && !is_from_here(&visit.remote, headers) {
+fn denial_reason(server: &Server, visit: &ConnInfo, headers: &HeaderMap) -> Option<&'static str> {
+    let is_open = server.config.ui.access == UiAccess::On || visit.is_tls || server.state.is_auth_enabled();
+    if !is_open && !is_local_client(&visit.remote, headers) {
         return Some(
             "The web UI is restricted to localhost, because the client port has neither TLS nor authentication; --rusd-ui=on allows all clients.\n",
         );
@@ -135,22 +135,22 @@ fn refusal(server: &Server, visit: &Visit, headers: &HeaderMap) -> Option<&'stat
 
 /// Whether the client is on this machine. A local proxy may forward remote clients, and most
 /// proxies declare that in a header.
-fn is_from_here(remote: &Remote, headers: &HeaderMap) -> bool {
+fn is_local_client(remote: &RemotePeer, headers: &HeaderMap) -> bool {
     let is_connected = match remote.address {
-        Address::Tcp(address) => is_here(address.ip()),
+        Address::Tcp(address) => is_loopback(address.ip()),
         Address::Unix => true,
     };
-    let told = FOR_OTHERS.iter().flat_map(|name| headers.get_all(*name));
-    is_connected && told.map(|value| value.to_str().unwrap_or_default()).all(names_only_this_machine)
+    let told = FORWARDING_HEADERS.iter().flat_map(|name| headers.get_all(*name));
+    is_connected && told.map(|value| value.to_str().unwrap_or_default()).all(lists_only_loopback)
 }
 
-fn is_here(address: IpAddr) -> bool {
+fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
 
 /// Whether a forwarding header lists only loopback addresses. An obfuscated address counts as
 /// remote.
-fn names_only_this_machine(value: &str) -> bool {
+fn lists_only_loopback(value: &str) -> bool {
     value.split(',').all(|one| {
         // `Forwarded` has several fields per hop: `for="[::1]:4711";proto=http`.
         let named = one.split(';').filter_map(|field| field.trim().split_once('=')).find(|(name, _)| name.eq_ignore_ascii_case("for"));
@@ -158,7 +158,7 @@ fn names_only_this_machine(value: &str) -> bool {
         let text = one.trim().trim_matches('"');
         let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
         let address = bare.parse().ok().or_else(|| text.parse().ok().map(|address: SocketAddr| address.ip()));
-        address.is_some_and(is_here)
+        address.is_some_and(is_loopback)
     })
 }
 
@@ -169,16 +169,16 @@ async fn about(State(server): State<Arc<Server>>) -> Response {
 
 /// A static asset.
 #[derive(Clone)]
-struct File {
+struct Asset {
     kind: &'static str,
     text: &'static str,
     /// The ETag, a hash of the content.
     tag: HeaderValue,
 }
 
-impl File {
+impl Asset {
     fn new(name: &str, text: &'static str) -> Self {
-        let kind = TYPES.iter().find(|(ending, _)| name.ends_with(ending)).map(|(_, kind)| *kind);
+        let kind = CONTENT_TYPES.iter().find(|(ending, _)| name.ends_with(ending)).map(|(_, kind)| *kind);
         let kind = kind.unwrap_or_else(|| panic!("no content type for {name}"));
         // A weak ETag, because the content is sent both compressed and uncompressed.
         let tag = format!("W/\"{}\"", STANDARD.encode(Sha1::digest(text)));
@@ -186,12 +186,12 @@ impl File {
     }
 
     /// Sends the file, or 304 if the browser's copy is current.
-    fn answer(&self, headers: &HeaderMap) -> Response {
+    fn respond(&self, headers: &HeaderMap) -> Response {
         let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
         let is_known = known.flat_map(|value| value.split(',')).any(|tag| tag.trim().as_bytes() == self.tag.as_bytes());
         let mut response = match is_known {
             true => StatusCode::NOT_MODIFIED.into_response(),
-            false => squeezed::page(headers, self.kind, self.text),
+            false => squeezed::response(headers, self.kind, self.text),
         };
         response.headers_mut().insert(header::ETAG, self.tag.clone());
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept-encoding"));
@@ -204,8 +204,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_comes_through_a_proxy_is_known_by_what_it_tells() {
-        let here: Remote = Address::Tcp("127.0.0.1:1".parse().expect("an address")).into();
+    fn forwarding_headers_identify_remote_clients() {
+        let here: RemotePeer = Address::Tcp("127.0.0.1:1".parse().expect("an address")).into();
         for (name, value, expected) in [
             ("accept", "*/*", true),
             ("x-forwarded-for", "127.0.0.1", true),
@@ -221,12 +221,12 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
-            assert_eq!(is_from_here(&here, &headers), expected, "{name}: {value}");
+            assert_eq!(is_local_client(&here, &headers), expected, "{name}: {value}");
         }
         for (address, expected) in [("192.0.2.1:1", false), ("[::ffff:127.0.0.1]:1", true), ("[::1]:1", true)] {
             let remote = Address::Tcp(address.parse().expect("an address")).into();
-            assert_eq!(is_from_here(&remote, &HeaderMap::new()), expected, "{address}");
+            assert_eq!(is_local_client(&remote, &HeaderMap::new()), expected, "{address}");
         }
-        assert!(is_from_here(&Address::Unix.into(), &HeaderMap::new()));
+        assert!(is_local_client(&Address::Unix.into(), &HeaderMap::new()));
     }
 }

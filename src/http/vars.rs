@@ -2,7 +2,7 @@
 //! JSON value.
 
 use super::{crowd, only_get};
-use crate::metrics::Memory;
+use crate::metrics::AllocatorStats;
 use crate::server::Server;
 use axum::Router;
 use axum::extract::State;
@@ -21,7 +21,7 @@ async fn vars(State(server): State<Arc<Server>>) -> Response {
     let vars = [
         ("cmdline", without_secrets(std::env::args()).into()),
         ("file_descriptor_limit", crowd::open_files_max().into()),
-        ("memstats", Memory::now().map_or_else(|| json!({}), memory)),
+        ("memstats", AllocatorStats::now().map_or_else(|| json!({}), memory)),
         ("raft.status", raft(&server)),
     ];
     let lines: Vec<_> = vars.iter().map(|(name, value)| format!("\"{name}\": {value}")).collect();
@@ -29,10 +29,10 @@ async fn vars(State(server): State<Arc<Server>>) -> Response {
 }
 
 /// Reports memory statistics under Go's names, where they apply.
-fn memory(memory: Memory) -> Value {
+fn memory(memory: AllocatorStats) -> Value {
     json!({
-        "Alloc": memory.allocated, "TotalAlloc": memory.allocated_ever, "Sys": memory.reserved + memory.own,
-        "Mallocs": memory.allocations, "Frees": memory.releases,
+        "Alloc": memory.allocated, "TotalAlloc": memory.allocated_total, "Sys": memory.reserved + memory.metadata,
+        "Mallocs": memory.allocations, "Frees": memory.deallocations,
         "HeapAlloc": memory.allocated, "HeapSys": memory.reserved, "HeapInuse": memory.active,
     })
 }

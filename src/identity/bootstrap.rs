@@ -14,16 +14,16 @@
 //! lists the members (`discovery`). `--force-new-cluster` (`force_new_cluster.rs`) needs an
 //! identity and data.
 
-pub use super::claim::Claim;
+pub use super::claim::InitialClusterFlags;
 use super::claim::same_urls;
-use super::directory::{REMOVED, check_data_dir, clear_forced, refuse_foreign, warn_of_loose_mode};
-pub use super::directory::{clear_set_back, is_set_back, mark_forced, mark_removed, mark_set_back, member_dir, refuse_another, was_forced};
-pub use super::refusal::{BootstrapError, COME_BACK, contradicted, corrupt, other_history, set_back, split_brain, wiped};
+use super::directory::{REMOVED, check_data_dir, clear_forced, reject_etcd_data, warn_if_permissive};
+pub use super::directory::{clear_rolled_back, is_rolled_back, mark_forced, mark_removed, mark_rolled_back, member_dir, reject_other_member, was_forced};
+pub use super::refusal::{BootstrapError, REJOIN_ADVICE, diverged, corrupt, other_incarnation, rolled_back, split_brain, wiped};
 use crate::config::{Config, Discovery, Registry, urls};
 use crate::identity::discovery::domain;
 use crate::identity::discovery::registry::{self, RegistryError};
-use crate::identity::remote::{self, Remote, RemoteMember};
-use crate::identity::{self, Founder, Stored};
+use crate::identity::remote::{self, RemoteCluster, RemoteMember};
+use crate::identity::{self, InitialMember, StoredIdentity};
 use crate::names::{ETCD_VERSION, major_minor};
 use rusd_transport::Dialer;
 use std::collections::BTreeSet;
@@ -31,12 +31,12 @@ use std::time::Duration;
 
 /// Timeout per peer for the member list at bootstrap (etcd's BootstrapTimeout at its default
 /// election timeout).
-const ASK_NEW: Duration = Duration::from_secs(1);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout per peer for the member list when joining.
-const ASK_EXISTING: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Determines this member's identity. It is on disk when this returns.
-pub async fn identify(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
+pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
     let directory = member_dir(config);
     check_data_dir(config)?;
     if let Some(stored) = identity::load(&directory)? {
@@ -45,38 +45,38 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<Stored, Bootst
         }
         if !config.force_new_cluster {
             clear_forced(&directory);
-            if is_set_back(&directory) {
-                return Err(BootstrapError::SetBack(stored.member_id));
+            if is_rolled_back(&directory) {
+                return Err(BootstrapError::RolledBack(stored.member_id));
             }
         }
-        if identity::fenced::holds(&directory, config.force_new_cluster) {
+        if identity::fenced::is_marked(&directory, config.force_new_cluster) {
             return Err(BootstrapError::SplitBrain(stored.member_id));
         }
-        refuse_another(config, &directory, &stored)?;
-        warn_of_loose_mode(&config.data_dir);
+        reject_other_member(config, &directory, &stored)?;
+        warn_if_permissive(&config.data_dir);
         if matches!(config.discovery, Discovery::Registry(_)) {
             tracing::warn!(dir = %directory.display(), "discovery token is ignored since cluster already initialized; valid logs are found");
         }
         return Ok(stored);
     }
-    if let Some(refusal) = &config.initial_cluster_refusal {
+    if let Some(refusal) = &config.initial_cluster_error {
         return Err(BootstrapError::InitialCluster(refusal.clone()));
     }
-    refuse_foreign(config)?;
+    reject_etcd_data(config)?;
     if config.force_new_cluster {
         return Err(BootstrapError::NothingToForce(directory));
     }
     let stored = match &config.discovery {
         Discovery::Domain(domain) => {
             let domain::Discovered { cluster, server_name } = domain::cluster(config, domain).await?;
-            let dialer = dialer.clone().expecting(server_name.as_deref());
-            let begun = begin(&Config { initial_cluster: cluster, ..config.clone() }, &dialer).await?;
-            Stored { peers_server_name: server_name, ..begun }
+            let dialer = dialer.clone().with_server_name(server_name.as_deref());
+            let begun = identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer).await?;
+            StoredIdentity { peers_server_name: server_name, ..begun }
         }
-        _ => begin(config, dialer).await?,
+        _ => identify_empty(config, dialer).await?,
     };
     identity::create(&directory, &stored)?;
-    warn_of_loose_mode(&config.data_dir);
+    warn_if_permissive(&config.data_dir);
     Ok(stored)
 }
 
@@ -84,7 +84,7 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<Stored, Bootst
 ///
 /// # Errors
 /// The flags contradict each other, or the other members' responses.
-pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
+pub async fn identify_empty(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
     if config.join_existing { join(config, dialer).await } else { new_cluster(config, dialer).await }
 }
 
@@ -95,26 +95,26 @@ pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Stored, Bootstrap
 ///
 /// # Errors
 /// A peer lists this member as started. Then it was wiped, and has lost its votes and entries.
-pub async fn look_for_cluster(dialer: &Dialer, stored: &Stored, token: &str) -> Result<Option<Stored>, BootstrapError> {
+pub async fn look_for_cluster(dialer: &Dialer, stored: &StoredIdentity, token: &str) -> Result<Option<StoredIdentity>, BootstrapError> {
     let others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
     let urls: Vec<String> = others.flat_map(|founder| founder.peer_urls.clone()).collect();
     // Initial members that start together don't respond to each other yet, so the timeout must be
     // short. A peer that is too distant for it rejects this member at its first ping.
-    let remotes = remote::all(dialer, &urls, ASK_NEW).await;
-    let Some((cluster, id)) = place_of(stored, token, &remotes)? else { return Ok(None) };
+    let remotes = remote::all(dialer, &urls, BOOTSTRAP_TIMEOUT).await;
+    let Some((cluster, id)) = reserved_member(stored, token, &remotes)? else { return Ok(None) };
     tracing::info!(
         local_member_id = %format_args!("{id:x}"),
         cluster_id = %format_args!("{:x}", cluster.cluster_id),
         "a running cluster has an unstarted member with these peer URLs: joining it, although --initial-cluster-state is new"
     );
-    Ok(Some(seated(dialer, cluster, id).await?))
+    Ok(Some(joining_identity(dialer, cluster, id).await?))
 }
 
 /// Returns the id that a running cluster has reserved for this member: one that was added with its
 /// URLs, and has never started. An initial member doesn't qualify, since those have names before
 /// they start. If the peers belong to different clusters, the choice is ambiguous and there is
 /// none.
-fn place_of<'r>(stored: &Stored, token: &str, remotes: &'r [Remote]) -> Result<Option<(&'r Remote, u64)>, BootstrapError> {
+fn reserved_member<'r>(stored: &StoredIdentity, token: &str, remotes: &'r [RemoteCluster]) -> Result<Option<(&'r RemoteCluster, u64)>, BootstrapError> {
     let has_started = |member: &RemoteMember| !member.client_urls.is_empty();
     let own = stored.founders.iter().find(|founder| founder.id == stored.member_id).map_or(&[][..], |own| &own.peer_urls);
     let is_kept = |member: &&RemoteMember| {
@@ -130,7 +130,7 @@ fn place_of<'r>(stored: &Stored, token: &str, remotes: &'r [Remote]) -> Result<O
     // then an operator is bootstrapping a new cluster over the old one, member by member.
     let has_our_token = token == DEFAULT_TOKEN
         || running().any(|remote| remote.cluster_id == stored.cluster_id)
-        || running().flat_map(|remote| &remote.members).any(|member| was_founded_with(member, token));
+        || running().flat_map(|remote| &remote.members).any(|member| was_bootstrapped_with(member, token));
     let is_this = |member: &&RemoteMember| member.id == id || (place.is_none() && has_our_token && same_urls(&member.peer_urls, own));
     match running().flat_map(|remote| &remote.members).filter(|member| has_started(member)).find(is_this) {
         Some(member) => Err(BootstrapError::AlreadyBootstrapped(member.id)),
@@ -143,16 +143,16 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// Whether a member's id derives from this token and its URLs, either current or from before the
 /// cluster moved to TLS. False for members that were added later.
-fn was_founded_with(member: &RemoteMember, token: &str) -> bool {
+fn was_bootstrapped_with(member: &RemoteMember, token: &str) -> bool {
     let plain: Vec<String> = member.peer_urls.iter().map(|url| url.replacen("https://", "http://", 1)).collect();
     [&member.peer_urls, &plain].into_iter().any(|urls| super::member_id(urls, token, None) == member.id)
 }
 
-async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
-    Claim::of(config).verify()?;
+async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
+    InitialClusterFlags::of(config).verify()?;
     let mut stored = member_of(config, &config.initial_cluster)?;
     if let Discovery::Registry(registry) = &config.discovery {
-        stored = meet(config, registry, stored.member_id).await?;
+        stored = discover(config, registry, stored.member_id).await?;
     }
     if let Some(joining) = look_for_cluster(dialer, &stored, &config.initial_cluster_token).await? {
         return Ok(joining);
@@ -161,13 +161,13 @@ async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<Stored, Bootstr
     Ok(stored)
 }
 
-fn member_of(config: &Config, cluster: &[(String, Vec<String>)]) -> Result<Stored, BootstrapError> {
-    let stored = Stored::of_new_cluster(&config.name, cluster, &config.initial_cluster_token);
+fn member_of(config: &Config, cluster: &[(String, Vec<String>)]) -> Result<StoredIdentity, BootstrapError> {
+    let stored = StoredIdentity::of_new_cluster(&config.name, cluster, &config.initial_cluster_token);
     stored.ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))
 }
 
 /// Registers with the discovery service, and waits for the other initial members.
-async fn meet(config: &Config, registry: &Registry, id: u64) -> Result<Stored, BootstrapError> {
+async fn discover(config: &Config, registry: &Registry, id: u64) -> Result<StoredIdentity, BootstrapError> {
     tracing::info!("Bootstrapping cluster using v3 discovery.");
     let failed = |error: RegistryError| {
         let (token, endpoints) = (registry.token.clone(), registry.endpoints.join(","));
@@ -189,17 +189,17 @@ async fn meet(config: &Config, registry: &Registry, id: u64) -> Result<Stored, B
 /// removed. So a mismatch with a peer's member list counts only if no other peer accepts this
 /// member. If one list shows that this member has already started, no other list with the same id
 /// overrides that.
-async fn join(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError> {
-    let claim = Claim::of(config);
+async fn join(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
+    let claim = InitialClusterFlags::of(config);
     claim.check_local()?;
     claim.check_duplicates()?;
     if matches!(config.discovery, Discovery::Registry(_)) {
-        return Err(BootstrapError::RegistryOfExisting);
+        return Err(BootstrapError::DiscoveryWhenJoining);
     }
     let (mut refusal, mut started) = (None, BTreeSet::new());
     for url in other_urls(config) {
-        let Some(remote) = remote::first(dialer, &[url], ASK_EXISTING).await else { continue };
-        let error = match admitted(config, dialer, remote).await {
+        let Some(remote) = remote::first(dialer, &[url], JOIN_TIMEOUT).await else { continue };
+        let error = match join_via(config, dialer, remote).await {
             Ok(stored) if !started.contains(&stored.member_id) => return Ok(stored),
             Ok(_) => continue,
             Err(error) => error,
@@ -211,13 +211,13 @@ async fn join(config: &Config, dialer: &Dialer) -> Result<Stored, BootstrapError
         }
         refusal.get_or_insert(error);
     }
-    Err(refusal.unwrap_or(BootstrapError::NoPeerAnswers))
+    Err(refusal.unwrap_or(BootstrapError::NoPeerResponds))
 }
 
 /// Returns this member's identity according to one peer.
-async fn admitted(config: &Config, dialer: &Dialer, remote: Remote) -> Result<Stored, BootstrapError> {
+async fn join_via(config: &Config, dialer: &Dialer, remote: RemoteCluster) -> Result<StoredIdentity, BootstrapError> {
     let id = our_id(config, &remote)?;
-    let joining = seated(dialer, &remote, id).await?;
+    let joining = joining_identity(dialer, &remote, id).await?;
     if remote.members.iter().filter(|member| member.is_learner).count() > config.max_learners {
         return Err(BootstrapError::TooManyLearners);
     }
@@ -226,15 +226,15 @@ async fn admitted(config: &Config, dialer: &Dialer, remote: Remote) -> Result<St
 }
 
 /// Returns the identity of a member that joins a running cluster under this id.
-async fn seated(dialer: &Dialer, remote: &Remote, id: u64) -> Result<Stored, BootstrapError> {
+async fn joining_identity(dialer: &Dialer, remote: &RemoteCluster, id: u64) -> Result<StoredIdentity, BootstrapError> {
     check_compatible(dialer, remote, id).await?;
-    let known = |member: &RemoteMember| Founder { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() };
-    Ok(Stored::of_running_cluster(id, remote.cluster_id, remote.members.iter().map(known).collect()))
+    let known = |member: &RemoteMember| InitialMember { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() };
+    Ok(StoredIdentity::of_running_cluster(id, remote.cluster_id, remote.members.iter().map(known).collect()))
 }
 
 /// Returns the id under which the cluster knows our URLs. Every member of the cluster must be in
 /// `--initial-cluster` with its own URLs.
-fn our_id(config: &Config, remote: &Remote) -> Result<u64, BootstrapError> {
+fn our_id(config: &Config, remote: &RemoteCluster) -> Result<u64, BootstrapError> {
     let peers = || remote.members.iter().flat_map(|member| member.peer_urls.clone()).collect::<Vec<_>>().join(",");
     if remote.members.len() != config.initial_cluster.len() {
         return Err(BootstrapError::CountUnequal(peers()));
@@ -253,7 +253,7 @@ fn our_id(config: &Config, remote: &Remote) -> Result<u64, BootstrapError> {
 /// Checks that the peers run rusd with a compatible protocol, and that the cluster version is ours
 /// or one minor version older. During a downgrade only members of the target version may join, as
 /// in etcd: others would block it.
-async fn check_compatible(dialer: &Dialer, remote: &Remote, id: u64) -> Result<(), BootstrapError> {
+async fn check_compatible(dialer: &Dialer, remote: &RemoteCluster, id: u64) -> Result<(), BootstrapError> {
     let (oldest, newest) = remote.protocol.ok_or(BootstrapError::NotRusd)?;
     let (our_oldest, our_newest) = rusd_network::protocol();
     if oldest.max(our_oldest) > newest.min(our_newest) {
@@ -262,10 +262,10 @@ async fn check_compatible(dialer: &Dialer, remote: &Remote, id: u64) -> Result<(
     let others = remote.members.iter().filter(|member| member.id != id);
     let urls: Vec<String> = others.flat_map(|member| member.peer_urls.clone()).collect();
     let (major, minor) = major_minor(ETCD_VERSION).expect("our own version is one");
-    let Ok(found) = tokio::time::timeout(ASK_EXISTING, decided_version(dialer, &urls)).await else {
+    let Ok(found) = tokio::time::timeout(JOIN_TIMEOUT, decided_version(dialer, &urls)).await else {
         return Err(BootstrapError::Incompatible);
     };
-    let is_downgrading = remote::is_downgrading(dialer, &urls, ASK_EXISTING).await;
+    let is_downgrading = remote::is_downgrading(dialer, &urls, JOIN_TIMEOUT).await;
     let fits = match is_downgrading {
         true => found == (major, minor + 1),
         false => found <= (major, minor) && found >= (major, minor - 1),
@@ -279,7 +279,7 @@ async fn check_compatible(dialer: &Dialer, remote: &Remote, id: u64) -> Result<(
 /// Waits until the cluster version is decided, which takes a moment in a new cluster.
 async fn decided_version(dialer: &Dialer, urls: &[String]) -> (u64, u64) {
     loop {
-        if let Some(version) = remote::cluster_version(dialer, urls, ASK_EXISTING).await {
+        if let Some(version) = remote::cluster_version(dialer, urls, JOIN_TIMEOUT).await {
             return version;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contradictions_are_refused_in_etcds_words_and_leave_nothing() {
+    async fn contradictory_flags_are_rejected_with_etcds_messages_and_leave_nothing() {
         assert_eq!(
             refusal(&["--name=x", "--initial-cluster=y=http://localhost:2380"]).await,
             "couldn't find local name \"x\" in the initial cluster configuration"
@@ -344,7 +344,7 @@ mod tests {
         let a = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", cluster];
         let first = identify(&config(directory.path(), &a), &Dialer::default()).await.expect("a new member");
         assert!(first.peers_were_asked);
-        let first = Stored { peers_were_asked: false, ..first };
+        let first = StoredIdentity { peers_were_asked: false, ..first };
         let again = identify(&config(directory.path(), &["--name=a", "--initial-cluster-state=existing"]), &Dialer::default())
             .await
             .expect("a restart");
@@ -356,15 +356,15 @@ mod tests {
 
     /// Its vote could lose data, unless it is the only member.
     #[tokio::test]
-    async fn a_member_that_was_set_back_starts_only_to_go_on_alone() {
+    async fn a_rolled_back_member_starts_only_with_force_new_cluster() {
         let directory = tempfile::tempdir().expect("a directory");
         let (usual, forced) = (config(directory.path(), &[]), config(directory.path(), &["--force-new-cluster"]));
         let stored = identify(&usual, &Dialer::default()).await.expect("a new member");
-        mark_set_back(&member_dir(&usual), stored.member_id);
+        mark_rolled_back(&member_dir(&usual), stored.member_id);
         let error = identify(&usual, &Dialer::default()).await.expect_err("marked").to_string();
         assert!(error.contains("has lost entries that it had acknowledged"), "{error}");
         assert!(identify(&forced, &Dialer::default()).await.is_ok());
-        clear_set_back(&member_dir(&usual));
+        clear_rolled_back(&member_dir(&usual));
         assert!(identify(&usual, &Dialer::default()).await.is_ok());
     }
 
@@ -388,7 +388,7 @@ mod tests {
         let config = config(directory.path(), &flags);
         let member = |id, url: &str| RemoteMember { id, peer_urls: vec![url.into()], ..RemoteMember::default() };
         let members = vec![member(5, "http://127.0.0.1:1"), member(7, "http://127.0.0.1:2")];
-        let mut remote = Remote { cluster_id: 9, members, protocol: Some((1, 1)) };
+        let mut remote = RemoteCluster { cluster_id: 9, members, protocol: Some((1, 1)) };
         assert_eq!(our_id(&config, &remote).expect("it is there"), 7);
         remote.members[1].peer_urls = vec!["http://127.0.0.1:3".into()];
         assert!(
@@ -402,10 +402,10 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_joins_only_who_keeps_a_place_for_it() {
+    fn an_initial_member_joins_only_a_cluster_that_reserves_an_id_for_it() {
         let urls = ["http://127.0.0.1:1", "http://127.0.0.1:2", "http://127.0.0.1:3"];
         let cluster: Vec<_> = ["a", "b", "c"].into_iter().zip(urls).map(|(name, url)| (name.to_owned(), vec![url.to_owned()])).collect();
-        let stored = Stored::of_new_cluster("c", &cluster, "t").expect("c is in it");
+        let stored = StoredIdentity::of_new_cluster("c", &cluster, "t").expect("c is in it");
         let old = stored.member_id;
         // Members as (id, peer URL, started), of two clusters.
         let remote = |cluster_id, members: &[(u64, usize, bool)]| {
@@ -415,10 +415,10 @@ mod tests {
                 client_urls: if *started { vec!["http://127.0.0.1:9".into()] } else { Vec::new() },
                 ..RemoteMember::default()
             };
-            Remote { cluster_id, members: members.iter().map(member).collect(), protocol: Some((1, 1)) }
+            RemoteCluster { cluster_id, members: members.iter().map(member).collect(), protocol: Some((1, 1)) }
         };
         let place =
-            |remotes: &[Remote]| place_of(&stored, "t", remotes).map(|place| place.map(|(_, id)| id)).map_err(|error| error.to_string());
+            |remotes: &[RemoteCluster]| reserved_member(&stored, "t", remotes).map(|place| place.map(|(_, id)| id)).map_err(|error| error.to_string());
         let kept = || remote(9, &[(1, 0, true), (2, 1, true), (7, 2, false)]);
         assert_eq!(place(&[kept(), kept()]), Ok(Some(7)));
         assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true)]), kept()]), Ok(Some(7)), "a lagging peer doesn't list it yet");
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_lags_behind_does_not_turn_a_joining_member_away() {
+    async fn a_lagging_peer_does_not_reject_a_joining_member() {
         let newest = [(1, 0, true), (2, 1, true), (7, 2, false)];
         assert_eq!(joined([&newest, &newest]).await, Ok(7));
         assert_eq!(joined([&[(1, 0, true), (2, 1, true)], &newest]).await, Ok(7), "it doesn't know of us yet");

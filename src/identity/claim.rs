@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::ToSocketAddrs;
 
 /// The flags that describe a new cluster and this member in it.
-pub struct Claim<'a> {
+pub struct InitialClusterFlags<'a> {
     /// `--name`.
     pub name: &'a str,
     /// `--initial-advertise-peer-urls`.
@@ -15,7 +15,7 @@ pub struct Claim<'a> {
     pub cluster: &'a [(String, Vec<String>)],
 }
 
-impl<'a> Claim<'a> {
+impl<'a> InitialClusterFlags<'a> {
     pub(super) fn of(config: &'a Config) -> Self {
         Self { name: &config.name, advertised: &config.advertise_peer_urls, cluster: &config.initial_cluster }
     }

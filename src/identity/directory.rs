@@ -1,8 +1,8 @@
 //! Data dir checks, and the marker files that keep a member from starting.
 
-use super::Stored;
+use super::StoredIdentity;
 use super::etcd_markers::{self, WAL_MARKER};
-use super::refusal::{BootstrapError, set_back};
+use super::refusal::{BootstrapError, rolled_back};
 use crate::config::Config;
 use rusd_storage::engine::{sync_directory, write_synced};
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 pub(super) const REMOVED: &str = "REMOVED";
 
 /// Marker file of a member that has lost acknowledged entries.
-pub(super) const SET_BACK: &str = "SET-BACK";
+pub(super) const ROLLED_BACK: &str = "SET-BACK";
 
 /// Marker file: `--force-new-cluster` was applied, and the flag hasn't been removed since.
 const FORCED: &str = "FORCED";
@@ -24,23 +24,23 @@ pub fn mark_removed(member_dir: &Path) {
 /// Marks the member as having lost acknowledged entries. The leader that detected this may be gone
 /// at the next start, and then this member's vote could lose data. Returns whether the marker is on
 /// disk.
-pub fn mark_set_back(member_dir: &Path, id: u64) -> bool {
+pub fn mark_rolled_back(member_dir: &Path, id: u64) -> bool {
     let text = format!(
         "{}.\nWith --force-new-cluster this member still starts, as a single-member cluster with the data it has. Without this file it starts and votes.\n",
-        set_back(id)
+        rolled_back(id)
     );
-    mark(&member_dir.join(SET_BACK), &text)
+    mark(&member_dir.join(ROLLED_BACK), &text)
 }
 
 /// Whether the directory has the rollback marker.
-pub fn is_set_back(member_dir: &Path) -> bool {
-    member_dir.join(SET_BACK).exists()
+pub fn is_rolled_back(member_dir: &Path) -> bool {
+    member_dir.join(ROLLED_BACK).exists()
 }
 
 /// Removes the rollback marker: in a single-member cluster the vote endangers no other member's
 /// data.
-pub fn clear_set_back(member_dir: &Path) {
-    let path = member_dir.join(SET_BACK);
+pub fn clear_rolled_back(member_dir: &Path) {
+    let path = member_dir.join(ROLLED_BACK);
     if let Err(error) = std::fs::remove_file(&path)
         && error.kind() != std::io::ErrorKind::NotFound
     {
@@ -83,11 +83,11 @@ pub fn member_dir(config: &Config) -> PathBuf {
 }
 
 /// Rejects etcd data that couldn't be taken over, and leaves it unchanged.
-pub(super) fn refuse_foreign(config: &Config) -> Result<(), BootstrapError> {
+pub(super) fn reject_etcd_data(config: &Config) -> Result<(), BootstrapError> {
     let member = member_dir(config);
     let wal = config.wal_dir.iter().cloned().chain([member.join("wal")]);
     if let Some(found) = [member.join("snap/db")].into_iter().chain(wal.filter(|path| holds_wal(path))).find(|path| path.exists()) {
-        return Err(BootstrapError::Foreign(found));
+        return Err(BootstrapError::EtcdDatabaseMissing(found));
     }
     Ok(())
 }
@@ -103,13 +103,13 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
             Err(BootstrapError::Unreadable { path: config.data_dir.clone(), error })
         }
         Err(_) => Ok(()),
-        Ok(_) => refuse_unwritable(&config.data_dir).inspect(|()| etcd_markers::add_to_existing(&member_dir(config))),
+        Ok(_) => check_writable(&config.data_dir).inspect(|()| etcd_markers::add_to_existing(&member_dir(config))),
     }
 }
 
 /// Fails if the directory isn't writable. It writes a file, as etcd does, because permissions don't
 /// reveal a read-only file system.
-fn refuse_unwritable(directory: &Path) -> Result<(), BootstrapError> {
+fn check_writable(directory: &Path) -> Result<(), BootstrapError> {
     let path = directory.join(".touch");
     let tried = std::fs::write(&path, b"").and_then(|()| std::fs::remove_file(&path));
     // A full XFS or btrfs rejects even an empty file. The store has a reserve for that.
@@ -129,13 +129,13 @@ fn holds_wal(directory: &Path) -> bool {
 ///
 /// # Errors
 /// The flags match another initial member.
-pub fn refuse_another(config: &Config, directory: &Path, stored: &Stored) -> Result<(), BootstrapError> {
+pub fn reject_other_member(config: &Config, directory: &Path, stored: &StoredIdentity) -> Result<(), BootstrapError> {
     let mut others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
     if !others.any(|other| other.name == config.name && other.peer_urls == config.advertise_peer_urls) {
         return Ok(());
     }
     let own = stored.founders.iter().find(|founder| founder.id == stored.member_id);
-    Err(BootstrapError::AnotherMembers {
+    Err(BootstrapError::OtherMembersDataDir {
         path: directory.into(),
         stored: stored.member_id,
         theirs: own.map(|own| own.peer_urls.join(",")).unwrap_or_default(),
@@ -144,7 +144,7 @@ pub fn refuse_another(config: &Config, directory: &Path, stored: &Stored) -> Res
     })
 }
 
-pub(super) fn warn_of_loose_mode(directory: &Path) {
+pub(super) fn warn_if_permissive(directory: &Path) {
     if let Ok(mode) = std::fs::metadata(directory).map(|metadata| metadata.permissions().mode() & 0o777)
         && mode != 0o700
     {

@@ -10,7 +10,7 @@
 //! would copy it as a backup. Neither etcd nor rusd mistakes `rusd.wal` for a segment of etcd's
 //! WAL, whose names are numbers.
 
-use super::{IdentityError, keep_etcd_out, make_directory, synced};
+use super::{IdentityError, block_etcd, make_directory, sync_dir};
 use rusd_storage::engine::write_synced;
 use std::path::Path;
 
@@ -22,14 +22,14 @@ const WAL_TEXT: &str = "This is no write-ahead log. It shows scripts that look f
 pub(super) fn create(member_dir: &Path) -> Result<(), IdentityError> {
     let (snap, wal) = (member_dir.join("snap"), member_dir.join("wal"));
     if !snap.exists() {
-        keep_etcd_out(&snap)?;
-        synced(member_dir)?;
+        block_etcd(&snap)?;
+        sync_dir(member_dir)?;
     }
     let path = wal.join(WAL_MARKER);
     if !path.exists() {
         make_directory(&wal)?;
         write_synced(&path, WAL_TEXT.as_bytes()).map_err(|error| IdentityError::Io { action: "write", path, error })?;
-        synced(&wal)?;
+        sync_dir(&wal)?;
     }
     Ok(())
 }
@@ -37,7 +37,7 @@ pub(super) fn create(member_dir: &Path) -> Result<(), IdentityError> {
 /// Adds the markers to a member that an older release has created. The member can run without
 /// them, so a full disk doesn't prevent its start.
 pub(super) fn add_to_existing(member_dir: &Path) {
-    if super::is_there(member_dir)
+    if super::exists(member_dir)
         && let Err(error) = create(member_dir)
     {
         tracing::warn!(%error, "cannot create member/wal; start scripts that look for it may take this data directory for an empty one");

@@ -18,7 +18,7 @@ pub fn mark(member_dir: &Path, reason: &str) {
 }
 
 /// Whether the directory has the marker. With `force` it is removed instead.
-pub fn holds(member_dir: &Path, force: bool) -> bool {
+pub fn is_marked(member_dir: &Path, force: bool) -> bool {
     let path = member_dir.join(FILE);
     path.exists() && !(force && std::fs::remove_file(path).is_ok())
 }

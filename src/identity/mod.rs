@@ -15,11 +15,11 @@ pub mod fenced;
 mod refusal;
 pub mod remote;
 
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use rand::Rng;
 use rusd_storage::StorageError;
 use rusd_storage::engine::{lock, sync_directory, write_synced};
-use rusd_storage::error::{REPLACE, advice};
+use rusd_storage::error::{REPLACE_ADVICE, advice};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use std::fs;
@@ -43,7 +43,7 @@ pub struct Identity {
 
 /// A member at the cluster's bootstrap, or at the time when this member joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founder {
+pub struct InitialMember {
     /// Member id.
     pub id: u64,
     /// Its `--name`.
@@ -54,7 +54,7 @@ pub struct Founder {
 
 /// The content of the identity file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stored {
+pub struct StoredIdentity {
     /// Version of this format.
     pub format: u32,
     /// Member id.
@@ -67,7 +67,7 @@ pub struct Stored {
     pub joins: bool,
     /// The initial members of a new cluster or, if this member joined a running one, the members at
     /// that time.
-    pub founders: Vec<Founder>,
+    pub founders: Vec<InitialMember>,
     /// Whether this process has checked with the peers that the member never started before.
     #[serde(skip)]
     pub peers_were_asked: bool,
@@ -79,8 +79,8 @@ pub struct Stored {
 
 /// The identity file: its content, and a checksum of the serialized content.
 #[derive(Serialize, Deserialize)]
-struct Sealed {
-    identity: Stored,
+struct IdentityFile {
+    identity: StoredIdentity,
     sha1: String,
 }
 
@@ -88,7 +88,7 @@ struct Sealed {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// An I/O error.
-    #[error("{action} {}: {}{}", path.display(), system_text(.error), advice(.error))]
+    #[error("{action} {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
     Io {
         /// The failed operation.
         action: &'static str,
@@ -98,7 +98,7 @@ pub enum IdentityError {
         error: io::Error,
     },
     /// The directory for the file can't be created.
-    #[error("cannot access data directory: mkdir {}: {}{}", path.display(), system_text(.error), advice(.error))]
+    #[error("cannot access data directory: mkdir {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
     Directory {
         /// The directory.
         path: PathBuf,
@@ -106,7 +106,7 @@ pub enum IdentityError {
         error: io::Error,
     },
     /// The file is corrupt.
-    #[error("{} is damaged: {detail}. {REPLACE}", path.display())]
+    #[error("{} is damaged: {detail}. {REPLACE_ADVICE}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -154,15 +154,15 @@ fn first_eight(hash: Sha1) -> u64 {
     u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 has 20 bytes"))
 }
 
-impl Stored {
+impl StoredIdentity {
     /// The identity of a member of the new cluster `cluster`; `None` if `name` isn't in it.
     pub fn of_new_cluster(name: &str, cluster: &[(String, Vec<String>)], token: &str) -> Option<Self> {
-        let founder = |(name, urls): &(String, Vec<String>)| Founder {
+        let founder = |(name, urls): &(String, Vec<String>)| InitialMember {
             id: member_id(urls, token, None),
             name: name.clone(),
             peer_urls: urls.clone(),
         };
-        let mut founders: Vec<Founder> = cluster.iter().map(founder).collect();
+        let mut founders: Vec<InitialMember> = cluster.iter().map(founder).collect();
         founders.sort_by_key(|founder| founder.id);
         let member_id = founders.iter().find(|founder| founder.name == name)?.id;
         let cluster_id = cluster_id(&founders.iter().map(|founder| founder.id).collect::<Vec<_>>());
@@ -171,7 +171,7 @@ impl Stored {
 
     /// The identity of a member that was added to a running cluster under this id; `known` are the
     /// current members.
-    pub fn of_running_cluster(member_id: u64, cluster_id: u64, known: Vec<Founder>) -> Self {
+    pub fn of_running_cluster(member_id: u64, cluster_id: u64, known: Vec<InitialMember>) -> Self {
         Self {
             format: FORMAT,
             member_id,
@@ -196,12 +196,12 @@ fn random_id() -> u64 {
 }
 
 /// Whether a directory has an identity file, and so holds a complete member.
-pub fn is_there(member_dir: &Path) -> bool {
+pub fn exists(member_dir: &Path) -> bool {
     member_dir.join(FILE).exists()
 }
 
 /// Reads the file; `None` if there is none.
-pub fn load(member_dir: &Path) -> Result<Option<Stored>, IdentityError> {
+pub fn load(member_dir: &Path) -> Result<Option<StoredIdentity>, IdentityError> {
     let path = member_dir.join(FILE);
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
@@ -215,7 +215,7 @@ pub fn load(member_dir: &Path) -> Result<Option<Stored>, IdentityError> {
     if let Some(found) = value["identity"]["format"].as_u64().filter(|found| *found != u64::from(FORMAT)) {
         return Err(IdentityError::UnknownFormat { path, found: u32::try_from(found).unwrap_or(u32::MAX) });
     }
-    let sealed: Sealed = serde_json::from_value(value).map_err(|error| damaged(error.to_string()))?;
+    let sealed: IdentityFile = serde_json::from_value(value).map_err(|error| damaged(error.to_string()))?;
     let sum = checksum(&sealed.identity);
     if sum != sealed.sha1 {
         return Err(damaged(format!("checksum mismatch: computed {sum}, stored {}", sealed.sha1)));
@@ -226,7 +226,7 @@ pub fn load(member_dir: &Path) -> Result<Option<Stored>, IdentityError> {
 /// Distinguishes an empty directory from one that has lost the file. The file is written first and
 /// never removed, so a store without it is damaged. With a new identity the member would disown its
 /// votes and acknowledgements.
-fn none_or_lost(member_dir: &Path, path: PathBuf) -> Result<Option<Stored>, IdentityError> {
+fn none_or_lost(member_dir: &Path, path: PathBuf) -> Result<Option<StoredIdentity>, IdentityError> {
     match ["FORMAT", "CURRENT"].iter().find(|name| member_dir.join(name).exists()) {
         Some(name) => Err(IdentityError::Damaged { path, detail: format!("it is missing, but {name} is there") }),
         None => Ok(None),
@@ -234,7 +234,7 @@ fn none_or_lost(member_dir: &Path, path: PathBuf) -> Result<Option<Stored>, Iden
 }
 
 /// Locks a new data dir and saves its identity. Two servers may be started on it at the same time.
-pub fn create(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
+pub fn create(member_dir: &Path, stored: &StoredIdentity) -> Result<(), IdentityError> {
     make_directory(member_dir)?;
     let _alone = lock(member_dir)?;
     save(member_dir, stored)
@@ -242,14 +242,14 @@ pub fn create(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
 
 /// Writes the file and its directories durably. The caller must hold the directory lock. Fails if
 /// the file exists.
-pub fn save(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
+pub fn save(member_dir: &Path, stored: &StoredIdentity) -> Result<(), IdentityError> {
     make_directory(member_dir)?;
     let (path, partial) = (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
-    keep_etcd_out(&member_dir.join("snap"))?;
+    block_etcd(&member_dir.join("snap"))?;
     etcd_markers::create(member_dir)?;
-    let sealed = Sealed { identity: stored.clone(), sha1: checksum(stored) };
+    let sealed = IdentityFile { identity: stored.clone(), sha1: checksum(stored) };
     let text = serde_json::to_vec_pretty(&sealed).expect("numbers and strings always encode");
-    let written = match is_there(member_dir) {
+    let written = match exists(member_dir) {
         true => Err(io::ErrorKind::AlreadyExists.into()),
         false => write_synced(&partial, &text).and_then(|()| fs::rename(&partial, &path)),
     };
@@ -257,23 +257,23 @@ pub fn save(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
         let _ = fs::remove_file(&partial);
     }
     written.map_err(|error| IdentityError::Io { action: "write", path, error })?;
-    synced(member_dir)
+    sync_dir(member_dir)
 }
 
 /// Atomically replaces the identity. Allowed only while the member has neither voted nor
 /// acknowledged anything.
-pub fn replace(member_dir: &Path, stored: &Stored) -> Result<(), IdentityError> {
+pub fn replace(member_dir: &Path, stored: &StoredIdentity) -> Result<(), IdentityError> {
     let (path, partial) = (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
     let text =
-        serde_json::to_vec_pretty(&Sealed { identity: stored.clone(), sha1: checksum(stored) }).expect("numbers and strings always encode");
+        serde_json::to_vec_pretty(&IdentityFile { identity: stored.clone(), sha1: checksum(stored) }).expect("numbers and strings always encode");
     let written = write_synced(&partial, &text).and_then(|()| fs::rename(&partial, &path));
     written.map_err(|error| IdentityError::Io { action: "write", path, error })?;
-    synced(member_dir)
+    sync_dir(member_dir)
 }
 
 /// Keeps an etcd that is started on this data dir by mistake from bootstrapping a second cluster.
 /// etcd keeps its database in `member/snap`, and exits if a file has the name of either directory.
-pub fn keep_etcd_out(path: &Path) -> Result<(), IdentityError> {
+pub fn block_etcd(path: &Path) -> Result<(), IdentityError> {
     let text = "This directory belongs to a rusd. This file keeps an etcd from starting here by mistake.\n";
     fs::write(path, text).map_err(|error| IdentityError::Io { action: "write", path: path.into(), error })
 }
@@ -291,17 +291,17 @@ fn make_directory(directory: &Path) -> Result<(), IdentityError> {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(IdentityError::Directory { path: path.into(), error });
             }
-            _ => synced(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))?,
+            _ => sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))?,
         }
     }
     Ok(())
 }
 
-fn synced(directory: &Path) -> Result<(), IdentityError> {
+fn sync_dir(directory: &Path) -> Result<(), IdentityError> {
     sync_directory(directory).map_err(|error| IdentityError::Io { action: "sync the directory", path: directory.into(), error })
 }
 
-fn checksum(stored: &Stored) -> String {
+fn checksum(stored: &StoredIdentity) -> String {
     let text = serde_json::to_vec(stored).expect("numbers and strings always encode");
     Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -326,9 +326,9 @@ mod tests {
         assert_eq!(cluster_id(&[1, 2]), cluster_id(&[2, 1]));
     }
 
-    fn sample() -> Stored {
+    fn sample() -> StoredIdentity {
         let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()]), ("b".to_owned(), vec!["http://b:1".to_owned()])];
-        Stored::of_new_cluster("b", &cluster, "t").expect("b is in it")
+        StoredIdentity::of_new_cluster("b", &cluster, "t").expect("b is in it")
     }
 
     #[test]
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(load(&member).expect("it loads"), Some(first.clone()));
         assert!(save(&member, &sample()).is_err());
         assert_eq!(load(&member).expect("it loads"), Some(first));
-        let other = Stored { joins: true, ..sample() };
+        let other = StoredIdentity { joins: true, ..sample() };
         replace(&member, &other).expect("it replaces");
         assert_eq!(load(&member).expect("it loads"), Some(other));
         let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_refused_with_a_sentence() {
+    fn damage_is_rejected_with_a_message() {
         let directory = tempfile::tempdir().expect("a directory");
         save(directory.path(), &sample()).expect("it saves");
         let path = directory.path().join(FILE);
@@ -373,7 +373,7 @@ mod tests {
         assert!(load(directory.path()).expect_err("unknown").to_string().contains("has format 9, this rusd knows 1"));
     }
 
-    fn load_from(text: &[u8]) -> Stored {
-        serde_json::from_slice::<Sealed>(text).expect("JSON").identity
+    fn load_from(text: &[u8]) -> StoredIdentity {
+        serde_json::from_slice::<IdentityFile>(text).expect("JSON").identity
     }
 }

@@ -2,10 +2,10 @@
 //! the operator.
 
 use super::IdentityError;
-use super::discovery::domain::DomainError;
+use super::discovery::domain::SrvDiscoveryError;
 use super::discovery::registry::RegistryError;
-use crate::config::Refusal;
-use crate::config::text::system_text;
+use crate::config::Diagnostic;
+use crate::config::text::os_error_text;
 use rusd_storage::error::advice;
 use std::path::PathBuf;
 
@@ -15,18 +15,18 @@ use std::path::PathBuf;
 pub enum BootstrapError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("open {}: {}{}", path.display(), system_text(.error), advice(.error))]
+    #[error("open {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
     Unreadable { path: PathBuf, error: std::io::Error },
-    #[error("cannot access data directory: open {}: {}{}", path.display(), system_text(.error), advice(.error))]
+    #[error("cannot access data directory: open {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
     Unwritable { path: PathBuf, error: std::io::Error },
     #[error(
         "{} belongs to an etcd whose database is missing; nothing was touched. Check that its disk is mounted. If the database is lost, restore a snapshot to an empty --data-dir, or choose another --data-dir for a new member", .0.display()
     )]
-    Foreign(PathBuf),
+    EtcdDatabaseMissing(PathBuf),
     #[error("invalid datadir {}; a v2 proxy directory exists", .0.display())]
     Proxy(PathBuf),
     #[error("{0}")]
-    InitialCluster(Refusal),
+    InitialCluster(Diagnostic),
     #[error("couldn't find local name {0:?} in the initial cluster configuration")]
     NoLocalName(String),
     #[error("--initial-cluster has {missing} but missing from --initial-advertise-peer-urls={advertised} ({detail})")]
@@ -38,7 +38,7 @@ pub enum BootstrapError {
     #[error("initial cluster unset and no discovery endpoints found")]
     NoCluster,
     #[error("error setting up initial cluster: {0}")]
-    Domain(#[from] DomainError),
+    Domain(#[from] SrvDiscoveryError),
     #[error("failed to join discovery cluster ({error})")]
     Registry { token: String, endpoints: String, error: Box<RegistryError> },
     #[error("discovery cluster {0} has duplicate url")]
@@ -48,15 +48,15 @@ pub enum BootstrapError {
     )]
     SharedName { name: String, cluster: String },
     #[error("discovery URL should not be set when joining existing initial cluster")]
-    RegistryOfExisting,
+    DiscoveryWhenJoining,
     #[error("{}", bootstrapped(*.0))]
     AlreadyBootstrapped(u64),
     #[error(
-        "the member has been permanently removed from the cluster; data-dir used by this member must be removed: {}. {COME_BACK}", .0.display()
+        "the member has been permanently removed from the cluster; data-dir used by this member must be removed: {}. {REJOIN_ADVICE}", .0.display()
     )]
     Removed(PathBuf),
-    #[error("{}", set_back(*.0))]
-    SetBack(u64),
+    #[error("{}", rolled_back(*.0))]
+    RolledBack(u64),
     #[error("{}", split_brain(*.0))]
     SplitBrain(u64),
     #[error(
@@ -70,9 +70,9 @@ pub enum BootstrapError {
     #[error(
         "--force-new-cluster: quorum is not lost, {alive} of {voters} voters respond besides this one; start without the flag. To remove them anyway, stop them first"
     )]
-    MajorityLives { alive: String, voters: usize },
+    QuorumAlive { alive: String, voters: usize },
     #[error("cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs")]
-    NoPeerAnswers,
+    NoPeerResponds,
     #[error("error validating peerURLs {0}: member count is unequal")]
     CountUnequal(String),
     #[error("error validating peerURLs {peers}: PeerURLs: no match found for existing member ({id:x}, [{urls}])")]
@@ -84,41 +84,41 @@ pub enum BootstrapError {
     #[error("membership: too many learner members in cluster")]
     TooManyLearners,
     #[error("{} belongs to member {stored:x}, whose peer URLs were {theirs}, but these flags are those of {name:?} ({ours}). Give it its own --data-dir", path.display())]
-    AnotherMembers { path: PathBuf, stored: u64, theirs: String, name: String, ours: String },
+    OtherMembersDataDir { path: PathBuf, stored: u64, theirs: String, name: String, ours: String },
 }
 
 /// How a removed member can rejoin. An empty data dir alone gives the same error again.
-pub const COME_BACK: &str =
+pub const REJOIN_ADVICE: &str =
     "To rejoin, it must be added first (rusd add NAME --peer-urls=URL), and then start with an empty data dir";
 
 /// The remedy of replacing a member on the same host.
-fn replace(id: u64) -> String {
+fn replace_advice(id: u64) -> String {
     format!("replace it (rusd replace {id:x}), and start it with an empty data dir")
 }
 
 /// The remedy for a member whose data dir is gone.
-fn again(id: u64) -> String {
+fn lost_data_dir_advice(id: u64) -> String {
     format!(
         "Check that the disk with its data is mounted, and that --data-dir is right: then nothing is lost, and it only has to be started again. If its data dir was lost, this member has lost its votes and log, and must not vote under its old id: {}. Without a quorum no member can be removed; then first start a member that has its data with --force-new-cluster",
-        replace(id)
+        replace_advice(id)
     )
 }
 
 /// Returns etcd's message, and the remedy.
 pub(super) fn bootstrapped(id: u64) -> String {
-    format!("member {id:x} has already been bootstrapped. {}", again(id))
+    format!("member {id:x} has already been bootstrapped. {}", lost_data_dir_advice(id))
 }
 
 /// The message for a member whose data dir isn't the one that its peers have on record.
 pub fn wiped(id: u64) -> String {
-    format!("member {id:x} has been started with another data dir before. {}", again(id))
+    format!("member {id:x} has been started with another data dir before. {}", lost_data_dir_advice(id))
 }
 
 /// The message for a member of an incarnation that too many voters have left.
-pub fn other_history(id: u64, others: &str) -> String {
+pub fn other_incarnation(id: u64, others: &str) -> String {
     format!(
         "the data of member {id:x} belong to another history of this cluster than those of {others}, without which there is no quorum. They were restored from a backup, or bootstrapped the cluster again. Nothing was changed here. If the data here are the right ones, stop the others and start this member with --force-new-cluster. If theirs are, keep a copy of this data dir, and {}",
-        replace(id)
+        replace_advice(id)
     )
 }
 
@@ -128,23 +128,23 @@ pub fn split_brain(id: u64) -> String {
         "split brain: the data of member {id:x} belong to another history of this cluster than those of other members, which have a quorum \
          and serve. One side was restored from a backup, or started with an empty data dir. Nothing was changed here. If the data here are \
          the right ones, stop the others and start this member with --force-new-cluster. If theirs are, keep a copy of this data dir, and {}",
-        replace(id)
+        replace_advice(id)
     )
 }
 
 /// The message for a member that has committed entries that the others have lost.
-pub fn contradicted(id: u64, index: u64) -> String {
+pub fn diverged(id: u64, index: u64) -> String {
     format!(
         "member {id:x} has committed entries up to {index}, and the leader's log conflicts with them: the disks or VMs of other members were rolled back. What they lost may exist only here, so nothing was changed: keep this data dir. If its data are the right ones, stop the others and start this member with --force-new-cluster. Otherwise {}",
-        replace(id)
+        replace_advice(id)
     )
 }
 
 /// The message for a member that has lost the tail of its log.
-pub fn set_back(id: u64) -> String {
+pub fn rolled_back(id: u64) -> String {
     format!(
         "member {id:x} has lost entries that it had acknowledged. Its disk or VM was rolled back, or the disk ignored fsync. Check that the right disk is mounted. Its vote could make other members lose the entries too: {}",
-        replace(id)
+        replace_advice(id)
     )
 }
 
@@ -152,6 +152,6 @@ pub fn set_back(id: u64) -> String {
 pub fn corrupt(id: u64) -> String {
     format!(
         "{id:x} found data inconsistency with peers. Its history can't be trusted: keep a copy of its data dir, {}. Then disarm the alarm, if there is one (etcdctl alarm disarm)",
-        replace(id)
+        replace_advice(id)
     )
 }

@@ -14,11 +14,11 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
 /// A larger response can't be a member list.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// A running cluster as one of its members sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remote {
+pub struct RemoteCluster {
     /// The cluster's id.
     pub cluster_id: u64,
     /// The cluster's members.
@@ -67,9 +67,9 @@ struct Versions {
 
 /// Queries the URLs in turn, each for at most `timeout`, and returns the first response, as etcd
 /// does.
-pub async fn first(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Option<Remote> {
+pub async fn first(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Option<RemoteCluster> {
     for url in peer_urls {
-        if let Some(remote) = in_time(url, timeout, members(dialer, url)).await {
+        if let Some(remote) = with_timeout(url, timeout, members(dialer, url)).await {
             return Some(remote);
         }
     }
@@ -77,21 +77,21 @@ pub async fn first(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> 
 }
 
 /// Whether requests to all these URLs time out, without even an error.
-pub async fn says_nothing(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
+pub async fn is_unresponsive(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
     let asked = peer_urls.iter().map(|url| tokio::time::timeout(timeout, members(dialer, url)));
     futures::future::join_all(asked).await.iter().all(Result::is_err)
 }
 
 /// Queries all URLs concurrently. Returns the responses that arrive within `timeout`.
-pub async fn all(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Vec<Remote> {
-    let asked = peer_urls.iter().map(|url| in_time(url, timeout, members(dialer, url)));
+pub async fn all(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Vec<RemoteCluster> {
+    let asked = peer_urls.iter().map(|url| with_timeout(url, timeout, members(dialer, url)));
     futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Returns major and minor of the cluster version, from the first peer that knows a decided one.
 pub async fn cluster_version(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Option<(u64, u64)> {
     for url in peer_urls {
-        let version = in_time(url, timeout, version(dialer, url)).await;
+        let version = with_timeout(url, timeout, version(dialer, url)).await;
         if let Some(version) = version.and_then(|text| major_minor(&text)) {
             return Some(version);
         }
@@ -102,7 +102,7 @@ pub async fn cluster_version(dialer: &Dialer, peer_urls: &[String], timeout: Dur
 /// Whether the cluster is being downgraded, from the first peer that knows.
 pub async fn is_downgrading(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
     for url in peer_urls {
-        if let Some(enabled) = in_time(url, timeout, downgrade(dialer, url)).await {
+        if let Some(enabled) = with_timeout(url, timeout, downgrade(dialer, url)).await {
             return enabled;
         }
     }
@@ -112,7 +112,7 @@ pub async fn is_downgrading(dialer: &Dialer, peer_urls: &[String], timeout: Dura
 /// Returns the body of `GET path`, from the first of these URLs that serves it.
 pub async fn page(dialer: &Dialer, urls: &[String], path: &str, timeout: Duration) -> Option<Bytes> {
     for url in urls {
-        if let Some(page) = in_time(url, timeout, get(dialer, url, path)).await {
+        if let Some(page) = with_timeout(url, timeout, get(dialer, url, path)).await {
             return Some(page.into_body());
         }
     }
@@ -122,7 +122,7 @@ pub async fn page(dialer: &Dialer, urls: &[String], path: &str, timeout: Duratio
 /// Returns a lazy gRPC channel to the first of these URLs that accepts a connection.
 /// `connect_timeout` applies to each URL.
 pub fn channel(endpoint: &Endpoint, dialer: Dialer, urls: Vec<String>, patience: Duration) -> Channel {
-    let dialer = dialer.for_clients().with_patience(patience);
+    let dialer = dialer.for_clients().with_connect_timeout(patience);
     let limit = patience.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let (dialer, urls) = (dialer.clone(), urls.clone());
@@ -156,7 +156,7 @@ fn parts(endpoint: &str) -> (&str, &str) {
     endpoint.split_once("://").or_else(file).unwrap_or(("", endpoint))
 }
 
-async fn in_time<T>(url: &str, timeout: Duration, ask: impl Future<Output = Result<T, AskError>>) -> Option<T> {
+async fn with_timeout<T>(url: &str, timeout: Duration, ask: impl Future<Output = Result<T, PeerHttpError>>) -> Option<T> {
     match tokio::time::timeout(timeout, ask).await {
         Ok(Ok(answer)) => return Some(answer),
         Ok(Err(error)) => tracing::debug!(url, %error, "HTTP request to a peer failed"),
@@ -168,7 +168,7 @@ async fn in_time<T>(url: &str, timeout: Duration, ask: impl Future<Output = Resu
 /// Why a peer gave no response, or an invalid one.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
-pub enum AskError {
+pub enum PeerHttpError {
     #[error(transparent)]
     Url(#[from] urls::UrlError),
     #[error("{}", innermost(.0))]
@@ -182,7 +182,7 @@ pub enum AskError {
     #[error("no cluster id in the response")]
     NoClusterId,
     #[error("neither true nor false")]
-    NoAnswer,
+    NotABoolean,
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 }
@@ -191,27 +191,27 @@ pub enum AskError {
 ///
 /// # Errors
 /// There is no response, or it doesn't come from a member.
-pub async fn members(dialer: &Dialer, url: &str) -> Result<Remote, AskError> {
+pub async fn members(dialer: &Dialer, url: &str) -> Result<RemoteCluster, PeerHttpError> {
     let response = get(dialer, url, "/members").await?;
     let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
-    let cluster_id = text("X-Etcd-Cluster-ID").and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or(AskError::NoClusterId)?;
+    let cluster_id = text("X-Etcd-Cluster-ID").and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or(PeerHttpError::NoClusterId)?;
     let protocol = text(PROTOCOL_HEADER).and_then(|range| {
         let (oldest, newest) = range.split_once('-')?;
         Some((oldest.parse().ok()?, newest.parse().ok()?))
     });
-    Ok(Remote { cluster_id, members: serde_json::from_slice(response.body())?, protocol })
+    Ok(RemoteCluster { cluster_id, members: serde_json::from_slice(response.body())?, protocol })
 }
 
-async fn version(dialer: &Dialer, url: &str) -> Result<String, AskError> {
+async fn version(dialer: &Dialer, url: &str) -> Result<String, PeerHttpError> {
     let versions: Versions = serde_json::from_slice(get(dialer, url, "/version").await?.body())?;
     Ok(versions.etcdcluster)
 }
 
-async fn downgrade(dialer: &Dialer, url: &str) -> Result<bool, AskError> {
+async fn downgrade(dialer: &Dialer, url: &str) -> Result<bool, PeerHttpError> {
     match &get(dialer, url, "/downgrade/enabled").await?.body()[..] {
         b"true" => Ok(true),
         b"false" => Ok(false),
-        _ => Err(AskError::NoAnswer),
+        _ => Err(PeerHttpError::NotABoolean),
     }
 }
 
@@ -220,7 +220,7 @@ fn innermost(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), innermost)
 }
 
-async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<http::Response<Bytes>, AskError> {
+async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<http::Response<Bytes>, PeerHttpError> {
     let address = urls::parse(url)?;
     // A Unix socket has no host, but HTTP needs one.
     let host = Some(address.url.authority()).filter(|host| !host.is_empty()).unwrap_or("localhost").to_owned();
@@ -232,10 +232,10 @@ async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<http::Response<By
     let client = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector);
     let response = client.get(format!("http://{host}{path}").parse()?).await?;
     if response.status() != http::StatusCode::OK {
-        return Err(AskError::Status(response.status()));
+        return Err(PeerHttpError::Status(response.status()));
     }
     let (parts, body) = response.into_parts();
-    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(AskError::Body)?.to_bytes();
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(PeerHttpError::Body)?.to_bytes();
     Ok(http::Response::from_parts(parts, body))
 }
 
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_good_answer_counts() {
+    async fn the_first_valid_response_is_used() {
         let good = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: cdf818194e3a8c32\r\nConnection: close\r\n\r\n\
                     [{\"id\":10276657743932975437,\"peerURLs\":[\"http://localhost:2380\"],\"name\":\"default\"}]";
         let urls = [

@@ -2,7 +2,7 @@
 //! of its level, so that `journalctl -p warning` finds it. A line that can't be sent goes to
 //! stderr.
 
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 /// journald's native socket.
 const SOCKET: &str = "/run/systemd/journal/socket";
 /// In both formats the level is within this many leading bytes.
-const BEGIN_BYTES: usize = 24;
+const LEVEL_PREFIX_BYTES: usize = 24;
 
 /// journald is unavailable. The message is etcd's.
 #[derive(Debug, thiserror::Error)]
-#[error("can't find journal (dial unixgram {SOCKET}: connect: {})", system_text(.0))]
+#[error("can't find journal (dial unixgram {SOCKET}: connect: {})", os_error_text(.0))]
 pub struct NoJournal(io::Error);
 
 /// A journald client.
@@ -22,7 +22,7 @@ pub struct Journal {
     socket: UnixDatagram,
     path: PathBuf,
     /// The fields between the priority and the message.
-    sender: String,
+    header: String,
 }
 
 impl Journal {
@@ -36,12 +36,12 @@ impl Journal {
         let program = std::env::args().next().unwrap_or_default();
         let name = Path::new(&program).file_name().unwrap_or_default().to_string_lossy();
         // An unconnected socket survives a restart of journald.
-        Ok(Self { socket: UnixDatagram::unbound()?, path: path.into(), sender: format!("SYSLOG_IDENTIFIER={name}\nMESSAGE=") })
+        Ok(Self { socket: UnixDatagram::unbound()?, path: path.into(), header: format!("SYSLOG_IDENTIFIER={name}\nMESSAGE=") })
     }
 
     /// Writes a line.
     pub fn write(&self, line: &[u8]) {
-        let mut message = format!("PRIORITY={}\n{}", priority(line), self.sender).into_bytes();
+        let mut message = format!("PRIORITY={}\n{}", priority(line), self.header).into_bytes();
         message.extend(line);
         if self.socket.send_to(&message, &self.path).is_err() {
             let _ = io::stderr().lock().write_all(line);
@@ -51,7 +51,7 @@ impl Journal {
 
 /// Returns the syslog priority of a line. A level that tracing lacks is fatal.
 fn priority(line: &[u8]) -> u8 {
-    let begin = String::from_utf8_lossy(&line[..line.len().min(BEGIN_BYTES)]).to_lowercase();
+    let begin = String::from_utf8_lossy(&line[..line.len().min(LEVEL_PREFIX_BYTES)]).to_lowercase();
     let levels = [("debug", 7), ("info", 6), ("warn", 4), ("error", 3)];
     levels.into_iter().find(|(level, _)| begin.contains(level)).map_or(2, |(_, priority)| priority)
 }

@@ -44,7 +44,7 @@ impl Line {
 
     /// Formats it as JSON. Built by hand, because the four keys must come first and in etcd's
     /// order.
-    pub fn for_programs(&self) -> String {
+    pub fn to_json(&self) -> String {
         let string = |text: &str| Value::from(text).to_string();
         let (level, time, caller, message) = (self.level, timestamp(&self.time), string(&self.caller), string(&self.message));
         let mut line = format!(r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#);
@@ -53,7 +53,7 @@ impl Line {
             let _ = write!(line, ",{}:{value}", string(name));
             // Collectors rely on the id field, so the name goes into a separate one.
             let beside = format!("{}-name", name.strip_suffix("-id").unwrap_or(name));
-            if let Some(known) = members::named(value).filter(|_| !self.fields.contains_key(&beside)) {
+            if let Some(known) = members::names_of(value).filter(|_| !self.fields.contains_key(&beside)) {
                 let _ = write!(line, ",{}:{}", string(&beside), string(&known));
             }
         }
@@ -62,15 +62,15 @@ impl Line {
     }
 
     /// Formats it for the console. `member_name` distinguishes members that share a terminal.
-    pub fn for_people(&self, whose: Option<&str>) -> String {
-        let message = members::introduced(&self.message);
+    pub fn to_console(&self, whose: Option<&str>) -> String {
+        let message = members::annotate_ids(&self.message);
         let message = message.as_ref().unwrap_or(&self.message).replace('\n', " ");
-        let whose = whose.map(|name| format!("[{}] ", members::legible(name))).unwrap_or_default();
+        let whose = whose.map(|name| format!("[{}] ", members::quote_name(name))).unwrap_or_default();
         let mut line = format!("{} {:<5} {whose}{message}", self.time.format("%H:%M:%S%.3f"), self.level.to_uppercase());
         for (name, value) in &self.fields {
             // Other fields may hold user data.
-            let error = value.as_str().filter(|_| name == "error").and_then(members::introduced).map(Value::from);
-            let _ = write!(line, "  {name}={}", legible(error.as_ref().unwrap_or(value)));
+            let error = value.as_str().filter(|_| name == "error").and_then(members::annotate_ids).map(Value::from);
+            let _ = write!(line, "  {name}={}", console_value(error.as_ref().unwrap_or(value)));
         }
         let _ = write!(line, "  ({})", self.caller);
         line
@@ -93,10 +93,10 @@ impl Line {
 }
 
 /// Formats a field value for the console: strings are unquoted unless that is ambiguous.
-fn legible(value: &Value) -> String {
-    if members::named(value).is_some() {
+fn console_value(value: &Value) -> String {
+    if members::names_of(value).is_some() {
         let ids = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        return members::introduced(&ids).unwrap_or(ids);
+        return members::annotate_ids(&ids).unwrap_or(ids);
     }
     match value {
         Value::String(text) if !text.is_empty() && !text.contains(|letter: char| letter.is_whitespace() || letter.is_control()) => {
@@ -169,22 +169,22 @@ mod tests {
     }
 
     #[test]
-    fn members_have_names_for_people_and_for_programs() {
+    fn member_names_appear_in_both_formats() {
         let (b, unknown) = (0xb000_0000_1234_5678_u64, "c000000012345678");
-        members::know_members([(b, "b".to_owned())]);
+        members::register_members([(b, "b".to_owned())]);
         let mut line = Line::new("warn", "src/x.rs:1", &format!("{b:x} can't be reached"));
         let fields =
             [("peer", format!("{b:x}")), ("remote-peer-id", format!("{b:x}")), ("leader", unknown.into()), ("error", "a b".into())];
         line.fields = fields.map(|(name, text)| (name.to_owned(), Value::String(text))).into_iter().collect();
-        let json: Map<String, Value> = serde_json::from_str(&line.for_programs()).expect("JSON");
+        let json: Map<String, Value> = serde_json::from_str(&line.to_json()).expect("JSON");
         assert_eq!(json["msg"], format!("{b:x} can't be reached"), "the JSON message is unchanged");
         assert_eq!((&json["peer"], &json["peer-name"]), (&format!("{b:x}").into(), &"b".into()));
         assert_eq!((&json["remote-peer-name"], json.get("leader-name")), (&"b".into(), None));
-        let text = line.for_people(Some("a"));
+        let text = line.to_console(Some("a"));
         let expected = format!(
             "WARN  [a] b ({b:x}) can't be reached  error=\"a b\"  leader={unknown}  peer=b ({b:x})  remote-peer-id=b ({b:x})  (src/x.rs:1)"
         );
         assert!(text.ends_with(&expected), "{text}");
-        assert!(line.for_people(None).contains("WARN  b ("), "no prefix without a member name");
+        assert!(line.to_console(None).contains("WARN  b ("), "no prefix without a member name");
     }
 }

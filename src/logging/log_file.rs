@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 /// Timestamp format in the names of rotated files.
-const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
-const COMPRESSED: &str = ".gz";
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+const COMPRESSED_SUFFIX: &str = ".gz";
 /// Mode of a new file, unless it inherits that of the file it replaces.
 const MODE: u32 = 0o600;
 
@@ -48,7 +48,7 @@ impl LogFile {
         let mut log = Self { rotation: Some(rotation), ..Self::closed(path) };
         if rotation.compress || rotation.days_max > 0 || rotation.files_max > 0 {
             let (cleaner, wishes) = sync_channel(1);
-            let older = Older::of(&log.path, rotation);
+            let older = RotatedFiles::of(&log.path, rotation);
             let work = move || wishes.iter().for_each(|()| older.clean());
             log.cleaner = std::thread::Builder::new().name("log files".into()).spawn(work).ok().map(|_| cleaner);
         }
@@ -66,7 +66,7 @@ impl LogFile {
 
     /// Writes a line. Returns an error only for the first of consecutive failures.
     pub fn write(&mut self, line: &[u8]) -> Option<io::Error> {
-        let written = self.make_room(line.len() as u64).and_then(|()| self.append(line));
+        let written = self.rotate_if_needed(line.len() as u64).and_then(|()| self.append(line));
         let was_failing = std::mem::replace(&mut self.failing, written.is_err());
         written.err().filter(|_| !was_failing)
     }
@@ -94,10 +94,10 @@ impl LogFile {
     }
 
     /// Opens or rotates the file, if the next line requires it.
-    fn make_room(&mut self, more: u64) -> io::Result<()> {
+    fn rotate_if_needed(&mut self, more: u64) -> io::Result<()> {
         let Some(rotation) = self.rotation else { return Ok(()) };
         if self.file.is_none() {
-            let Ok(file) = OpenOptions::new().append(true).open(&self.path) else { return self.replace(rotation) };
+            let Ok(file) = OpenOptions::new().append(true).open(&self.path) else { return self.rotate(rotation) };
             let attributes = file.metadata()?;
             (self.file, self.bytes) = (Some(file), attributes.len());
             if !attributes.is_file() {
@@ -108,7 +108,7 @@ impl LogFile {
             self.clean();
         }
         let full = self.bytes > 0 && self.bytes + more > rotation.bytes_max;
-        match if full { self.replace(rotation) } else { Ok(()) } {
+        match if full { self.rotate(rotation) } else { Ok(()) } {
             // If rotation fails, keep writing to the current file.
             Err(_) if self.file.is_some() => Ok(()),
             replaced => replaced,
@@ -116,11 +116,11 @@ impl LogFile {
     }
 
     /// Renames the current file, if any, and opens a new one with the same mode and owner.
-    fn replace(&mut self, rotation: Rotation) -> io::Result<()> {
+    fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
         let old = fs::metadata(&self.path);
         match &old {
             Ok(old) if !old.is_file() => return Err(ErrorKind::IsADirectory.into()),
-            Ok(_) => fs::rename(&self.path, Older::of(&self.path, rotation).next_name())?,
+            Ok(_) => fs::rename(&self.path, RotatedFiles::of(&self.path, rotation).next_name())?,
             Err(_) => fs::create_dir_all(directory(&self.path))?,
         }
         let mode = old.as_ref().map_or(MODE, |old| old.mode() & 0o7777);
@@ -151,7 +151,7 @@ fn directory(path: &Path) -> &Path {
 }
 
 /// The rotated files of a log.
-struct Older {
+struct RotatedFiles {
     directory: PathBuf,
     /// The log's name up to its last dot, and the rest.
     stem: String,
@@ -160,13 +160,13 @@ struct Older {
 }
 
 /// One rotated file.
-struct OlderFile {
+struct RotatedFile {
     time: NaiveDateTime,
     path: PathBuf,
     compressed: bool,
 }
 
-impl Older {
+impl RotatedFiles {
     fn of(log: &Path, rotation: Rotation) -> Self {
         let name = log.file_name().unwrap_or_default().to_string_lossy();
         let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
@@ -174,7 +174,7 @@ impl Older {
     }
 
     fn name(&self, time: NaiveDateTime) -> PathBuf {
-        self.directory.join(format!("{}-{}{}", self.stem, time.format(TIME), self.extension))
+        self.directory.join(format!("{}-{}{}", self.stem, time.format(TIME_FORMAT), self.extension))
     }
 
     /// Returns an unused name.
@@ -202,19 +202,19 @@ impl Older {
             if (files_max > 0 && count > files_max) || oldest.is_some_and(|oldest| file.time < oldest) {
                 fs::remove_file(&file.path)?;
             } else if compress && !file.compressed {
-                pack(&file.path)?;
+                compress_file(&file.path)?;
             }
         }
         Ok(())
     }
 
     /// Returns all rotated files, newest first.
-    fn files(&self) -> io::Result<Vec<OlderFile>> {
+    fn files(&self) -> io::Result<Vec<RotatedFile>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let path = entry?.path();
             if let Some((time, compressed)) = path.file_name().and_then(|name| self.read(name.to_str()?)) {
-                files.push(OlderFile { time, path, compressed });
+                files.push(RotatedFile { time, path, compressed });
             }
         }
         files.sort_by_key(|file| std::cmp::Reverse(file.time));
@@ -223,16 +223,16 @@ impl Older {
 
     /// Parses the name of a rotated file. Other files are never touched.
     fn read(&self, name: &str) -> Option<(NaiveDateTime, bool)> {
-        let (plain, compressed) = name.strip_suffix(COMPRESSED).map_or((name, false), |plain| (plain, true));
+        let (plain, compressed) = name.strip_suffix(COMPRESSED_SUFFIX).map_or((name, false), |plain| (plain, true));
         let time = plain.strip_prefix(&self.stem)?.strip_prefix('-')?.strip_suffix(&self.extension)?;
-        Some((NaiveDateTime::parse_from_str(time, TIME).ok()?, compressed))
+        Some((NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?, compressed))
     }
 }
 
 /// Compresses a file, and removes the original once that has succeeded.
-fn pack(path: &Path) -> io::Result<()> {
+fn compress_file(path: &Path) -> io::Result<()> {
     let mut packed = path.as_os_str().to_owned();
-    packed.push(COMPRESSED);
+    packed.push(COMPRESSED_SUFFIX);
     let written = (|| {
         let mut plain = File::open(path)?;
         let attributes = plain.metadata()?;
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_put_aside_with_the_time_in_its_name() {
+    fn a_full_file_is_rotated_with_a_timestamp() {
         let place = tempfile::tempdir().expect("a directory");
         let path = place.path().join("deep/down/x.log");
         let mut log = LogFile::rotated(path.to_str().expect("UTF-8"), ROTATION);
@@ -277,7 +277,7 @@ mod tests {
         }
         let names = names(path.parent().expect("it has one"));
         assert_eq!((names.len(), names[1].as_str()), (2, "x.log"));
-        let older = Older::of(&path, ROTATION);
+        let older = RotatedFiles::of(&path, ROTATION);
         assert!(older.read(&names[0]).is_some(), "{names:?}");
         assert_eq!(fs::metadata(&path).expect("it is there").len(), 400);
         assert_eq!(fs::metadata(&path).expect("it is there").mode() & 0o777, 0o600);
@@ -296,7 +296,7 @@ mod tests {
     fn older_files_are_compressed_and_removed() {
         let place = tempfile::tempdir().expect("a directory");
         let log = place.path().join("x.log");
-        let older = Older::of(&log, Rotation { days_max: 10, files_max: 3, compress: true, ..ROTATION });
+        let older = RotatedFiles::of(&log, Rotation { days_max: 10, files_max: 3, compress: true, ..ROTATION });
         let day = |days: u64| older.name(now(ROTATION).checked_sub_days(Days::new(days)).expect("a day"));
         for days in [1, 2, 3, 4, 20] {
             fs::write(day(days), format!("{days}")).expect("it writes");
@@ -312,14 +312,14 @@ mod tests {
         let mut text = String::new();
         flate2::read::GzDecoder::new(File::open(newest).expect("it opens")).read_to_string(&mut text).expect("it is whole");
         assert_eq!((text.as_str(), kept.exists()), ("1", false));
-        let young = Older::of(&log, Rotation { days_max: 2, ..ROTATION });
+        let young = RotatedFiles::of(&log, Rotation { days_max: 2, ..ROTATION });
         young.clean();
         assert_eq!(young.files().expect("it reads").len(), 1, "those of two days and more are gone");
     }
 
     /// Every write to `/dev/full` fails.
     #[test]
-    fn a_full_disk_is_told_of_once() {
+    fn a_full_disk_is_reported_once() {
         let mut log = LogFile::open("/dev/full").expect("it opens");
         assert_eq!(log.write(b"a\n").map(|error| error.kind()), Some(ErrorKind::StorageFull));
         assert!(log.write(b"b\n").is_none() && log.failing);

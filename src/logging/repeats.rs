@@ -24,51 +24,51 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 /// Number of kinds tracked per call site. Further kinds have only the call site's limit.
-const KINDS_MAX: usize = 32;
+const MAX_KINDS_PER_SITE: usize = 32;
 /// Each string of a suppressed line is truncated to this length.
-const KEPT_BYTES: usize = 1 << 10;
+const MAX_RETAINED_BYTES: usize = 1 << 10;
 /// Maximum delay of a summary.
-const COUNT: Duration = Duration::from_secs(60);
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// Integers from here on are taken for ids: no quantity gets this large.
-const IDS_FROM: u64 = 1 << 53;
+const MIN_ID: u64 = 1 << 53;
 /// Unit suffixes of quantities.
 const UNITS: &[&str] = &["", "ns", "µs", "us", "ms", "s", "m", "h", "B", "kB", "KB", "MB", "GB", "KiB", "MiB", "GiB", "%"];
 
 /// A burst size, and the refill interval per line.
-struct Limit {
+struct RateLimit {
     burst: u32,
-    pause: Duration,
+    interval: Duration,
 }
 
-const KIND: Limit = Limit { burst: 10, pause: COUNT };
-const PLACE: Limit = Limit { burst: 100, pause: Duration::from_secs(1) };
+const KIND_LIMIT: RateLimit = RateLimit { burst: 10, interval: SUMMARY_INTERVAL };
+const SITE_LIMIT: RateLimit = RateLimit { burst: 100, interval: Duration::from_secs(1) };
 
 /// A token bucket, stored as the time at which it is full again.
 #[derive(Clone, Copy)]
-struct Left(Instant);
+struct TokenBucket(Instant);
 
-impl Left {
+impl TokenBucket {
     /// How long until one more line may be written.
-    fn wait(self, limit: &Limit, now: Instant) -> Duration {
-        self.0.saturating_duration_since(now + limit.pause * (limit.burst - 1))
+    fn wait(self, limit: &RateLimit, now: Instant) -> Duration {
+        self.0.saturating_duration_since(now + limit.interval * (limit.burst - 1))
     }
 
     /// Takes a token. The wait never exceeds one interval, even if the bucket was overdrawn.
-    fn spend(&mut self, limit: &Limit, now: Instant) {
-        self.0 = (self.0.max(now) + limit.pause).min(now + limit.pause * limit.burst);
+    fn spend(&mut self, limit: &RateLimit, now: Instant) {
+        self.0 = (self.0.max(now) + limit.interval).min(now + limit.interval * limit.burst);
     }
 }
 
 /// The last suppressed line, and the number suppressed.
-struct Held {
+struct Suppressed {
     line: Line,
     count: u64,
 }
 
-impl Held {
-    fn one_more(held: &mut Option<Self>, line: Line) {
+impl Suppressed {
+    fn add(held: &mut Option<Self>, line: Line) {
         let count = held.as_ref().map_or(0, |held| held.count);
-        *held = Some(Self { line: shortened(line), count: count + 1 });
+        *held = Some(Self { line: truncated(line), count: count + 1 });
     }
 
     /// Returns the summary line.
@@ -83,16 +83,16 @@ impl Held {
 
 struct Kind {
     digest: u64,
-    left: Left,
-    held: Option<Held>,
+    bucket: TokenBucket,
+    suppressed: Option<Suppressed>,
 }
 
 /// The state of one source location.
-struct Place {
-    left: Left,
+struct CallSite {
+    bucket: TokenBucket,
     kinds: Vec<Kind>,
     /// Lines over the call site's limit, and when their summary is due.
-    held: Option<Held>,
+    suppressed: Option<Suppressed>,
     due: Instant,
 }
 
@@ -101,41 +101,41 @@ const LEFT_OUT: &str = "left-out";
 
 /// The rate limiter's state. Memory is bounded by the number of call sites, each of which is small.
 #[derive(Default)]
-pub struct Repeats {
-    places: HashMap<String, Place>,
+pub struct LogRateLimiter {
+    sites: HashMap<String, CallSite>,
     /// Whether a thread is waiting to write the due summaries.
-    pub is_watched: bool,
+    pub has_flusher: bool,
 }
 
-impl Repeats {
+impl LogRateLimiter {
     /// Returns the line if it may be written now. Otherwise it is suppressed and counted.
-    pub fn pass(&mut self, digest: u64, line: Line, now: Instant) -> Option<Line> {
-        if !self.places.contains_key(&line.caller) {
-            self.places.insert(line.caller.clone(), Place { left: Left(now), kinds: Vec::new(), held: None, due: now });
+    pub fn admit(&mut self, digest: u64, line: Line, now: Instant) -> Option<Line> {
+        if !self.sites.contains_key(&line.caller) {
+            self.sites.insert(line.caller.clone(), CallSite { bucket: TokenBucket(now), kinds: Vec::new(), suppressed: None, due: now });
         }
-        let place = self.places.get_mut(&line.caller)?;
+        let place = self.sites.get_mut(&line.caller)?;
         let kind = place.kinds.iter_mut().find(|kind| kind.digest == digest);
         if let Some(kind) = kind {
-            if !kind.left.wait(&KIND, now).is_zero() {
-                Held::one_more(&mut kind.held, line);
+            if !kind.bucket.wait(&KIND_LIMIT, now).is_zero() {
+                Suppressed::add(&mut kind.suppressed, line);
                 return None;
             }
-            if place.left.wait(&PLACE, now).is_zero() {
-                kind.left.spend(&KIND, now);
-                place.left.spend(&PLACE, now);
+            if place.bucket.wait(&SITE_LIMIT, now).is_zero() {
+                kind.bucket.spend(&KIND_LIMIT, now);
+                place.bucket.spend(&SITE_LIMIT, now);
                 // Suppressed lines of this kind may be due right now.
-                let earlier = kind.held.take().map_or(0, |held| held.count);
-                return Some(Held { line, count: earlier + 1 }.into_line(REPEATED));
+                let earlier = kind.suppressed.take().map_or(0, |held| held.count);
+                return Some(Suppressed { line, count: earlier + 1 }.into_line(REPEATED));
             }
-        } else if place.left.wait(&PLACE, now).is_zero() {
-            place.left.spend(&PLACE, now);
+        } else if place.bucket.wait(&SITE_LIMIT, now).is_zero() {
+            place.bucket.spend(&SITE_LIMIT, now);
             place.remember(digest, now);
             return Some(line);
         }
-        if place.held.is_none() {
-            place.due = now + COUNT;
+        if place.suppressed.is_none() {
+            place.due = now + SUMMARY_INTERVAL;
         }
-        Held::one_more(&mut place.held, line);
+        Suppressed::add(&mut place.suppressed, line);
         None
     }
 
@@ -154,40 +154,40 @@ impl Repeats {
 
     /// Returns each pending summary's remaining delay and original time.
     fn waits(&self, now: Instant) -> impl Iterator<Item = (Duration, DateTime<Local>)> {
-        self.places.values().flat_map(move |place| {
-            let kinds = place.kinds.iter().filter_map(move |kind| Some((kind.left.wait(&KIND, now), kind.held.as_ref()?.line.time)));
-            kinds.chain(place.held.as_ref().map(|held| (place.due.saturating_duration_since(now), held.line.time)))
+        self.sites.values().flat_map(move |place| {
+            let kinds = place.kinds.iter().filter_map(move |kind| Some((kind.bucket.wait(&KIND_LIMIT, now), kind.suppressed.as_ref()?.line.time)));
+            kinds.chain(place.suppressed.as_ref().map(|held| (place.due.saturating_duration_since(now), held.line.time)))
         })
     }
 
     fn take(&mut self, now: Instant, is_wanted: impl Fn(DateTime<Local>) -> bool) -> Vec<Line> {
         let mut lines = Vec::new();
-        for place in self.places.values_mut() {
+        for place in self.sites.values_mut() {
             for kind in &mut place.kinds {
-                if let Some(held) = kind.held.take_if(|held| is_wanted(held.line.time)) {
-                    kind.left.spend(&KIND, now);
+                if let Some(held) = kind.suppressed.take_if(|held| is_wanted(held.line.time)) {
+                    kind.bucket.spend(&KIND_LIMIT, now);
                     lines.push(held.into_line(REPEATED));
                 }
             }
-            lines.extend(place.held.take_if(|held| is_wanted(held.line.time)).map(|held| held.into_line(LEFT_OUT)));
+            lines.extend(place.suppressed.take_if(|held| is_wanted(held.line.time)).map(|held| held.into_line(LEFT_OUT)));
         }
         lines.sort_by_key(|line| line.time);
         lines
     }
 }
 
-impl Place {
+impl CallSite {
     /// Tracks a new kind. If there are too many, evicts the one that has been quiet longest.
     fn remember(&mut self, digest: u64, now: Instant) {
-        self.kinds.retain(|kind| kind.held.is_some() || kind.left.0 > now);
-        if self.kinds.len() == KINDS_MAX {
-            let quiet = self.kinds.iter().enumerate().filter(|(_, kind)| kind.held.is_none());
-            let Some((oldest, _)) = quiet.min_by_key(|(_, kind)| kind.left.0) else { return };
+        self.kinds.retain(|kind| kind.suppressed.is_some() || kind.bucket.0 > now);
+        if self.kinds.len() == MAX_KINDS_PER_SITE {
+            let quiet = self.kinds.iter().enumerate().filter(|(_, kind)| kind.suppressed.is_none());
+            let Some((oldest, _)) = quiet.min_by_key(|(_, kind)| kind.bucket.0) else { return };
             self.kinds.swap_remove(oldest);
         }
-        let mut left = Left(now);
-        left.spend(&KIND, now);
-        self.kinds.push(Kind { digest, left, held: None });
+        let mut left = TokenBucket(now);
+        left.spend(&KIND_LIMIT, now);
+        self.kinds.push(Kind { digest, bucket: left, suppressed: None });
     }
 }
 
@@ -201,7 +201,7 @@ pub fn digest(line: &Line) -> u64 {
         name.hash(&mut hasher);
         match value {
             Value::String(text) => digest_text(text, &mut hasher),
-            Value::Number(number) => number.as_u64().filter(|number| *number >= IDS_FROM).hash(&mut hasher),
+            Value::Number(number) => number.as_u64().filter(|number| *number >= MIN_ID).hash(&mut hasher),
             other => other.to_string().hash(&mut hasher),
         }
     }
@@ -223,17 +223,17 @@ fn digest_text(text: &str, hasher: &mut DefaultHasher) {
 /// Whether a token that begins with a digit is a number with a unit, several of them (`1m2.5s`), or
 /// a time of day.
 fn is_quantity(word: &str) -> bool {
-    let is_id = word.parse::<u64>().is_ok_and(|number| number >= IDS_FROM) || word.parse::<IpAddr>().is_ok();
+    let is_id = word.parse::<u64>().is_ok_and(|number| number >= MIN_ID) || word.parse::<IpAddr>().is_ok();
     let is_part = |letter: char| letter.is_ascii_digit() || letter == '.';
     let is_time = word.matches(':').count() == 2 && word.chars().all(|letter| letter.is_ascii_digit() || ":.-+TZ".contains(letter));
     !is_id && (is_time || word.matches('.').count() < 2 && word.split(is_part).all(|unit| UNITS.contains(&unit)))
 }
 
 /// Truncates long strings, because many lines may be suppressed at once.
-fn shortened(mut line: Line) -> Line {
+fn truncated(mut line: Line) -> Line {
     let texts = line.fields.values_mut().filter_map(|value| if let Value::String(text) = value { Some(text) } else { None });
-    for text in texts.chain([&mut line.message]).filter(|text| text.len() > KEPT_BYTES) {
-        text.truncate(text.floor_char_boundary(KEPT_BYTES));
+    for text in texts.chain([&mut line.message]).filter(|text| text.len() > MAX_RETAINED_BYTES) {
+        text.truncate(text.floor_char_boundary(MAX_RETAINED_BYTES));
         text.push_str("...");
         text.shrink_to_fit();
     }
@@ -257,31 +257,31 @@ mod tests {
     /// Logs `count` messages, polling for summaries as the writer does. Returns the lines written
     /// meanwhile, and those of the following minute.
     fn flood(count: u32, pause: Duration, message: impl Fn(u32) -> String) -> (Vec<Line>, Vec<Line>) {
-        let (mut repeats, begin, mut written) = (Repeats::default(), Instant::now(), Vec::new());
+        let (mut repeats, begin, mut written) = (LogRateLimiter::default(), Instant::now(), Vec::new());
         for number in 0..count {
             let now = begin + pause * number;
             written.extend(repeats.due(now).0);
             let line = line(&message(number), &[("took", "1ms".into())]);
-            written.extend(repeats.pass(digest(&line), line, now));
+            written.extend(repeats.admit(digest(&line), line, now));
         }
-        let (rest, next) = repeats.due(begin + pause * count + COUNT);
+        let (rest, next) = repeats.due(begin + pause * count + SUMMARY_INTERVAL);
         assert!(next.is_none() && repeats.all().is_empty(), "nothing waits for longer than a minute");
         assert_eq!(written.iter().chain(&rest).map(events).sum::<u64>(), u64::from(count), "each is counted, and once");
         (written, rest)
     }
 
     #[test]
-    fn what_repeats_is_told_ten_times_and_then_once_a_minute() {
+    fn repeats_are_logged_ten_times_and_then_once_a_minute() {
         let (written, rest) = flood(12 * 600, Duration::from_secs(1) / 12, |number| format!("it took {number}ms"));
         assert_eq!((written.len(), rest.len()), (10 + 9, 1), "in ten minutes");
         assert!(written[..10].iter().all(|line| events(line) == 1) && events(&written[10]) > 600);
         // A line that comes at most once a minute is never suppressed.
-        let (written, rest) = flood(50, COUNT, |_| "again".into());
+        let (written, rest) = flood(50, SUMMARY_INTERVAL, |_| "again".into());
         assert_eq!((written.len(), rest.len()), (50, 0));
     }
 
     #[test]
-    fn lines_that_say_something_else_have_a_limit_of_their_own() {
+    fn different_lines_have_separate_limits() {
         let (written, rest) = flood(60, Duration::from_millis(1), |number| format!("slow: \"/registry/pods/p{number}\""));
         assert_eq!((written.len(), rest.len()), (60, 0), "every slow key is logged");
         // A client sends a new string for each of 100,000 lines in 100 s.
@@ -291,30 +291,30 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_tells_the_last_thing() {
-        let (mut repeats, begin) = (Repeats::default(), Instant::now());
+    fn the_last_line_is_the_latest_event() {
+        let (mut repeats, begin) = (LogRateLimiter::default(), Instant::now());
         let mut written = Vec::new();
         for number in 0..41 {
             let text = if number % 2 == 0 { "the leader is lost" } else { "there is a leader" };
             let line = line(text, &[]);
-            written.extend(repeats.pass(digest(&line), line, begin + Duration::from_secs(number)));
+            written.extend(repeats.admit(digest(&line), line, begin + Duration::from_secs(number)));
         }
         assert_eq!(written.len(), 20);
-        let (rest, _) = repeats.due(begin + COUNT);
+        let (rest, _) = repeats.due(begin + SUMMARY_INTERVAL);
         assert_eq!(rest.iter().map(|line| line.message.as_str()).collect::<Vec<_>>(), ["there is a leader", "the leader is lost"]);
     }
 
     #[test]
-    fn a_place_remembers_few_kinds() {
-        let (mut repeats, mut now) = (Repeats::default(), Instant::now());
+    fn kinds_per_call_site_are_bounded() {
+        let (mut repeats, mut now) = (LogRateLimiter::default(), Instant::now());
         for number in 0..10_000 {
             now += Duration::from_secs(1);
             let line = line(&format!("x{number}x"), &[]);
-            repeats.pass(digest(&line), line, now);
-            assert!(repeats.places["src/x.rs:1"].kinds.len() <= KINDS_MAX);
+            repeats.admit(digest(&line), line, now);
+            assert!(repeats.sites["src/x.rs:1"].kinds.len() <= MAX_KINDS_PER_SITE);
         }
-        let long = shortened(line(&"ä".repeat(KEPT_BYTES), &[("key", "k".repeat(1 << 20).into())]));
-        assert!(long.message.len() + long.fields["key"].as_str().expect("a text").len() < 3 * KEPT_BYTES);
+        let long = truncated(line(&"ä".repeat(MAX_RETAINED_BYTES), &[("key", "k".repeat(1 << 20).into())]));
+        assert!(long.message.len() + long.fields["key"].as_str().expect("a text").len() < 3 * MAX_RETAINED_BYTES);
     }
 
     #[test]

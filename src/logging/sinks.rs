@@ -4,9 +4,9 @@ use super::journal::Journal;
 use super::line::Line;
 use super::log_file::LogFile;
 use crate::config::Rotation;
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use rusd_gocompat::quote;
-use crate::config::urls::Parts;
+use crate::config::urls::UrlParts;
 use crate::logging::LoggingError;
 use parking_lot::Mutex;
 use std::io::{self, Write};
@@ -48,7 +48,7 @@ impl Sink {
             Self::File(file) => {
                 let mut file = file.lock();
                 if let Some(error) = file.write(line) {
-                    lament(&file, &error);
+                    report_write_error(&file, &error);
                 }
             }
         }
@@ -56,11 +56,11 @@ impl Sink {
 }
 
 /// Reports on stderr that a log file can't be written.
-fn lament(file: &LogFile, error: &io::Error) {
+fn report_write_error(file: &LogFile, error: &io::Error) {
     let mut line = Line::new("error", "src/logging.rs", "log file write failed; lines are dropped until it is writable again");
     line.fields.insert("path".into(), file.path().display().to_string().into());
-    line.fields.insert("error".into(), system_text(error).into());
-    let _ = writeln!(io::stderr(), "{}", line.for_programs());
+    line.fields.insert("error".into(), os_error_text(error).into());
+    let _ = writeln!(io::stderr(), "{}", line.to_json());
 }
 
 /// Returns the path of a log file, which may be given as a URL.
@@ -69,7 +69,7 @@ fn path_of(output: &str) -> Result<String, LoggingError> {
         return Ok(output.into());
     }
     let no_sink = |why| LoggingError::NoSink { output: output.into(), why };
-    let (url, text) = Parts::read(output).map_err(|error| no_sink(format!("can't parse {} as a URL: {error}", quote(output))))?;
+    let (url, text) = UrlParts::read(output).map_err(|error| no_sink(format!("can't parse {} as a URL: {error}", quote(output))))?;
     match (url.scheme(), url.authority()) {
         ("", _) | ("file", "" | "localhost") => Ok(url.path().into()),
         ("file", _) => Err(no_sink(format!("file URLs must leave host empty or use localhost: got {text}"))),

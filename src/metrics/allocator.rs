@@ -4,11 +4,11 @@ use std::ffi::CString;
 use std::ptr::null_mut;
 
 /// jemalloc's index for the sum of all arenas (`MALLCTL_ARENAS_ALL`).
-const ARENAS: &str = "stats.arenas.4096";
+const ALL_ARENAS: &str = "stats.arenas.4096";
 
 /// Heap sizes and allocation counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Memory {
+pub struct AllocatorStats {
     /// Bytes currently allocated.
     pub allocated: u64,
     /// Bytes of the pages that hold allocations.
@@ -18,39 +18,39 @@ pub struct Memory {
     /// Bytes of address space mapped or retained.
     pub reserved: u64,
     /// Bytes of allocator metadata.
-    pub own: u64,
+    pub metadata: u64,
     /// Bytes allocated since startup.
-    pub allocated_ever: u64,
+    pub allocated_total: u64,
     /// Number of allocations.
     pub allocations: u64,
     /// Number of deallocations.
-    pub releases: u64,
+    pub deallocations: u64,
 }
 
-impl Memory {
+impl AllocatorStats {
     /// Returns the current statistics; thread caches may be missing. `None` if jemalloc was built
     /// without statistics.
     pub fn now() -> Option<Self> {
         refresh();
         let sum =
-            |what: &str| Some(statistic::<u64>(&format!("{ARENAS}.small.{what}"))? + statistic::<u64>(&format!("{ARENAS}.large.{what}"))?);
+            |what: &str| Some(statistic::<u64>(&format!("{ALL_ARENAS}.small.{what}"))? + statistic::<u64>(&format!("{ALL_ARENAS}.large.{what}"))?);
         Some(Self {
             allocated: statistic::<u64>("stats.allocated")?,
             active: statistic::<u64>("stats.active")?,
             resident: statistic::<u64>("stats.resident")?,
             reserved: statistic::<u64>("stats.mapped")? + statistic::<u64>("stats.retained")?,
-            own: statistic::<u64>("stats.metadata")?,
-            allocated_ever: allocated_ever()?,
+            metadata: statistic::<u64>("stats.metadata")?,
+            allocated_total: allocated_total()?,
             allocations: sum("nmalloc")?,
-            releases: sum("ndalloc")?,
+            deallocations: sum("ndalloc")?,
         })
     }
 }
 
 /// Sums jemalloc's allocation counts over all size classes.
-fn allocated_ever() -> Option<u64> {
+fn allocated_total() -> Option<u64> {
     let of_size = |sizes: &str, at: u64| {
-        let count = statistic::<u64>(&format!("{ARENAS}.{sizes}s.{at}.nmalloc"))?;
+        let count = statistic::<u64>(&format!("{ALL_ARENAS}.{sizes}s.{at}.nmalloc"))?;
         Some(statistic::<u64>(&format!("arenas.{sizes}.{at}.size"))?.saturating_mul(count))
     };
     let of_all = |sizes: &str| (0..statistic::<u32>(&format!("arenas.n{sizes}s"))?).map(|at| of_size(sizes, at)).sum::<Option<u64>>();
@@ -86,17 +86,17 @@ mod tests {
     /// Tests use another allocator, so this calls jemalloc directly.
     #[test]
     fn memory_is_counted() {
-        let before = Memory::now().expect("jemalloc has statistics");
+        let before = AllocatorStats::now().expect("jemalloc has statistics");
         // SAFETY: the memory is never accessed, and is freed once.
         #[allow(unsafe_code)]
         let after = unsafe {
             let taken = tikv_jemalloc_sys::malloc(10 << 20);
-            let after = Memory::now();
+            let after = AllocatorStats::now();
             tikv_jemalloc_sys::free(taken);
             after.expect("jemalloc has statistics")
         };
         assert!(after.allocated >= before.allocated + (10 << 20), "{before:?}, {after:?}");
-        assert!(after.allocated_ever >= before.allocated_ever + (10 << 20), "{before:?}, {after:?}");
+        assert!(after.allocated_total >= before.allocated_total + (10 << 20), "{before:?}, {after:?}");
         assert!(after.allocations > before.allocations && after.reserved >= after.active && after.active >= after.allocated, "{after:?}");
     }
 }

@@ -6,26 +6,26 @@
 
 use super::Sources;
 use super::page::Page;
-use crate::callers::{Callers, Client, Cost, LISTED_MAX, OTHER};
+use crate::callers::{ClientStats, Client, ClientCounter, MAX_LISTED, OTHER};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
+pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &ClientStats) {
     let names_users = sources.server.config.extensive_metrics;
     for (name, help, cost) in [
-        ("rusd_client_writes_total", "Number of puts, deletes and transactions, for the top clients.", Cost::Writes),
-        ("rusd_client_written_bytes_total", "Bytes of write requests, for the top clients.", Cost::WrittenBytes),
-        ("rusd_client_calls_total", "Number of requests and streams started, for the top clients.", Cost::Calls),
-        ("rusd_client_sent_bytes_total", "Bytes of responses and events sent, for the top clients.", Cost::SentBytes),
-        ("rusd_client_refused_total", "Number of requests rejected by a limit, for the top clients.", Cost::Refused),
+        ("rusd_client_writes_total", "Number of puts, deletes and transactions, for the top clients.", ClientCounter::Writes),
+        ("rusd_client_written_bytes_total", "Bytes of write requests, for the top clients.", ClientCounter::WrittenBytes),
+        ("rusd_client_calls_total", "Number of requests and streams started, for the top clients.", ClientCounter::Calls),
+        ("rusd_client_sent_bytes_total", "Bytes of responses and events sent, for the top clients.", ClientCounter::SentBytes),
+        ("rusd_client_refused_total", "Number of requests rejected by a limit, for the top clients.", ClientCounter::Refused),
         (
             "rusd_client_late_events_total",
             "Number of watch events delayed by more than 1 s because the client was slow to read them.",
-            Cost::LateEvents,
+            ClientCounter::LateEvents,
         ),
     ] {
-        let (told, others) = if names_users { callers.most(cost) } else { callers.most_hosts(cost) };
+        let (told, others) = if names_users { callers.top_clients(cost) } else { callers.top_hosts(cost) };
         let mut family = page.counters(name, help);
         for (client, count) in &told {
             let user = if names_users { client.user.as_str() } else { "" };
@@ -36,8 +36,8 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
         }
     }
     for (name, help, streams) in [
-        ("rusd_client_waiting_events", "Number of watch events queued for delivery, for the top clients.", sources.hub.waiting()),
-        ("rusd_client_watchers", "Number of open watches, for the top clients.", sources.hub.watching()),
+        ("rusd_client_waiting_events", "Number of watch events queued for delivery, for the top clients.", sources.hub.pending_events_by_client()),
+        ("rusd_client_watchers", "Number of open watches, for the top clients.", sources.hub.watchers_by_client()),
     ] {
         let (told, others) = by_client(streams, names_users);
         let mut family = page.gauges(name, help);
@@ -51,10 +51,10 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &Callers) {
 }
 
 /// Address and user of a client.
-type Name = (String, String);
+type ClientLabels = (String, String);
 
 /// Aggregates streams by client host and user.
-fn by_client(streams: Vec<(Arc<Client>, usize)>, names_users: bool) -> (Vec<(Name, usize)>, usize) {
+fn by_client(streams: Vec<(Arc<Client>, usize)>, names_users: bool) -> (Vec<(ClientLabels, usize)>, usize) {
     let mut clients: HashMap<(String, String), usize> = HashMap::new();
     for (client, events) in streams {
         let user = if names_users { client.user.clone() } else { String::new() };
@@ -62,6 +62,6 @@ fn by_client(streams: Vec<(Arc<Client>, usize)>, names_users: bool) -> (Vec<(Nam
     }
     let mut clients: Vec<_> = clients.into_iter().collect();
     clients.sort_by_key(|(_, events)| Reverse(*events));
-    let others = clients.split_off(LISTED_MAX.min(clients.len())).iter().map(|(_, events)| events).sum();
+    let others = clients.split_off(MAX_LISTED.min(clients.len())).iter().map(|(_, events)| events).sum();
     (clients, others)
 }

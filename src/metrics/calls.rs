@@ -33,12 +33,12 @@ const CODES: [&str; 17] = [
 ];
 
 /// Latency buckets in seconds: the defaults of Prometheus' Go client.
-const HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const HANDLING_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The methods that may change keys.
 const WRITES: [&str; 3] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Txn"];
 /// The RPCs that identify or log their client.
-const ASK_FOR_CALLER: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/Authenticate"];
+const NEEDS_CALLER: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/Authenticate"];
 
 /// The streaming type of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub struct Method {
     /// Whether it may change keys. Such requests count as the client's writes.
     pub writes: bool,
     /// Whether the service needs the client of the connection.
-    pub asks_for_caller: bool,
+    pub needs_caller: bool,
     /// RPCs started.
     pub started: Counter,
     /// RPCs completed, by status code.
@@ -104,14 +104,14 @@ impl Method {
     }
 
     /// Counts messages of a streaming response.
-    pub fn sends(&self, messages: u64) {
+    pub fn count_sent(&self, messages: u64) {
         if self.kind != CallKind::Unary {
             self.sent.add(messages);
         }
     }
 
     /// Returns the number of completed RPCs, and of failed ones. A cancellation is not a failure.
-    pub(super) fn ends(&self) -> (u64, u64) {
+    pub(super) fn completed_counts(&self) -> (u64, u64) {
         let of = |code: Code| self.handled[code as usize].get();
         let all: u64 = self.handled.iter().map(Counter::get).sum();
         (all, all.saturating_sub(of(Code::Ok) + of(Code::Cancelled)))
@@ -137,64 +137,64 @@ impl Method {
 
 /// An RPC in progress. The owner must report its outcome with `ended`.
 #[derive(Debug)]
-pub struct Underway {
+pub struct InFlightRpc {
     method: Arc<Method>,
-    handling: Option<Handling>,
+    handling: Option<HandlingTimer>,
     /// The client's deadline.
     deadline: Option<Instant>,
 }
 
 /// The client's timer started slightly before ours, so it cancels slightly before our deadline.
-const EARLY: Duration = Duration::from_millis(20);
+const DEADLINE_SLACK: Duration = Duration::from_millis(20);
 
 /// Measures an RPC's handling time. For a stream that is its whole lifetime. For a unary RPC it
 /// excludes the time spent sending the response, which a slow client determines.
 #[derive(Debug)]
-struct Handling {
+struct HandlingTimer {
     before: Duration,
     since: Option<Instant>,
 }
 
-impl Handling {
+impl HandlingTimer {
     fn total(&self) -> Duration {
         self.before + self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
-impl Underway {
+impl InFlightRpc {
     /// Starts tracking an RPC.
     pub fn new(method: Arc<Method>, deadline: Option<Instant>) -> Self {
-        let handling = method.took.is_some().then(|| Handling { before: Duration::ZERO, since: Some(Instant::now()) });
+        let handling = method.took.is_some().then(|| HandlingTimer { before: Duration::ZERO, since: Some(Instant::now()) });
         Self { method, handling, deadline }
     }
 
     /// Returns the status code for an RPC that its client abandoned: timed out or cancelled.
-    pub fn given_up(&self) -> Code {
-        let is_late = self.deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) < EARLY);
+    pub fn cancellation_code(&self) -> Code {
+        let is_late = self.deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) < DEADLINE_SLACK);
         if is_late { Code::DeadlineExceeded } else { Code::Cancelled }
     }
 
     /// Counts the RPC as completed.
     pub fn ended(&self, code: Code) {
-        self.method.ended(code, self.handling.as_ref().map_or(Duration::ZERO, Handling::total));
+        self.method.ended(code, self.handling.as_ref().map_or(Duration::ZERO, HandlingTimer::total));
     }
 
     /// Called when the connection has taken a chunk of the response.
-    pub fn handed_over(&mut self) {
+    pub fn pause_timer(&mut self) {
         if let Some(handling) = self.handling.as_mut().filter(|_| self.method.kind == CallKind::Unary) {
-            *handling = Handling { before: handling.total(), since: None };
+            *handling = HandlingTimer { before: handling.total(), since: None };
         }
     }
 
     /// Called when the connection polls for the next chunk.
-    pub fn goes_on(&mut self) {
+    pub fn resume_timer(&mut self) {
         if let Some(handling) = &mut self.handling {
             handling.since.get_or_insert_with(Instant::now);
         }
     }
 }
 
-impl Deref for Underway {
+impl Deref for InFlightRpc {
     type Target = Method;
 
     fn deref(&self) -> &Method {
@@ -219,12 +219,12 @@ pub(super) fn methods(extensive: bool) -> HashMap<String, Arc<Method>> {
                         (true, true) => CallKind::BidiStream,
                     },
                     writes: WRITES.contains(&&path[..]),
-                    asks_for_caller: ASK_FOR_CALLER.contains(&&path[..]),
+                    needs_caller: NEEDS_CALLER.contains(&&path[..]),
                     started: Counter::default(),
                     handled: Default::default(),
                     received: Counter::default(),
                     sent: Counter::default(),
-                    took: extensive.then(|| Histogram::seconds_within(&HANDLING)),
+                    took: extensive.then(|| Histogram::seconds_within(&HANDLING_BUCKETS)),
                 };
                 methods.insert(path, Arc::new(counters));
             }
@@ -266,10 +266,10 @@ mod tests {
     use crate::metrics::Metrics;
 
     #[test]
-    fn who_waits_too_long_has_exceeded_its_deadline() {
+    fn cancellation_at_the_deadline_is_deadline_exceeded() {
         let metrics = Metrics::new(false, Vec::new());
         let method = metrics.method("/etcdserverpb.KV/Range").expect("it is etcd's");
-        let given_up = |deadline| Underway::new(method.clone(), deadline).given_up();
+        let given_up = |deadline| InFlightRpc::new(method.clone(), deadline).cancellation_code();
         assert_eq!(given_up(None), Code::Cancelled);
         assert_eq!(given_up(Some(Instant::now() + Duration::from_secs(60))), Code::Cancelled);
         assert_eq!(given_up(Some(Instant::now())), Code::DeadlineExceeded);
@@ -279,10 +279,10 @@ mod tests {
     fn a_slow_client_counts_for_streams_only() {
         let metrics = Metrics::new(true, Vec::new());
         for (path, counts) in [("/etcdserverpb.KV/Range", false), ("/etcdserverpb.Watch/Watch", true)] {
-            let mut call = Underway::new(metrics.method(path).expect("it is etcd's").clone(), None);
-            call.goes_on();
+            let mut call = InFlightRpc::new(metrics.method(path).expect("it is etcd's").clone(), None);
+            call.resume_timer();
             assert!(call.handling.as_ref().is_some_and(|handling| handling.since.is_some()), "{path}");
-            call.handed_over();
+            call.pause_timer();
             assert_eq!(call.handling.as_ref().is_some_and(|handling| handling.since.is_some()), counts, "{path}");
             call.ended(Code::Ok);
             assert_eq!(call.took.as_ref().map(|took| took.observed().count), Some(1), "{path}");

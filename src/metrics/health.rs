@@ -11,12 +11,12 @@ pub struct Health {
     failures: Counter,
     successes: Counter,
     /// By check and endpoint name; added on first use.
-    checks: Mutex<BTreeMap<(&'static str, &'static str), Checked>>,
+    checks: Mutex<BTreeMap<(&'static str, &'static str), CheckStats>>,
 }
 
 /// The outcomes of one check.
 #[derive(Debug, Default)]
-struct Checked {
+struct CheckStats {
     successes: u64,
     errors: u64,
     passed_last: bool,
@@ -24,12 +24,12 @@ struct Checked {
 
 impl Health {
     /// Counts a response of `/health`.
-    pub fn answered(&self, healthy: bool) {
+    pub fn count_health(&self, healthy: bool) {
         if healthy { &self.successes } else { &self.failures }.inc();
     }
 
     /// Counts one check of an endpoint, `livez` or `readyz`.
-    pub fn checked(&self, page: &'static str, check: &'static str, passed: bool) {
+    pub fn count_check(&self, page: &'static str, check: &'static str, passed: bool) {
         let mut checks = self.checks.lock();
         let checked = checks.entry((check, page)).or_default();
         *(if passed { &mut checked.successes } else { &mut checked.errors }) += 1;

@@ -6,16 +6,16 @@
 //! `rusd_storage::limits::LIMITS_MAX`.
 
 use super::page::Page;
-use crate::callers::{Callers, Exceeded, kind_name};
+use crate::callers::{ClientStats, LimitExceeded, kind_name};
 use crate::server::Server;
 use rusd_storage::command::limit::Kind;
 use std::collections::BTreeMap;
 
-pub(super) fn read(page: &mut Page, server: &Server, callers: &Callers) {
+pub(super) fn read(page: &mut Page, server: &Server, callers: &ClientStats) {
     let names_users = server.config.extensive_metrics;
     let has_users = server.state.is_auth_enabled();
     let names_keys = names_users && !has_users;
-    let name = |limit: &Exceeded| match limit.kind {
+    let name = |limit: &LimitExceeded| match limit.kind {
         Kind::Size | Kind::Writes if !names_keys => String::new(),
         Kind::User if !names_users => String::new(),
         _ => limit.name.escape_ascii().to_string(),
@@ -31,7 +31,7 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &Callers) {
     let hidden = |kind| has_users && matches!(kind, Kind::Size | Kind::Writes);
     for used in server.limits.used().iter().filter(|used| !hidden(used.limit.kind)) {
         let share = shares.entry((kind_name(used.limit.kind), name(&used.limit))).or_default();
-        *share = share.max(used.used as f64 / used.most.max(1) as f64);
+        *share = share.max(used.used as f64 / used.max.max(1) as f64);
     }
     let help = "Utilization of a limit, where 1 is fully used; for unnamed limits, the maximum per kind.";
     let mut family = page.gauges("rusd_limit_used_ratio", help);

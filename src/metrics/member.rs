@@ -3,7 +3,7 @@
 use super::page::Page;
 use crate::config::flags::GATES;
 use crate::server::Server;
-use crate::server::members::Promotions;
+use crate::server::members::PromotionMetrics;
 
 pub(super) fn read(page: &mut Page, server: &Server) {
     let status = server.consensus.status();
@@ -30,7 +30,7 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     certificates(page, server);
     backups(page, server);
     promotions(page, &server.members.promotions);
-    names(page, server);
+    info_metrics(page, server);
     super::process::read(page);
 }
 
@@ -58,7 +58,7 @@ fn certificates(page: &mut Page, server: &Server) {
 }
 
 /// Writes the learner promotion metrics. Failure reasons are etcd's.
-fn promotions(page: &mut Page, promotions: &Promotions) {
+fn promotions(page: &mut Page, promotions: &PromotionMetrics) {
     page.counter(
         "etcd_server_learner_promote_successes",
         "The total number of successful learner promotions while this member is leader.",
@@ -81,7 +81,7 @@ fn promotions(page: &mut Page, promotions: &Promotions) {
 }
 
 /// Writes the info metrics, whose value is in a label.
-fn names(page: &mut Page, server: &Server) {
+fn info_metrics(page: &mut Page, server: &Server) {
     page.gauges("etcd_server_version", "Which version is running. 1 for 'server_version' label with current version.")
         .add(&[("server_version", crate::names::ETCD_VERSION)], 1.0);
     page.gauges("rusd_server_version", "Which version of rusd is running.").add(&[("server_version", env!("CARGO_PKG_VERSION"))], 1.0);

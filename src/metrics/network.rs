@@ -67,7 +67,7 @@ fn calls(page: &mut Page, local: &str, peers: &[Peer]) {
         metrics.received_failures.load(Relaxed)
     });
     let mut family = page.histograms("etcd_network_peer_round_trip_time_seconds", "Round-Trip-Time histogram between peers");
-    peers.iter().for_each(|(remote, metrics)| family.add_used(&[("To", remote)], &metrics.round_trips.0));
+    peers.iter().for_each(|(remote, metrics)| family.add_if_observed(&[("To", remote)], &metrics.round_trips.0));
 }
 
 fn snapshots(page: &mut Page, peers: &[Peer]) {
@@ -98,7 +98,7 @@ fn snapshots(page: &mut Page, peers: &[Peer]) {
         drop(inflights);
         let help = format!("Total latency distributions of v3 snapshot {what}");
         let mut took = page.histograms(&family("total_duration_seconds"), &help);
-        used.iter().for_each(|(remote, snapshots)| took.add_used(&[(label, remote)], &snapshots.transfers));
+        used.iter().for_each(|(remote, snapshots)| took.add_if_observed(&[(label, remote)], &snapshots.transfers));
     }
     // etcd can't resume a snapshot transfer, so it lacks this metric.
     let help = "Total number of snapshot receives that resumed an interrupted transfer";

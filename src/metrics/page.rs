@@ -1,6 +1,6 @@
 //! Encoder for the Prometheus text exposition format. Each scrape builds a new page.
 
-use rusd_storage::measure::{Counter, Histogram, Observed};
+use rusd_storage::measure::{Counter, Histogram, HistogramSnapshot};
 use std::fmt::{Display, Write as _};
 
 /// The metric families of a scrape, each with its name and text. A family without series is
@@ -127,10 +127,10 @@ pub(super) struct Counters<'a>(Family<'a>);
 impl Counters<'_> {
     /// Adds one series.
     pub fn add(&mut self, labels: Labels<'_>, value: u64) {
-        self.add_part(labels, value as f64);
+        self.add_float(labels, value as f64);
     }
     /// Adds one series with a fractional value.
-    pub fn add_part(&mut self, labels: Labels<'_>, value: f64) {
+    pub fn add_float(&mut self, labels: Labels<'_>, value: f64) {
         self.0.series(labels).sample("", None, value);
     }
 }
@@ -150,7 +150,7 @@ pub(super) struct Histograms<'a>(Family<'a>);
 
 impl Histograms<'_> {
     /// Adds one series.
-    pub fn add(&mut self, labels: Labels<'_>, observed: &Observed) {
+    pub fn add(&mut self, labels: Labels<'_>, observed: &HistogramSnapshot) {
         let mut series = self.0.series(labels);
         for (bound, count) in &observed.buckets {
             series.sample("_bucket", Some(("le", bound)), *count as f64);
@@ -160,7 +160,7 @@ impl Histograms<'_> {
         series.sample("_count", None, observed.count as f64);
     }
     /// Adds one series, if anything was observed.
-    pub fn add_used(&mut self, labels: Labels<'_>, histogram: &Histogram) {
+    pub fn add_if_observed(&mut self, labels: Labels<'_>, histogram: &Histogram) {
         let observed = histogram.observed();
         if observed.count > 0 {
             self.add(labels, &observed);
@@ -181,7 +181,7 @@ mod tests {
         drop(family);
         page.counters("empty_total", "Nothing.");
         page.gauge("a", "A part.", 0.25);
-        let observed = Observed { buckets: vec![(0.005, 1), (1.0, 3)], count: 4, sum: 7.5 };
+        let observed = HistogramSnapshot { buckets: vec![(0.005, 1), (1.0, 3)], count: 4, sum: 7.5 };
         page.histograms("c_seconds", "Plain.").add(&[], &observed);
         page.histograms("d_seconds", "Labelled.").add(&[("of", "x")], &observed);
         page.empty_summary("e", "Nothing.");

@@ -2,14 +2,14 @@
 //! exported only with `--metrics=extensive`, and never with authentication enabled.
 
 use super::page::Page;
-use crate::callers::{LISTED_MAX, OTHER};
+use crate::callers::{MAX_LISTED, OTHER};
 use crate::server::{Server, census};
-use rusd_storage::mvcc::Sum;
+use rusd_storage::mvcc::KeyTotals;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Selects a family's value from a prefix's statistics.
-type Figure = fn(&Sum) -> u64;
+type Selector = fn(&KeyTotals) -> u64;
 
 pub(super) fn read(page: &mut Page, server: &Server) {
     if !server.config.extensive_metrics || server.state.is_auth_enabled() {
@@ -18,12 +18,12 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     let mut parts = census::sizes(server);
     parts.sort_by_key(|part| Reverse(part.sum.history));
     // A key and the prefix of the same name are summed.
-    let mut told: BTreeMap<String, Sum> = BTreeMap::new();
+    let mut told: BTreeMap<String, KeyTotals> = BTreeMap::new();
     for (place, part) in parts.into_iter().enumerate() {
-        let name = if place < LISTED_MAX { part.name.escape_ascii().to_string() } else { OTHER.to_owned() };
+        let name = if place < MAX_LISTED { part.name.escape_ascii().to_string() } else { OTHER.to_owned() };
         *told.entry(name).or_default() += part.sum;
     }
-    let families: [(&str, &str, Figure); 3] = [
+    let families: [(&str, &str, Selector); 3] = [
         ("rusd_prefix_keys", "Number of keys with this prefix, for the largest prefixes.", |sum| sum.keys as u64),
         ("rusd_prefix_size_bytes", "Bytes of the live keys and values with this prefix.", |sum| sum.bytes),
         ("rusd_prefix_history_size_bytes", "Bytes of all uncompacted revisions with this prefix.", |sum| sum.history),

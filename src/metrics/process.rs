@@ -9,20 +9,20 @@ const TICKS_PER_SEC: f64 = 100.0;
 
 /// Returns this process's CPU time; 0 if unavailable.
 pub(super) fn cpu_micros() -> u64 {
-    Usage::of(&text_of("/proc/self/stat")).map_or(0, |usage| (usage.cpu_secs * 1e6) as u64)
+    Usage::of(&read_or_empty("/proc/self/stat")).map_or(0, |usage| (usage.cpu_secs * 1e6) as u64)
 }
 
 /// Returns this process's resident memory; 0 if unavailable.
 pub(super) fn resident() -> u64 {
-    resident_bytes(&text_of("/proc/self/status")).map_or(0, |bytes| bytes as u64)
+    resident_bytes(&read_or_empty("/proc/self/status")).map_or(0, |bytes| bytes as u64)
 }
 
-fn text_of(name: &str) -> String {
+fn read_or_empty(name: &str) -> String {
     std::fs::read_to_string(name).unwrap_or_default()
 }
 
 pub(super) fn read(page: &mut Page) {
-    let limits = text_of("/proc/self/limits");
+    let limits = read_or_empty("/proc/self/limits");
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
         let open = open.count() as f64;
         page.gauge("os_fd_used", "The number of used file descriptors.", open);
@@ -35,18 +35,18 @@ pub(super) fn read(page: &mut Page) {
     if let Some(limit) = limit(&limits, "Max address space") {
         page.gauge("process_virtual_memory_max_bytes", "Maximum amount of virtual memory available in bytes.", limit);
     }
-    if let Some(usage) = Usage::of(&text_of("/proc/self/stat")) {
-        page.counters("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.").add_part(&[], usage.cpu_secs);
+    if let Some(usage) = Usage::of(&read_or_empty("/proc/self/stat")) {
+        page.counters("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.").add_float(&[], usage.cpu_secs);
         page.gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", usage.virtual_bytes);
         page.gauge("go_threads", "Number of threads.", usage.threads);
         if let Some(boot) = boot_time() {
-            page.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.", boot + usage.began_secs);
+            page.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.", boot + usage.start_secs);
         }
     }
-    if let Some(bytes) = resident_bytes(&text_of("/proc/self/status")) {
+    if let Some(bytes) = resident_bytes(&read_or_empty("/proc/self/status")) {
         page.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", bytes);
     }
-    let traffic = text_of("/proc/self/net/netstat");
+    let traffic = read_or_empty("/proc/self/net/netstat");
     if let (Some(received), Some(sent)) = (octets(&traffic, "InOctets"), octets(&traffic, "OutOctets")) {
         page.count("process_network_receive_bytes_total", "Number of bytes received by the process over the network.", received);
         page.count("process_network_transmit_bytes_total", "Number of bytes sent by the process over the network.", sent);
@@ -59,7 +59,7 @@ struct Usage {
     cpu_secs: f64,
     threads: f64,
     /// Start time, in seconds since boot.
-    began_secs: f64,
+    start_secs: f64,
     virtual_bytes: f64,
 }
 
@@ -72,7 +72,7 @@ impl Usage {
         Some(Self {
             cpu_secs: (field(14)? + field(15)?) / TICKS_PER_SEC,
             threads: field(20)?,
-            began_secs: field(22)? / TICKS_PER_SEC,
+            start_secs: field(22)? / TICKS_PER_SEC,
             virtual_bytes: field(23)?,
         })
     }
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(limit(limits, "Max address space"), Some(u64::MAX as f64));
         assert_eq!(limit(limits, "Max nothing"), None);
         let stat = "7 (a b) c) S 1 7 7 0 -1 4194560 9 0 0 0 150 50 0 0 20 0 12 0 300 4096 5 18446744073709551615 1";
-        assert_eq!(Usage::of(stat), Some(Usage { cpu_secs: 2.0, threads: 12.0, began_secs: 3.0, virtual_bytes: 4096.0 }));
+        assert_eq!(Usage::of(stat), Some(Usage { cpu_secs: 2.0, threads: 12.0, start_secs: 3.0, virtual_bytes: 4096.0 }));
         assert_eq!(Usage::of("7 (rusd) S 1"), None);
         assert_eq!(resident_bytes("VmPeak:\t 9 kB\nVmRSS:\t   20 kB\n"), Some(20480.0));
         let netstat = "TcpExt: A B\nTcpExt: 1 2\nIpExt: InNoRoutes InOctets OutOctets\nIpExt: 0 70 80\n";

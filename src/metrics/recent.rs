@@ -7,15 +7,15 @@ use crate::pb::inspect::Sample;
 use crate::server::Server;
 use crate::watch::Hub;
 use parking_lot::Mutex;
-use rusd_storage::measure::{CommandKind, Histogram, Observed, Outcomes};
+use rusd_storage::measure::{CommandKind, Histogram, HistogramSnapshot, Outcomes};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval_at};
 
 /// The time that one sample covers.
-pub const STEP: Duration = Duration::from_secs(10);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// One hour of samples.
-const SAMPLES: usize = 360;
+const MAX_SAMPLES: usize = 360;
 
 /// The read-only KV methods.
 const READS: [&str; 2] = ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"];
@@ -24,9 +24,9 @@ const WRITES: [CommandKind; 3] = [CommandKind::Put, CommandKind::DeleteRange, Co
 
 /// The samples, newest last, each with its end time.
 #[derive(Debug, Default)]
-pub struct Recent(Mutex<VecDeque<(Instant, Sample)>>);
+pub struct RecentSamples(Mutex<VecDeque<(Instant, Sample)>>);
 
-impl Recent {
+impl RecentSamples {
     /// Returns all samples, newest last.
     pub fn samples(&self) -> Vec<Sample> {
         let ago = |at: &Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -35,7 +35,7 @@ impl Recent {
 
     fn add(&self, at: Instant, sample: Sample) {
         let mut samples = self.0.lock();
-        if samples.len() == SAMPLES {
+        if samples.len() == MAX_SAMPLES {
             samples.pop_front();
         }
         samples.push_back((at, sample));
@@ -43,9 +43,9 @@ impl Recent {
 }
 
 /// Takes samples for as long as it is polled.
-pub async fn keep(metrics: &Metrics, server: &Server, hub: &Hub) {
+pub async fn run_sampler(metrics: &Metrics, server: &Server, hub: &Hub) {
     let mut before = Totals::now(metrics, server);
-    let mut ticks = interval_at(tokio::time::Instant::now() + STEP, STEP);
+    let mut ticks = interval_at(tokio::time::Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
     // Don't catch up after a suspend: there is no data for the gap.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -71,9 +71,9 @@ struct Totals {
     reads: u64,
     writes: u64,
     failed: u64,
-    read_times: Observed,
-    write_times: Observed,
-    sync_times: Observed,
+    read_times: HistogramSnapshot,
+    write_times: HistogramSnapshot,
+    sync_times: HistogramSnapshot,
     cpu_micros: u64,
 }
 
@@ -81,7 +81,7 @@ impl Totals {
     fn now(metrics: &Metrics, server: &Server) -> Self {
         let (mut reads, mut writes, mut failed) = (0, 0, 0);
         for method in metrics.methods.values().filter(|method| method.writes || READS.contains(&&method.path[..])) {
-            let (ended, refused) = method.ends();
+            let (ended, refused) = method.completed_counts();
             *(if method.writes { &mut writes } else { &mut reads }) += ended;
             failed += refused;
         }
@@ -91,8 +91,8 @@ impl Totals {
             reads,
             writes,
             failed,
-            read_times: together(&[&requests.range]),
-            write_times: together(&proposals),
+            read_times: merge(&[&requests.range]),
+            write_times: merge(&proposals),
             sync_times: server.engine.metrics().syncs.observed(),
             cpu_micros: process::cpu_micros(),
         }
@@ -120,7 +120,7 @@ impl Totals {
 }
 
 /// Adds up histograms with the same bounds.
-fn together(all: &[&Outcomes]) -> Observed {
+fn merge(all: &[&Outcomes]) -> HistogramSnapshot {
     let observed = all.iter().flat_map(|outcomes| [&outcomes.success, &outcomes.failure]).map(Histogram::observed);
     let sum = observed.reduce(|mut sum, more| {
         sum.buckets.iter_mut().zip(&more.buckets).for_each(|((_, sum), (_, more))| *sum += more);
@@ -132,7 +132,7 @@ fn together(all: &[&Outcomes]) -> Observed {
 
 /// Returns a quantile, in microseconds, of the observations between two readings. Interpolates
 /// linearly within a bucket, like Prometheus' `histogram_quantile`.
-fn quantile(before: &Observed, now: &Observed, part: f64) -> u64 {
+fn quantile(before: &HistogramSnapshot, now: &HistogramSnapshot, part: f64) -> u64 {
     let wanted = now.count.saturating_sub(before.count) as f64 * part;
     let (mut lower, mut below) = (0.0, 0.0);
     if wanted == 0.0 {
@@ -154,28 +154,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_came_between_two_looks_counts() {
+    fn quantiles_cover_only_the_interval() {
         let outcomes = Outcomes::seconds(0.001, 4);
         outcomes.success.took(Duration::from_secs(1));
-        let before = together(&[&outcomes]);
+        let before = merge(&[&outcomes]);
         assert_eq!(quantile(&before, &before, 0.99), 0);
         for millis in [2, 2, 2, 4] {
             outcomes.success.took(Duration::from_millis(millis));
         }
-        let now = together(&[&outcomes]);
+        let now = merge(&[&outcomes]);
         // The first three are in the bucket from 1 to 2 ms.
         assert_eq!(quantile(&before, &now, 0.75), 2000);
         assert_eq!(quantile(&before, &now, 0.375), 1500);
         assert_eq!(quantile(&before, &now, 1.0), 4000);
         outcomes.failure.took(Duration::from_secs(1));
-        assert_eq!(quantile(&now, &together(&[&outcomes]), 0.5), 8000, "beyond the last bound nothing is known");
+        assert_eq!(quantile(&now, &merge(&[&outcomes]), 0.5), 8000, "beyond the last bound nothing is known");
     }
 
     #[test]
-    fn the_oldest_samples_make_room() {
-        let (recent, now) = (Recent::default(), Instant::now());
+    fn the_oldest_samples_are_evicted() {
+        let (recent, now) = (RecentSamples::default(), Instant::now());
         (0..1000).for_each(|reads| recent.add(now, Sample { reads, ..Sample::default() }));
         let reads: Vec<u64> = recent.samples().iter().map(|sample| sample.reads).collect();
-        assert_eq!(reads, (1000 - SAMPLES as u64..1000).collect::<Vec<_>>());
+        assert_eq!(reads, (1000 - MAX_SAMPLES as u64..1000).collect::<Vec<_>>());
     }
 }

@@ -2,7 +2,7 @@
 //! hold here: Tokio's tasks and threads, and jemalloc's statistics. Garbage collector metrics are
 //! zero.
 
-use super::allocator::Memory;
+use super::allocator::AllocatorStats;
 use super::page::Page;
 use crate::allowance;
 use tokio::runtime::{Handle, RuntimeMetrics};
@@ -15,16 +15,16 @@ pub(super) fn read(page: &mut Page, runtimes: &[Handle]) {
     page.gauges("go_info", "Go version: none, since rusd is not written in Go.").add(&[("version", "none")], 1.0);
     let help = "Which Go version server is running with. 1 for 'server_go_version' label with current version.";
     page.gauges("etcd_server_go_version", help).add(&[("server_go_version", "none")], 1.0);
-    if let Some(memory) = Memory::now() {
+    if let Some(memory) = AllocatorStats::now() {
         memory_in_use(page, memory);
     }
-    nothing(page);
+    go_only(page);
 }
 
-fn memory_in_use(page: &mut Page, memory: Memory) {
+fn memory_in_use(page: &mut Page, memory: AllocatorStats) {
     let idle = memory.reserved.saturating_sub(memory.active);
     let released = memory.reserved.saturating_sub(memory.resident);
-    let objects = memory.allocations.saturating_sub(memory.releases);
+    let objects = memory.allocations.saturating_sub(memory.deallocations);
     for (name, help, value) in [
         ("go_memstats_alloc_bytes", "Number of bytes allocated and currently in use.", memory.allocated),
         (
@@ -37,22 +37,22 @@ fn memory_in_use(page: &mut Page, memory: Memory) {
         ("go_memstats_heap_released_bytes", "Number of bytes of address space that is not resident.", released),
         ("go_memstats_heap_sys_bytes", "Number of bytes of address space, in use or idle.", memory.reserved),
         ("go_memstats_heap_objects", "Number of live allocations.", objects),
-        ("go_memstats_other_sys_bytes", "Number of bytes of allocator metadata.", memory.own),
-        ("go_memstats_sys_bytes", "Number of bytes of address space, including allocator metadata.", memory.reserved + memory.own),
+        ("go_memstats_other_sys_bytes", "Number of bytes of allocator metadata.", memory.metadata),
+        ("go_memstats_sys_bytes", "Number of bytes of address space, including allocator metadata.", memory.reserved + memory.metadata),
     ] {
         page.gauge(name, help, value as f64);
     }
     for (name, help, value) in [
-        ("go_memstats_alloc_bytes_total", "Total number of bytes allocated until now, even if released already.", memory.allocated_ever),
+        ("go_memstats_alloc_bytes_total", "Total number of bytes allocated until now, even if released already.", memory.allocated_total),
         ("go_memstats_mallocs_total", "Total number of allocations.", memory.allocations),
-        ("go_memstats_frees_total", "Total number of deallocations.", memory.releases),
+        ("go_memstats_frees_total", "Total number of deallocations.", memory.deallocations),
     ] {
         page.count(name, help, value);
     }
 }
 
 /// Writes zeros for the metrics that only Go has.
-fn nothing(page: &mut Page) {
+fn go_only(page: &mut Page) {
     page.empty_summary("go_gc_duration_seconds", "Garbage collection pauses: none, since rusd has no garbage collector.");
     for name in [
         "go_gc_gogc_percent",

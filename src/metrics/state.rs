@@ -3,7 +3,7 @@
 use super::Sources;
 use super::page::Page;
 use rusd_storage::engine::Engine;
-use rusd_storage::measure::{Checks, CommandKind, Compactions, Measures, Observed, SnapshotMeasures};
+use rusd_storage::measure::{Checks, CommandKind, Compactions, Measures, HistogramSnapshot, SnapshotMeasures};
 use std::time::{Duration, SystemTime};
 
 pub(super) fn read(page: &mut Page, sources: &Sources<'_>) {
@@ -57,7 +57,7 @@ fn compactions(page: &mut Page, compactions: &Compactions) {
     page.gauge(
         "etcd_debugging_mvcc_db_compaction_last",
         "The unix time of the last db compaction. Resets to 0 on start.",
-        ago(compactions.since_last()),
+        unix_time_ago(compactions.since_last()),
     );
     page.histogram(
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
@@ -90,13 +90,13 @@ fn checks(page: &mut Page, checks: &Checks) {
     page.gauge(
         "rusd_self_check_last_pass",
         "The unix time of the last completed self-check pass. Resets to 0 on start.",
-        ago(checks.since_last()),
+        unix_time_ago(checks.since_last()),
     );
     page.counter("rusd_self_check_failures_total", "Number of inconsistencies found by the self-check. After one, this member stops serving.", &checks.failures);
 }
 
 /// Converts an elapsed time to a Unix timestamp; 0 for `None`.
-fn ago(since: Option<Duration>) -> f64 {
+fn unix_time_ago(since: Option<Duration>) -> f64 {
     let time = since.and_then(|since| SystemTime::now().checked_sub(since));
     time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).map_or(0.0, |since| since.as_secs_f64().round())
 }
@@ -119,7 +119,7 @@ fn applies(page: &mut Page, measures: &Measures) {
     let mut family = page.histograms("etcd_server_apply_duration_seconds", "The latency distributions of v2 apply called by backend.");
     for (kind, applies) in CommandKind::ALL.iter().zip(&measures.applies) {
         for (success, histogram) in [("true", &applies.success), ("false", &applies.failure)] {
-            family.add_used(&[("op", kind.name()), ("success", success), ("version", "v3")], histogram);
+            family.add_if_observed(&[("op", kind.name()), ("success", success), ("version", "v3")], histogram);
         }
     }
 }
@@ -151,7 +151,7 @@ fn watches(page: &mut Page, sources: &Sources<'_>) {
         (
             "control_stream_duration_seconds",
             "The total duration in seconds of running through the send loop control stream response.",
-            &times.answers,
+            &times.create_responses,
         ),
         (
             "progress_duration_seconds",
@@ -179,7 +179,7 @@ fn disk(page: &mut Page, engine: &Engine) {
     let (commits, inserts, syncs) = (metrics.commits.observed(), metrics.inserts.observed(), metrics.syncs.observed());
     // Commits never rebalance pages, so that phase is reported as zero.
     let no_time = commits.buckets.iter().map(|(bound, _)| (*bound, commits.count)).collect();
-    let rebalances = Observed { buckets: no_time, count: commits.count, sum: 0.0 };
+    let rebalances = HistogramSnapshot { buckets: no_time, count: commits.count, sum: 0.0 };
     for (part, observed) in [("rebalance", rebalances), ("spill", inserts), ("write", syncs)] {
         let name = format!("etcd_debugging_disk_backend_commit_{part}_duration_seconds");
         let help = format!("The latency distributions of commit.{part} called by bboltdb backend.");

@@ -4,7 +4,7 @@
 
 use bytes::Buf;
 use prost::Message;
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use std::marker::PhantomData;
 use tonic::Status;
 use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBuf};
@@ -12,16 +12,16 @@ use tonic_prost::ProstDecoder;
 
 /// Messages of at least this size are decoded as blocking work. A txn of that size may have 10,000
 /// operations.
-const READ_ASIDE_BYTES: usize = 128 << 10;
+const BLOCKING_DECODE_BYTES: usize = 128 << 10;
 /// Messages of at least this size are encoded as blocking work. The threshold is higher, because
 /// responses are usually larger.
-const WRITE_ASIDE_BYTES: usize = 512 << 10;
+const BLOCKING_ENCODE_BYTES: usize = 512 << 10;
 
 /// Initial size of an RPC's two buffers, which grow on demand. tonic's default of 8 KiB exceeds the
 /// allocator's thread cache, so each would take a lock.
 const BUFFER_BYTES: usize = 1 << 10;
 /// A stream flushes its messages to the connection at this size, which is tonic's default.
-const GATHERED_BYTES: usize = 32 << 10;
+const YIELD_THRESHOLD_BYTES: usize = 32 << 10;
 
 /// The codec of a method that sends `T` and receives `U`.
 pub struct Codec<T, U>(PhantomData<(T, U)>);
@@ -57,8 +57,8 @@ impl<T: Message> codec::Encoder for Encoder<T> {
         let length = message.encoded_len();
         // Reserve the exact length, so that the buffer does not over-allocate.
         buffer.reserve(length);
-        if length >= WRITE_ASIDE_BYTES {
-            aside(|| write(message, buffer));
+        if length >= BLOCKING_ENCODE_BYTES {
+            run_blocking(|| write(message, buffer));
         } else {
             write(message, buffer);
         }
@@ -66,7 +66,7 @@ impl<T: Message> codec::Encoder for Encoder<T> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, GATHERED_BYTES)
+        BufferSettings::new(BUFFER_BYTES, YIELD_THRESHOLD_BYTES)
     }
 }
 
@@ -83,10 +83,10 @@ impl<U: Message + Default> codec::Decoder for Decoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        if buffer.remaining() >= READ_ASIDE_BYTES { aside(|| self.0.decode(buffer)) } else { self.0.decode(buffer) }
+        if buffer.remaining() >= BLOCKING_DECODE_BYTES { run_blocking(|| self.0.decode(buffer)) } else { self.0.decode(buffer) }
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, GATHERED_BYTES)
+        BufferSettings::new(BUFFER_BYTES, YIELD_THRESHOLD_BYTES)
     }
 }

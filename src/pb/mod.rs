@@ -55,5 +55,5 @@ pub type NestedTxn = rusd_storage::command::Nested<etcdserverpb::TxnRequest>;
 
 pub use answer::{members, put_response, txn_op};
 pub use codec::Codec;
-pub use refusal::Refusal;
+pub use refusal::ValidationError;
 pub use request::txn;

@@ -2,7 +2,7 @@
 
 /// A malformed request. Messages and codes are in `grpc::status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ValidationError {
     /// A key is missing.
     EmptyKey,
     /// An operation of a txn is empty. etcd calls that "key not found".

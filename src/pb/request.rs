@@ -4,23 +4,23 @@
 //! operations, the keys of the compares, the success and then the failure operations (depth first),
 //! and finally duplicate keys.
 
-use super::Refusal;
+use super::ValidationError;
 use super::etcdserverpb as pb;
 use rusd_storage::command::{Compare, DeleteRange, NESTED_MAX, Nested, Operation, Put, Range, Txn, compare, operation};
 use rusd_storage::mvcc::Spans;
 use std::collections::BTreeSet;
 
 impl TryFrom<pb::RangeRequest> for Range {
-    type Error = Refusal;
+    type Error = ValidationError;
 
     /// `serializable` isn't part of the command, because the caller decides how fresh
     /// the state must be.
-    fn try_from(request: pb::RangeRequest) -> Result<Self, Refusal> {
+    fn try_from(request: pb::RangeRequest) -> Result<Self, ValidationError> {
         if request.key.is_empty() {
-            return Err(Refusal::EmptyKey);
+            return Err(ValidationError::EmptyKey);
         }
         if !(0..=2).contains(&request.sort_order) || !(0..=4).contains(&request.sort_target) {
-            return Err(Refusal::InvalidSortOption);
+            return Err(ValidationError::InvalidSortOption);
         }
         Ok(Self {
             key: request.key,
@@ -40,17 +40,17 @@ impl TryFrom<pb::RangeRequest> for Range {
 }
 
 impl TryFrom<pb::PutRequest> for Put {
-    type Error = Refusal;
+    type Error = ValidationError;
 
-    fn try_from(request: pb::PutRequest) -> Result<Self, Refusal> {
+    fn try_from(request: pb::PutRequest) -> Result<Self, ValidationError> {
         if request.key.is_empty() {
-            return Err(Refusal::EmptyKey);
+            return Err(ValidationError::EmptyKey);
         }
         if request.ignore_value && !request.value.is_empty() {
-            return Err(Refusal::ValueProvided);
+            return Err(ValidationError::ValueProvided);
         }
         if request.ignore_lease && request.lease != 0 {
-            return Err(Refusal::LeaseProvided);
+            return Err(ValidationError::LeaseProvided);
         }
         Ok(Self {
             key: request.key,
@@ -64,33 +64,33 @@ impl TryFrom<pb::PutRequest> for Put {
 }
 
 impl TryFrom<pb::DeleteRangeRequest> for DeleteRange {
-    type Error = Refusal;
+    type Error = ValidationError;
 
-    fn try_from(request: pb::DeleteRangeRequest) -> Result<Self, Refusal> {
+    fn try_from(request: pb::DeleteRangeRequest) -> Result<Self, ValidationError> {
         if request.key.is_empty() {
-            return Err(Refusal::EmptyKey);
+            return Err(ValidationError::EmptyKey);
         }
         Ok(Self { key: request.key, range_end: request.range_end, prev_kv: request.prev_kv })
     }
 }
 
 /// Validates a whole txn and converts it to a command. `ops_max` is `--max-txn-ops`.
-pub fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<Txn, Refusal> {
+pub fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<Txn, ValidationError> {
     let txn = txn_of(request, ops_max, 0)?;
-    written_twice(&txn.success)?;
-    written_twice(&txn.failure)?;
+    check_duplicates(&txn.success)?;
+    check_duplicates(&txn.failure)?;
     Ok(txn)
 }
 
 /// Converts one level of a txn. A nested txn gets the limit minus its parent's longest list. That
 /// also bounds the depth; if the limit was raised, [`NESTED_MAX`] does.
-fn txn_of(request: pb::TxnRequest, ops_max: usize, level: usize) -> Result<Txn, Refusal> {
+fn txn_of(request: pb::TxnRequest, ops_max: usize, level: usize) -> Result<Txn, ValidationError> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(ops_left) = ops_max.checked_sub(ops).filter(|_| level <= NESTED_MAX) else {
-        return Err(Refusal::TooManyOps);
+        return Err(ValidationError::TooManyOps);
     };
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
-        return Err(Refusal::EmptyKey);
+        return Err(ValidationError::EmptyKey);
     }
     let branch = |ops: Vec<pb::RequestOp>| ops.into_iter().map(|op| operation_of(op, ops_left, level + 1)).collect::<Result<Vec<_>, _>>();
     Ok(Txn {
@@ -100,9 +100,9 @@ fn txn_of(request: pb::TxnRequest, ops_max: usize, level: usize) -> Result<Txn, 
     })
 }
 
-fn operation_of(op: pb::RequestOp, ops_max: usize, level: usize) -> Result<Operation, Refusal> {
+fn operation_of(op: pb::RequestOp, ops_max: usize, level: usize) -> Result<Operation, ValidationError> {
     use pb::request_op::Request;
-    let operation = match op.request.ok_or(Refusal::EmptyOperation)? {
+    let operation = match op.request.ok_or(ValidationError::EmptyOperation)? {
         Request::RequestRange(range) => operation::Operation::Range(range.try_into()?),
         Request::RequestPut(put) => operation::Operation::Put(put.try_into()?),
         Request::RequestDeleteRange(delete) => operation::Operation::DeleteRange(delete.try_into()?),
@@ -151,7 +151,7 @@ struct Writes<'a> {
 impl<'a> Writes<'a> {
     fn collide(&self, puts: &BTreeSet<&'a [u8]>) -> bool {
         let (few, many) = if puts.len() < self.puts.len() { (puts, &self.puts) } else { (&self.puts, puts) };
-        few.iter().any(|key| many.contains(key)) || self.deletes.meet(puts)
+        few.iter().any(|key| many.contains(key)) || self.deletes.intersects(puts)
     }
 
     fn absorb(&mut self, mut other: Self) {
@@ -159,7 +159,7 @@ impl<'a> Writes<'a> {
             std::mem::swap(&mut self.puts, &mut other.puts);
         }
         self.puts.extend(other.puts);
-        self.deletes.absorb(other.deletes);
+        self.deletes.merge(other.deletes);
     }
 }
 
@@ -172,7 +172,7 @@ impl<'a> Writes<'a> {
 ///
 /// Set operations iterate over the smaller set, so each write is visited a few times, not once per
 /// level or once per other write.
-fn written_twice(operations: &[Operation]) -> Result<Writes<'_>, Refusal> {
+fn check_duplicates(operations: &[Operation]) -> Result<Writes<'_>, ValidationError> {
     use operation::Operation::{DeleteRange, Put, Txn};
     let mut writes = Writes::default();
     let each = || operations.iter().filter_map(|operation| operation.operation.as_ref());
@@ -186,9 +186,9 @@ fn written_twice(operations: &[Operation]) -> Result<Writes<'_>, Refusal> {
     }
     for operation in each() {
         let Txn(Nested(txn)) = operation else { continue };
-        let (success, failure) = (written_twice(&txn.success)?, written_twice(&txn.failure)?);
+        let (success, failure) = (check_duplicates(&txn.success)?, check_duplicates(&txn.failure)?);
         if writes.collide(&success.puts) || writes.collide(&failure.puts) {
-            return Err(Refusal::DuplicateKey);
+            return Err(ValidationError::DuplicateKey);
         }
         writes.absorb(success);
         writes.absorb(failure);
@@ -196,7 +196,7 @@ fn written_twice(operations: &[Operation]) -> Result<Writes<'_>, Refusal> {
     for operation in each() {
         let Put(put) = operation else { continue };
         if writes.deletes.contains(&put.key) || !writes.puts.insert(&put.key) {
-            return Err(Refusal::DuplicateKey);
+            return Err(ValidationError::DuplicateKey);
         }
     }
     Ok(writes)
@@ -225,7 +225,7 @@ mod tests {
     fn op(request: Request) -> pb::RequestOp {
         pb::RequestOp { request: Some(request) }
     }
-    fn check(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> Result<(), Refusal> {
+    fn check(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> Result<(), ValidationError> {
         txn(pb::TxnRequest { compare: vec![], success, failure }, 128).map(|_| ())
     }
 
@@ -233,57 +233,57 @@ mod tests {
     fn single_requests_are_refused_as_by_etcd() {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
         assert!(Range::try_from(range.clone()).is_ok());
-        assert_eq!(Range::try_from(pb::RangeRequest::default()), Err(Refusal::EmptyKey));
-        assert_eq!(Range::try_from(pb::RangeRequest { sort_order: 3, ..range.clone() }), Err(Refusal::InvalidSortOption));
-        assert_eq!(Range::try_from(pb::RangeRequest { sort_target: -1, ..range }), Err(Refusal::InvalidSortOption));
+        assert_eq!(Range::try_from(pb::RangeRequest::default()), Err(ValidationError::EmptyKey));
+        assert_eq!(Range::try_from(pb::RangeRequest { sort_order: 3, ..range.clone() }), Err(ValidationError::InvalidSortOption));
+        assert_eq!(Range::try_from(pb::RangeRequest { sort_target: -1, ..range }), Err(ValidationError::InvalidSortOption));
 
         let put = pb::PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..Default::default() };
         assert!(Put::try_from(put.clone()).is_ok());
-        assert_eq!(Put::try_from(pb::PutRequest { key: "".into(), ignore_value: true, ..put.clone() }), Err(Refusal::EmptyKey));
+        assert_eq!(Put::try_from(pb::PutRequest { key: "".into(), ignore_value: true, ..put.clone() }), Err(ValidationError::EmptyKey));
         let both = pb::PutRequest { ignore_value: true, ignore_lease: true, ..put.clone() };
-        assert_eq!(Put::try_from(both), Err(Refusal::ValueProvided), "the value is looked at first");
-        assert_eq!(Put::try_from(pb::PutRequest { ignore_lease: true, ..put }), Err(Refusal::LeaseProvided));
-        assert_eq!(DeleteRange::try_from(pb::DeleteRangeRequest::default()), Err(Refusal::EmptyKey));
+        assert_eq!(Put::try_from(both), Err(ValidationError::ValueProvided), "the value is looked at first");
+        assert_eq!(Put::try_from(pb::PutRequest { ignore_lease: true, ..put }), Err(ValidationError::LeaseProvided));
+        assert_eq!(DeleteRange::try_from(pb::DeleteRangeRequest::default()), Err(ValidationError::EmptyKey));
     }
 
     #[test]
-    fn a_txn_may_hold_so_many_operations() {
+    fn txn_operation_count_is_limited() {
         let gets = |n| (0..n).map(|_| get("k")).collect::<Vec<_>>();
         assert_eq!(check(gets(128), gets(128)), Ok(()));
-        assert_eq!(check(gets(129), vec![]), Err(Refusal::TooManyOps));
+        assert_eq!(check(gets(129), vec![]), Err(ValidationError::TooManyOps));
         let compares = vec![pb::Compare { key: "k".into(), ..Default::default() }; 129];
         let request = pb::TxnRequest { compare: compares, success: vec![], failure: vec![] };
-        assert_eq!(txn(request, 128), Err(Refusal::TooManyOps));
+        assert_eq!(txn(request, 128), Err(ValidationError::TooManyOps));
         // The outer level's operations count against the inner level's limit.
         let outer = |inner| [gets(99), vec![nested(gets(inner), vec![])]].concat();
         assert_eq!(check(outer(28), vec![]), Ok(()));
-        assert_eq!(check(outer(29), vec![]), Err(Refusal::TooManyOps));
+        assert_eq!(check(outer(29), vec![]), Err(ValidationError::TooManyOps));
     }
 
     #[test]
-    fn a_txn_may_be_so_deep() {
+    fn txn_depth_is_limited() {
         let deep = |levels| (0..levels).fold(vec![], |inner, _| vec![nested(inner, vec![])]);
         assert_eq!(check(deep(128), vec![]), Ok(()), "each level uses one operation");
-        assert_eq!(check(deep(129), vec![]), Err(Refusal::TooManyOps));
+        assert_eq!(check(deep(129), vec![]), Err(ValidationError::TooManyOps));
         let raised = |levels| txn(pb::TxnRequest { success: deep(levels), ..Default::default() }, 10_000).map(|_| ());
-        assert_eq!((raised(NESTED_MAX), raised(NESTED_MAX + 1)), (Ok(()), Err(Refusal::TooManyOps)));
+        assert_eq!((raised(NESTED_MAX), raised(NESTED_MAX + 1)), (Ok(()), Err(ValidationError::TooManyOps)));
     }
 
     #[test]
     fn the_first_of_several_faults_is_named() {
         let empty_compare = vec![pb::Compare::default()];
         let request = |compare, success, failure| txn(pb::TxnRequest { compare, success, failure }, 2).map(|_| ());
-        assert_eq!(request(empty_compare.clone(), vec![put("a"), put("a"), put("a")], vec![]), Err(Refusal::TooManyOps));
-        assert_eq!(request(empty_compare, vec![pb::RequestOp { request: None }], vec![]), Err(Refusal::EmptyKey));
-        assert_eq!(request(vec![], vec![pb::RequestOp { request: None }], vec![put("")]), Err(Refusal::EmptyOperation));
-        assert_eq!(request(vec![], vec![put("a"), put("a")], vec![put("")]), Err(Refusal::EmptyKey), "duplicates come last");
-        assert_eq!(request(vec![], vec![nested(vec![put("")], vec![])], vec![pb::RequestOp { request: None }]), Err(Refusal::EmptyKey));
+        assert_eq!(request(empty_compare.clone(), vec![put("a"), put("a"), put("a")], vec![]), Err(ValidationError::TooManyOps));
+        assert_eq!(request(empty_compare, vec![pb::RequestOp { request: None }], vec![]), Err(ValidationError::EmptyKey));
+        assert_eq!(request(vec![], vec![pb::RequestOp { request: None }], vec![put("")]), Err(ValidationError::EmptyOperation));
+        assert_eq!(request(vec![], vec![put("a"), put("a")], vec![put("")]), Err(ValidationError::EmptyKey), "duplicates come last");
+        assert_eq!(request(vec![], vec![nested(vec![put("")], vec![])], vec![pb::RequestOp { request: None }]), Err(ValidationError::EmptyKey));
     }
 
     #[test]
     fn keys_written_twice() {
-        let duplicate = Err(Refusal::DuplicateKey);
-        let table: Vec<(&str, Vec<pb::RequestOp>, Result<(), Refusal>)> = vec![
+        let duplicate = Err(ValidationError::DuplicateKey);
+        let table: Vec<(&str, Vec<pb::RequestOp>, Result<(), ValidationError>)> = vec![
             ("put put", vec![put("a"), put("a")], duplicate),
             ("two keys", vec![put("a"), put("b")], Ok(())),
             ("put delete", vec![put("a"), delete("a", "")], duplicate),
@@ -326,7 +326,7 @@ mod tests {
             }
         }
 
-        pub fn written_twice(operations: &[Operation]) -> Result<Writes<'_>, Refusal> {
+        pub fn check_duplicates(operations: &[Operation]) -> Result<Writes<'_>, ValidationError> {
             let mut writes = Writes::default();
             let each = || operations.iter().filter_map(|operation| operation.operation.as_ref());
             writes.deletes.extend(each().filter_map(|operation| match operation {
@@ -335,9 +335,9 @@ mod tests {
             }));
             for operation in each() {
                 let operation::Operation::Txn(Nested(txn)) = operation else { continue };
-                let (success, failure) = (written_twice(&txn.success)?, written_twice(&txn.failure)?);
+                let (success, failure) = (check_duplicates(&txn.success)?, check_duplicates(&txn.failure)?);
                 if success.puts.iter().chain(&failure.puts).any(|key| writes.hold(key)) {
-                    return Err(Refusal::DuplicateKey);
+                    return Err(ValidationError::DuplicateKey);
                 }
                 writes.puts.extend(success.puts.into_iter().chain(failure.puts));
                 writes.deletes.extend(success.deletes.into_iter().chain(failure.deletes));
@@ -345,7 +345,7 @@ mod tests {
             for operation in each() {
                 let operation::Operation::Put(put) = operation else { continue };
                 if writes.hold(&put.key) {
-                    return Err(Refusal::DuplicateKey);
+                    return Err(ValidationError::DuplicateKey);
                 }
                 writes.puts.push(&put.key);
             }
@@ -377,14 +377,14 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
         #[test]
-        fn writes_collide_as_if_each_were_compared_with_each(operations in prop::collection::vec(any_operation(), 0..8)) {
-            prop_assert_eq!(written_twice(&operations).is_ok(), model::written_twice(&operations).is_ok());
+        fn duplicate_check_matches_the_pairwise_model(operations in prop::collection::vec(any_operation(), 0..8)) {
+            prop_assert_eq!(check_duplicates(&operations).is_ok(), model::check_duplicates(&operations).is_ok());
         }
     }
 
     /// As many writes as fit in a request. A pairwise check would take minutes.
     #[test]
-    fn a_hundred_thousand_writes_are_compared_at_once() {
+    fn duplicate_check_scales_to_a_hundred_thousand_writes() {
         let key = |number: usize| Bytes::from(number.to_be_bytes()[4..].to_vec());
         let writes = |from: usize, deletes: bool| {
             let write = |number| match deletes {
@@ -402,7 +402,7 @@ mod tests {
         };
         assert_eq!(all(vec![]), Ok(()));
         let last = op(Request::RequestPut(pb::PutRequest { key: key(115 * 2048 + 31 * 64 + 62), ..Default::default() }));
-        assert_eq!(all(vec![last]), Err(Refusal::DuplicateKey), "the last of them is put and deleted");
+        assert_eq!(all(vec![last]), Err(ValidationError::DuplicateKey), "the last of them is put and deleted");
     }
 
     #[test]

@@ -3,15 +3,15 @@
 //! etcd's proxy also caches responses and coalesces watches. That only helps where the cluster is
 //! the bottleneck, and a cache may return stale values, so this one does neither.
 
-use super::endpoints::{NoRecords, Sought, host_and_port};
-use super::members::{Members, pass};
+use super::endpoints::{SrvLookupError, EndpointSource, host_and_port};
+use super::members::{Upstream, forward};
 use super::namespace::Namespace;
 use super::pages;
-use super::ways::{Questions, Ways};
-use crate::boot::{PortError, Ports, SecureError, Secured};
+use super::ways::{KeepaliveConfig, Balancer};
+use crate::boot::{PortError, Ports, TlsSetupError, TlsSetup};
 use crate::config::{Config, ConfigError, ParseError};
 use crate::http::profiles;
-use crate::http::serve::{self, Counted, Guest, Terms};
+use crate::http::serve::{self, PingPolicy, ConnKind, ServeOptions};
 use crate::identity::remote;
 use crate::metrics::Metrics;
 use crate::pb::etcdserverpb::Member;
@@ -26,20 +26,20 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How long open RPCs may continue during shutdown.
-const DRAIN: Duration = Duration::from_secs(3);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
 /// The configuration from the flags.
 #[derive(Clone, Debug)]
-pub struct Proxy {
+pub struct GrpcProxy {
     /// Client-facing settings. To clients the proxy looks like a member, so this is a member's
     /// configuration.
     pub clients: Config,
     /// How to find the members.
-    pub members: Sought,
+    pub members: EndpointSource,
     /// TLS settings for connections to members, if configured.
-    pub to_members: Option<Settings>,
+    pub upstream_tls: Option<Settings>,
     /// Keepalive settings for connections to members.
-    pub questions: Questions,
+    pub keepalive: KeepaliveConfig,
     /// `--endpoints-auto-sync-interval`: how often the member list is refreshed; 0 means never.
     pub sync_interval: Duration,
     /// `--advertise-client-url`, which MemberList returns. If it is empty, MemberList returns the
@@ -64,7 +64,7 @@ pub enum ProxyError {
     #[error("listen tcp: {0}")]
     Host(#[from] LookupError),
     #[error(transparent)]
-    NoRecords(#[from] NoRecords),
+    NoRecords(#[from] SrvLookupError),
     #[error("no endpoints found")]
     NoEndpoints,
     #[error("cert has non empty Common Name ({name}): {file}")]
@@ -72,7 +72,7 @@ pub enum ProxyError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
-    Secure(#[from] SecureError),
+    Secure(#[from] TlsSetupError),
     #[error(transparent)]
     Port(#[from] PortError),
     #[error("can't use a bound port: {0}")]
@@ -80,10 +80,10 @@ pub enum ProxyError {
 }
 
 /// A proxy whose ports are bound.
-pub struct Bound {
+pub struct BoundProxy {
     ports: Ports,
     clients: Config,
-    members: Arc<Members>,
+    members: Arc<Upstream>,
     sync_interval: Duration,
 }
 
@@ -103,38 +103,38 @@ pub async fn listen_address(text: &str) -> Result<SocketAddr, ProxyError> {
     Ok(if has_v6 { (Ipv6Addr::UNSPECIFIED, port).into() } else { (Ipv4Addr::UNSPECIFIED, port).into() })
 }
 
-impl Proxy {
+impl GrpcProxy {
     /// Discovers the members and binds the ports.
     ///
     /// # Errors
     /// The flags are invalid, or a port cannot be bound.
-    pub async fn bind(self) -> Result<Bound, ProxyError> {
+    pub async fn bind(self) -> Result<BoundProxy, ProxyError> {
         let clients = Config { listen_peer_urls: Vec::new(), ..self.clients };
-        let ports = Ports::bind(&clients, &Secured::new(&clients)?)?;
+        let ports = Ports::bind(&clients, &TlsSetup::new(&clients)?)?;
         let found = self.members.servers().await?;
         let endpoints = if found.is_empty() { self.members.endpoints } else { found.into_iter().map(|(url, _)| url).collect() };
         if endpoints.is_empty() {
             return Err(ProxyError::NoEndpoints);
         }
-        let urls = remote::urls_of(&endpoints, self.to_members.is_some());
-        let dialer = match &self.to_members {
+        let urls = remote::urls_of(&endpoints, self.upstream_tls.is_some());
+        let dialer = match &self.upstream_tls {
             Some(settings) => Dialer::new(Arc::new(Connector::new(settings)?)),
             None => Dialer::default(),
         };
         let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
         let advertised = Some(self.advertised).filter(|url| !url.is_empty());
-        let members = Members {
-            ways: Ways::new(&dialer, &urls, self.questions),
+        let members = Upstream {
+            balancer: Balancer::new(&dialer, &urls, self.keepalive),
             advertised: advertised.map(|url| Member { name, client_ur_ls: vec![url], ..Member::default() }),
             namespace: self.namespace,
             metrics: Arc::new(Metrics::new(false, vec![tokio::runtime::Handle::current()])),
             dialer,
         };
-        Ok(Bound { ports, clients, members: Arc::new(members), sync_interval: self.sync_interval })
+        Ok(BoundProxy { ports, clients, members: Arc::new(members), sync_interval: self.sync_interval })
     }
 }
 
-impl Bound {
+impl BoundProxy {
     /// Serves until `stop` is cancelled.
     ///
     /// # Errors
@@ -142,24 +142,24 @@ impl Bound {
     pub async fn serve(self, stop: CancellationToken) -> std::io::Result<()> {
         let Self { ports, clients, members, sync_interval } = self;
         let (pages, keep_alive) = (pages::router(members.clone()), clients.keep_alive);
-        let terms = |guest, pings| Terms { endpoint: "client", guest, shutdown: stop.clone(), grace: DRAIN, keep_alive, pings };
-        let calls = pages.clone().merge(Router::new().fallback(pass).with_state(members.clone()));
-        let calls = if clients.profiles { calls.merge(profiles::router()) } else { calls };
+        let terms = |guest, pings| ServeOptions { endpoint: "client", conn_kind: guest, shutdown: stop.clone(), grace: SHUTDOWN_GRACE, keep_alive, pings };
+        let calls = pages.clone().merge(Router::new().fallback(forward).with_state(members.clone()));
+        let calls = if clients.enable_pprof { calls.merge(profiles::router()) } else { calls };
         let mut served = Vec::new();
         let for_calls =
-            ports.client.into_iter().map(|port| (port, &calls, terms(Guest::Client, Counted::Always(keep_alive.questions_apart))));
-        let for_metrics = ports.metrics.into_iter().map(|port| (port, &pages, terms(Guest::Other, Counted::Never)));
+            ports.client.into_iter().map(|port| (port, &calls, terms(ConnKind::Client, PingPolicy::Always(keep_alive.min_ping_interval))));
+        let for_metrics = ports.metrics.into_iter().map(|port| (port, &pages, terms(ConnKind::Other, PingPolicy::Never)));
         for (port, router, terms) in for_calls.chain(for_metrics) {
             let address = port.to_string();
-            served.push(serve::serve_calls(port.listen()?, router.clone(), clients.max_concurrent_streams, terms));
+            served.push(serve::serve_with_stream_limit(port.listen()?, router.clone(), clients.max_concurrent_streams, terms));
             tracing::info!(address, "listening for gRPC proxy client requests");
         }
-        tracing::info!(endpoints = members.ways.urls().join(","), "started gRPC proxy");
+        tracing::info!(endpoints = members.balancer.urls().join(","), "started gRPC proxy");
         crate::boot::notify::ready();
         tokio::select! {
             _ = join_all(served) => {}
-            () = members.ways.watch() => {}
-            () = members.ways.follow(sync_interval) => {}
+            () = members.balancer.fail_back() => {}
+            () = members.balancer.sync_endpoints(sync_interval) => {}
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Endpoint discovery: the members' client URLs, from flags or DNS SRV records.
 
-use crate::config::text::system_text;
+use crate::config::text::os_error_text;
 use rusd_gocompat::quote;
 use rusd_transport::dns::{self, LookupError, Server};
 use std::path::PathBuf;
@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Timeout for validating a discovered endpoint.
-const REACHED: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The configuration from the flags.
 #[derive(Clone, Debug, Default)]
-pub struct Sought {
+pub struct EndpointSource {
     /// `--endpoints`.
     pub endpoints: Vec<String>,
     /// `--discovery-srv`; empty without SRV discovery.
@@ -20,7 +20,7 @@ pub struct Sought {
     /// `--discovery-srv-name`.
     pub cluster: String,
     /// `--insecure-discovery`: whether to accept endpoints that lack TLS or are unreachable.
-    pub takes_any: bool,
+    pub allows_insecure: bool,
     /// The CA file. As in etcd, it only has to be readable here; certificates are verified in the
     /// TLS handshake.
     pub trusted_ca: Option<PathBuf>,
@@ -29,18 +29,18 @@ pub struct Sought {
 /// Both SRV lookups failed.
 #[derive(Debug, thiserror::Error)]
 #[error("dns lookup errors: {secure} and {plain}")]
-pub struct NoRecords {
+pub struct SrvLookupError {
     secure: Box<LookupError>,
     plain: Box<LookupError>,
 }
 
-impl Sought {
+impl EndpointSource {
     /// Returns the servers in the SRV records, with their URLs. Empty without a domain, or if none
     /// passes validation.
     ///
     /// # Errors
     /// The domain has no such records.
-    pub async fn servers(&self) -> Result<Vec<(String, Server)>, NoRecords> {
+    pub async fn servers(&self) -> Result<Vec<(String, Server)>, SrvLookupError> {
         if self.domain.is_empty() {
             return Ok(Vec::new());
         }
@@ -48,14 +48,14 @@ impl Sought {
         let names = [format!("etcd-client-ssl{suffix}"), format!("etcd-client{suffix}")];
         let (secure, plain) = tokio::join!(dns::servers(&names[0], &self.domain), dns::servers(&names[1], &self.domain));
         let (secure, plain) = match (secure, plain) {
-            (Err(secure), Err(plain)) => return Err(NoRecords { secure: secure.into(), plain: plain.into() }),
+            (Err(secure), Err(plain)) => return Err(SrvLookupError { secure: secure.into(), plain: plain.into() }),
             found => (found.0.unwrap_or_default(), found.1.unwrap_or_default()),
         };
         let with_url = |scheme, server: Server| (format!("{scheme}://{}:{}", server.host, server.port), server);
         let secure = secure.into_iter().map(|server| with_url("https", server));
         let mut found: Vec<_> = secure.chain(plain.into_iter().map(|server| with_url("http", server))).collect();
         tracing::info!(srv_server = self.domain, endpoints = urls(&found), "discovered cluster from SRV");
-        if !self.takes_any {
+        if !self.allows_insecure {
             tracing::info!(srv_server = self.domain, endpoints = urls(&found), "validating discovered SRV endpoints");
             found = self.validated(found).await;
         }
@@ -67,10 +67,10 @@ impl Sought {
         let (mut good, mut errors) = (Vec::new(), Vec::new());
         if let Some(path) = &self.trusted_ca {
             let unreadable = tokio::fs::read(path).await.err();
-            errors.extend(unreadable.map(|error| format!("open {}: {}", path.display(), system_text(&error))));
+            errors.extend(unreadable.map(|error| format!("open {}: {}", path.display(), os_error_text(&error))));
         }
         for (url, server) in if errors.is_empty() { found } else { Vec::new() } {
-            match reach(&url, &server).await {
+            match check_endpoint(&url, &server).await {
                 Ok(()) => good.push((url, server)),
                 Err(error) => errors.push(error),
             }
@@ -87,15 +87,15 @@ impl Sought {
 }
 
 /// Checks that a server uses TLS and is reachable.
-async fn reach(url: &str, server: &Server) -> Result<(), String> {
+async fn check_endpoint(url: &str, server: &Server) -> Result<(), String> {
     if !url.starts_with("https:") {
         return Err(format!("{} is insecure", quote(url)));
     }
     let connecting = async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
     let failed = |why: &str| format!("{} failed to dial ({why})", quote(url));
-    match tokio::time::timeout(REACHED, connecting).await {
+    match tokio::time::timeout(DIAL_TIMEOUT, connecting).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(failed(&system_text(&error))),
+        Ok(Err(error)) => Err(failed(&os_error_text(&error))),
         Err(_) => Err(failed("i/o timeout")),
     }
 }

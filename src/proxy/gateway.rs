@@ -3,9 +3,9 @@
 //!
 //! Its checks and messages are those of etcd's gateway. When one side closes, so does the other.
 
-use super::endpoints::{NoRecords, Sought, host_and_port};
-use super::pool::{self, Pool};
-use crate::config::text::system_text;
+use super::endpoints::{SrvLookupError, EndpointSource, host_and_port};
+use super::pool::{self, EndpointPool};
+use crate::config::text::os_error_text;
 use rusd_gocompat::quote;
 use rusd_transport::dns::{self, Server};
 use std::io;
@@ -16,19 +16,19 @@ use tokio::io::{AsyncWriteExt, BufReader, copy_buf};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Copy buffer size.
-const PIECE_BYTES: usize = 32 << 10;
+const BUFFER_BYTES: usize = 32 << 10;
 /// Retry delay for unreachable endpoints if the flag is 0.
-const INTERVAL_DEFAULT: Duration = Duration::from_secs(5 * 60);
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Delay after `accept` fails for lack of file descriptors or memory.
-const PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The configuration from the flags.
 #[derive(Clone, Debug)]
-pub struct Gateway {
+pub struct TcpGateway {
     /// `--listen-addr`.
     pub listen: String,
     /// How to find the members.
-    pub members: Sought,
+    pub members: EndpointSource,
     /// `--retry-delay`.
     pub retry_delay: Duration,
 }
@@ -38,7 +38,7 @@ pub struct Gateway {
 #[allow(missing_docs)]
 pub enum GatewayError {
     #[error(transparent)]
-    NoRecords(#[from] NoRecords),
+    NoRecords(#[from] SrvLookupError),
     #[error("error parsing endpoint {}", quote(.0))]
     Endpoint(String),
     #[error("failed to validate listen address: {0}")]
@@ -53,23 +53,23 @@ pub enum GatewayError {
     NoEndpoints,
     #[error("listen tcp: address {0}: invalid port")]
     Port(String),
-    #[error("listen tcp {address}: bind: {}", system_text(.error))]
+    #[error("listen tcp {address}: bind: {}", os_error_text(.error))]
     Bind { address: SocketAddr, error: io::Error },
 }
 
 /// A gateway whose port is bound.
 #[derive(Debug)]
-pub struct Bound {
+pub struct BoundGateway {
     listener: TcpListener,
-    pool: Arc<Pool>,
+    pool: Arc<EndpointPool>,
 }
 
-impl Gateway {
+impl TcpGateway {
     /// Discovers the members and binds the port.
     ///
     /// # Errors
     /// The flags are invalid, or the port cannot be bound.
-    pub async fn bind(&self) -> Result<Bound, GatewayError> {
+    pub async fn bind(&self) -> Result<BoundGateway, GatewayError> {
         let found = self.members.servers().await?;
         let servers = match found.is_empty() {
             false => found.into_iter().map(|(_, server)| server).collect(),
@@ -90,10 +90,10 @@ impl Gateway {
         digits.parse::<u16>().map_err(|_| GatewayError::Port(digits.into()))?;
         let address = SocketAddr::from((*own.iter().find(|address| address.is_ipv4()).unwrap_or(&own[0]), port));
         let listener = TcpListener::bind(address).await.map_err(|error| GatewayError::Bind { address, error })?;
-        let interval = if self.retry_delay.is_zero() { INTERVAL_DEFAULT } else { self.retry_delay };
+        let interval = if self.retry_delay.is_zero() { DEFAULT_RETRY_DELAY } else { self.retry_delay };
         let endpoints = servers.iter().map(pool::address).collect::<Vec<_>>().join(",");
         tracing::info!(endpoints, listen = %listener.local_addr().unwrap_or(address), "ready to proxy client requests");
-        Ok(Bound { listener, pool: Arc::new(Pool::new(servers, interval)) })
+        Ok(BoundGateway { listener, pool: Arc::new(EndpointPool::new(servers, interval)) })
     }
 }
 
@@ -104,21 +104,21 @@ fn server(endpoint: &str) -> Result<Server, GatewayError> {
     Ok(Server { host, port, priority: 0, weight: 0 })
 }
 
-impl Bound {
+impl BoundGateway {
     /// Serves forever.
     pub async fn serve(self) {
         let pool = self.pool.clone();
-        tokio::spawn(async move { pool.watch().await });
+        tokio::spawn(async move { pool.retry_inactive().await });
         loop {
             match self.listener.accept().await {
                 Ok((client, _)) => {
                     let pool = self.pool.clone();
-                    tokio::spawn(async move { pass(client, &pool).await });
+                    tokio::spawn(async move { forward(client, &pool).await });
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     tracing::error!(%error, "failed to accept a connection; retrying");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -126,14 +126,14 @@ impl Bound {
 }
 
 /// Copies bytes in both directions until either side closes.
-async fn pass(mut client: TcpStream, pool: &Pool) {
+async fn forward(mut client: TcpStream, pool: &EndpointPool) {
     let Some(mut member) = pool.connect().await else { return };
     if let Err(error) = pool::prepare(&client) {
         tracing::debug!(%error, "failed to set socket options; using the system defaults");
     }
     let ((from_client, mut to_client), (from_member, mut to_member)) = (client.split(), member.split());
-    let mut questions = BufReader::with_capacity(PIECE_BYTES, from_client);
-    let mut answers = BufReader::with_capacity(PIECE_BYTES, from_member);
+    let mut questions = BufReader::with_capacity(BUFFER_BYTES, from_client);
+    let mut answers = BufReader::with_capacity(BUFFER_BYTES, from_member);
     // An error only means that one side has disconnected.
     let _ = tokio::select! {
         ended = copy_buf(&mut questions, &mut to_member) => ended,
@@ -146,15 +146,15 @@ async fn pass(mut client: TcpStream, pool: &Pool) {
 mod tests {
     use super::*;
 
-    async fn refusal(listen: &str, endpoints: &[&str]) -> String {
+    async fn bind_error(listen: &str, endpoints: &[&str]) -> String {
         let endpoints = endpoints.iter().map(ToString::to_string).collect();
-        let members = Sought { endpoints, ..Sought::default() };
-        let gateway = Gateway { listen: listen.into(), members, retry_delay: Duration::ZERO };
+        let members = EndpointSource { endpoints, ..EndpointSource::default() };
+        let gateway = TcpGateway { listen: listen.into(), members, retry_delay: Duration::ZERO };
         gateway.bind().await.expect_err("refused").to_string()
     }
 
     #[tokio::test]
-    async fn mistakes_are_told_in_etcds_words() {
+    async fn configuration_errors_match_etcd() {
         for (listen, endpoints, sentence) in [
             ("x", &["a:1"][..], "failed to validate listen address: x"),
             (":0", &["a:1"], "failed to resolve listen host: "),
@@ -169,10 +169,10 @@ mod tests {
                 "SRV or endpoint (127.0.0.1:23790->127.0.0.1:23790) should not resolve to the gateway listen addr (localhost:23790)",
             ),
         ] {
-            assert_eq!(refusal(listen, endpoints).await, sentence);
+            assert_eq!(bind_error(listen, endpoints).await, sentence);
         }
         let taken = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = taken.local_addr().expect("it is bound").to_string();
-        assert_eq!(refusal(&address, &["127.0.0.1:1"]).await, format!("listen tcp {address}: bind: address already in use"));
+        assert_eq!(bind_error(&address, &["127.0.0.1:1"]).await, format!("listen tcp {address}: bind: address already in use"));
     }
 }

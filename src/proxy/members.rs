@@ -1,7 +1,7 @@
 //! The gRPC proxy's upstream: forwards each RPC to a member and streams the response back.
 
 use super::namespace::Namespace;
-use super::ways::{Ways, gone};
+use super::ways::{Balancer, upstream_error};
 use crate::grpc::front;
 use crate::grpc::transport::{self, ContentType};
 use crate::metrics::Metrics;
@@ -24,8 +24,8 @@ use tower::ServiceExt;
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 /// State shared by all RPCs.
-pub struct Members {
-    pub(super) ways: Ways,
+pub struct Upstream {
+    pub(super) balancer: Balancer,
     pub(super) dialer: Dialer,
     pub(super) metrics: Arc<Metrics>,
     /// The MemberList entry, if the proxy advertises itself.
@@ -34,7 +34,7 @@ pub struct Members {
 }
 
 /// Forwards one RPC and records its metrics.
-pub(super) async fn pass(State(members): State<Arc<Members>>, request: Request) -> Response {
+pub(super) async fn forward(State(members): State<Arc<Upstream>>, request: Request) -> Response {
     // A web page could send gRPC over HTTP/1. A request without a path would break the channel to
     // the member.
     let has_path = request.uri().path().starts_with('/');
@@ -42,7 +42,7 @@ pub(super) async fn pass(State(members): State<Arc<Members>>, request: Request) 
     match kind {
         ContentType::Grpc if has_path => {}
         ContentType::Grpc => return transport::unknown_path(request.uri().path(), |_| false).into_http(),
-        ContentType::Unfit => return transport::unsupported_type(request.headers()).map(axum::body::Body::new),
+        ContentType::Unsupported => return transport::unsupported_type(request.headers()).map(axum::body::Body::new),
         ContentType::Other => return (StatusCode::NOT_FOUND, "404 page not found\n").into_response(),
     }
     let metrics = members.metrics.clone();
@@ -51,13 +51,13 @@ pub(super) async fn pass(State(members): State<Arc<Members>>, request: Request) 
     answer.map(axum::body::Body::new)
 }
 
-impl Members {
+impl Upstream {
     /// Forwards one RPC, unchanged where possible, and then without buffering.
     async fn call(&self, mut request: http::Request<Body>) -> http::Response<Body> {
         if let Some(proxy) = self.advertised.as_ref().filter(|_| request.uri().path() == MEMBER_LIST) {
             return list(proxy.clone(), request).await;
         }
-        let channel = self.ways.next();
+        let channel = self.balancer.next();
         if let Some(namespace) = &self.namespace {
             request = match namespace.call(channel.clone(), request).await {
                 Ok(answer) => return answer,
@@ -70,9 +70,9 @@ impl Members {
                 // metrics.
                 let refusal = Status::from_header_map(answer.headers());
                 refusal.map(|status| answer.extensions_mut().insert(status));
-                answer.map(|body| Body::new(Answer(Some(body))))
+                answer.map(|body| Body::new(ForwardedBody(Some(body))))
             }
-            Err(error) => gone(Status::from_error(error.into())).into_http(),
+            Err(error) => upstream_error(Status::from_error(error.into())).into_http(),
         }
     }
 }
@@ -88,9 +88,9 @@ async fn list(proxy: Member, request: http::Request<Body>) -> http::Response<Bod
 }
 
 /// A response body that ends with an error status if the member disconnects.
-struct Answer(Option<Body>);
+struct ForwardedBody(Option<Body>);
 
-impl http_body::Body for Answer {
+impl http_body::Body for ForwardedBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -101,7 +101,7 @@ impl http_body::Body for Answer {
                 self.0 = None;
                 let mut trailers = http::HeaderMap::new();
                 // This cannot fail, because the message is percent-encoded.
-                gone(error).add_header(&mut trailers).ok().map(|()| Ok(Frame::trailers(trailers)))
+                upstream_error(error).add_header(&mut trailers).ok().map(|()| Ok(Frame::trailers(trailers)))
             }
             frame => frame.and_then(Result::ok).map(Ok),
         })

@@ -4,9 +4,9 @@
 //!
 //! As in etcd's proxy, locks, elections and role permissions use full keys.
 
-use super::ways::gone;
+use super::ways::upstream_error;
 use crate::grpc::prefix_end;
-use crate::grpc::transport::{self, Reading};
+use crate::grpc::transport::{self, MessageKind};
 use crate::pb;
 use crate::pb::etcdserverpb::request_op::Request as Op;
 use crate::pb::etcdserverpb::response_op::Response as OpResponse;
@@ -32,30 +32,30 @@ use tonic::{Request, Response, Status, Streaming};
 pub struct Namespace {
     prefix: Arc<[u8]>,
     request_bytes_max: usize,
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
 }
 
 /// Rewrites a message in transit.
-type Change<T> = fn(&Namespace, &mut T);
+type Rewrite<T> = fn(&Namespace, &mut T);
 
 impl Namespace {
     /// Creates the namespace of this prefix.
     pub fn new(prefix: &str, request_bytes_max: usize, answer_bytes_max: usize) -> Self {
-        Self { prefix: prefix.as_bytes().into(), request_bytes_max, answer_bytes_max }
+        Self { prefix: prefix.as_bytes().into(), request_bytes_max, response_bytes_max: answer_bytes_max }
     }
 
     /// Forwards an RPC whose messages have keys. Returns the request if it is for any other method.
     pub async fn call(&self, channel: Channel, request: http::Request<Body>) -> Result<http::Response<Body>, http::Request<Body>> {
         Ok(match request.uri().path() {
-            "/etcdserverpb.KV/Range" => self.pass(channel, request, Self::range, Self::ranged).await,
-            "/etcdserverpb.KV/RangeStream" => self.pass(channel, request, Self::range, Self::streamed).await,
-            "/etcdserverpb.KV/Put" => self.pass(channel, request, Self::put, Self::was_put).await,
-            "/etcdserverpb.KV/DeleteRange" => self.pass(channel, request, Self::delete, Self::deleted).await,
-            "/etcdserverpb.KV/Txn" => self.pass(channel, request, Self::txn, Self::txn_done).await,
-            "/etcdserverpb.Watch/Watch" => self.pass(channel, request, Self::watch, Self::watched).await,
-            "/etcdserverpb.Lease/LeaseTimeToLive" => self.pass(channel, request, unchanged::<LeaseTimeToLiveRequest>, Self::lease).await,
-            "/rusd.inspect.Inspect/Prefixes" => self.pass(channel, request, Self::prefixes, Self::divided).await,
-            "/rusd.inspect.Inspect/Search" => self.pass(channel, request, Self::search, Self::strip_search).await,
+            "/etcdserverpb.KV/Range" => self.forward(channel, request, Self::range, Self::strip_range).await,
+            "/etcdserverpb.KV/RangeStream" => self.forward(channel, request, Self::range, Self::strip_range_stream).await,
+            "/etcdserverpb.KV/Put" => self.forward(channel, request, Self::put, Self::strip_put).await,
+            "/etcdserverpb.KV/DeleteRange" => self.forward(channel, request, Self::delete, Self::strip_delete).await,
+            "/etcdserverpb.KV/Txn" => self.forward(channel, request, Self::txn, Self::strip_txn).await,
+            "/etcdserverpb.Watch/Watch" => self.forward(channel, request, Self::watch, Self::strip_watch).await,
+            "/etcdserverpb.Lease/LeaseTimeToLive" => self.forward(channel, request, unchanged::<LeaseTimeToLiveRequest>, Self::strip_lease).await,
+            "/rusd.inspect.Inspect/Prefixes" => self.forward(channel, request, Self::prefixes, Self::strip_prefixes).await,
+            "/rusd.inspect.Inspect/Search" => self.forward(channel, request, Self::search, Self::strip_search).await,
             // These would expose keys outside the namespace.
             "/rusd.inspect.Inspect/Clients" => Status::permission_denied("not within a namespace").into_http(),
             path if path.starts_with("/rusd.limits.") => Status::permission_denied("not within a namespace").into_http(),
@@ -65,7 +65,7 @@ impl Namespace {
 
     /// Forwards an RPC. On the wire a unary message is a stream of one, so every method is served
     /// as a bidirectional stream.
-    async fn pass<Q, A>(&self, channel: Channel, request: http::Request<Body>, ask: Change<Q>, rewrite_response: Change<A>) -> http::Response<Body>
+    async fn forward<Q, A>(&self, channel: Channel, request: http::Request<Body>, ask: Rewrite<Q>, rewrite_response: Rewrite<A>) -> http::Response<Body>
     where
         Q: Message + Default + Send + Sync + 'static,
         A: Message + Default + Send + Sync + 'static,
@@ -73,7 +73,7 @@ impl Namespace {
         let Some(path) = request.uri().path_and_query().cloned() else {
             return Status::unimplemented("no path").into_http();
         };
-        let method = Method { namespace: self.clone(), channel, path, ask, rewrite_response };
+        let method = RewritingMethod { namespace: self.clone(), channel, path, rewrite_request: ask, rewrite_response };
         let grpc = tonic::server::Grpc::new(pb::Codec::<A, Q>::default()).accept_compressed(Gzip);
         grpc.max_decoding_message_size(self.request_bytes_max).max_encoding_message_size(usize::MAX).streaming(method, request).await
     }
@@ -134,7 +134,7 @@ impl Namespace {
         self.key(&mut request.prefix);
     }
 
-    fn divided(&self, answer: &mut PrefixesResponse) {
+    fn strip_prefixes(&self, answer: &mut PrefixesResponse) {
         for part in answer.whole.iter_mut().chain(&mut answer.parts).filter(|part| part.name.starts_with(&self.prefix)) {
             part.name.advance(self.prefix.len());
         }
@@ -152,46 +152,46 @@ impl Namespace {
         keys.filter(|key| key.starts_with(&self.prefix)).for_each(|key| key.advance(self.prefix.len()));
     }
 
-    fn shown(&self, kv: &mut KeyValue) {
+    fn strip_kv(&self, kv: &mut KeyValue) {
         if kv.key.starts_with(&self.prefix) {
             kv.key.advance(self.prefix.len());
         }
     }
 
-    fn ranged(&self, answer: &mut RangeResponse) {
-        answer.kvs.iter_mut().for_each(|kv| self.shown(kv));
+    fn strip_range(&self, answer: &mut RangeResponse) {
+        answer.kvs.iter_mut().for_each(|kv| self.strip_kv(kv));
     }
 
-    fn streamed(&self, answer: &mut RangeStreamResponse) {
-        answer.range_response.iter_mut().for_each(|range| self.ranged(range));
+    fn strip_range_stream(&self, answer: &mut RangeStreamResponse) {
+        answer.range_response.iter_mut().for_each(|range| self.strip_range(range));
     }
 
-    fn was_put(&self, answer: &mut PutResponse) {
-        answer.prev_kv.iter_mut().for_each(|kv| self.shown(kv));
+    fn strip_put(&self, answer: &mut PutResponse) {
+        answer.prev_kv.iter_mut().for_each(|kv| self.strip_kv(kv));
     }
 
-    fn deleted(&self, answer: &mut DeleteRangeResponse) {
-        answer.prev_kvs.iter_mut().for_each(|kv| self.shown(kv));
+    fn strip_delete(&self, answer: &mut DeleteRangeResponse) {
+        answer.prev_kvs.iter_mut().for_each(|kv| self.strip_kv(kv));
     }
 
-    fn txn_done(&self, answer: &mut TxnResponse) {
+    fn strip_txn(&self, answer: &mut TxnResponse) {
         for op in answer.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
             match op {
-                OpResponse::ResponseRange(range) => self.ranged(range),
-                OpResponse::ResponsePut(put) => self.was_put(put),
-                OpResponse::ResponseDeleteRange(delete) => self.deleted(delete),
-                OpResponse::ResponseTxn(txn) => self.txn_done(txn),
+                OpResponse::ResponseRange(range) => self.strip_range(range),
+                OpResponse::ResponsePut(put) => self.strip_put(put),
+                OpResponse::ResponseDeleteRange(delete) => self.strip_delete(delete),
+                OpResponse::ResponseTxn(txn) => self.strip_txn(txn),
             }
         }
     }
 
-    fn watched(&self, answer: &mut WatchResponse) {
+    fn strip_watch(&self, answer: &mut WatchResponse) {
         let kvs = answer.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
-        kvs.for_each(|kv| self.shown(kv));
+        kvs.for_each(|kv| self.strip_kv(kv));
     }
 
     /// A lease may also have keys outside the namespace.
-    fn lease(&self, answer: &mut LeaseTimeToLiveResponse) {
+    fn strip_lease(&self, answer: &mut LeaseTimeToLiveResponse) {
         answer.keys.retain(|key| key.starts_with(&self.prefix));
         answer.keys.iter_mut().for_each(|key| key.advance(self.prefix.len()));
     }
@@ -200,15 +200,15 @@ impl Namespace {
 fn unchanged<T>(_: &Namespace, _: &mut T) {}
 
 /// A method whose messages are rewritten.
-struct Method<Q, A> {
+struct RewritingMethod<Q, A> {
     namespace: Namespace,
     channel: Channel,
     path: PathAndQuery,
-    ask: Change<Q>,
-    rewrite_response: Change<A>,
+    rewrite_request: Rewrite<Q>,
+    rewrite_response: Rewrite<A>,
 }
 
-impl<Q, A> StreamingService<Q> for Method<Q, A>
+impl<Q, A> StreamingService<Q> for RewritingMethod<Q, A>
 where
     Q: Message + Default + Send + Sync + 'static,
     A: Message + Default + Send + Sync + 'static,
@@ -218,9 +218,9 @@ where
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Q>>) -> Self::Future {
-        let (namespace, ask, rewrite_response, path) = (self.namespace.clone(), self.ask, self.rewrite_response, self.path.clone());
+        let (namespace, ask, rewrite_response, path) = (self.namespace.clone(), self.rewrite_request, self.rewrite_response, self.path.clone());
         let member = tonic::client::Grpc::new(self.channel.clone()).max_encoding_message_size(usize::MAX);
-        let mut member = member.max_decoding_message_size(namespace.answer_bytes_max);
+        let mut member = member.max_decoding_message_size(namespace.response_bytes_max);
         Box::pin(async move {
             let (mut metadata, extensions, mut messages) = request.into_parts();
             // These apply only to the client's connection.
@@ -235,7 +235,7 @@ where
                 ask(&asking, &mut message);
                 message
             });
-            member.ready().await.map_err(|error| gone(Status::from_error(error.into())))?;
+            member.ready().await.map_err(|error| upstream_error(Status::from_error(error.into())))?;
             let answers = member.streaming(Request::from_parts(metadata, extensions, messages), path, pb::Codec::<Q, A>::default()).await;
             Ok(answers.map_err(for_client)?.map(|answers| {
                 let changed = answers.map_err(for_client).map_ok(move |mut message| {
@@ -250,7 +250,7 @@ where
 
 /// Converts an error for the client, with grpc-go's message for decode errors.
 fn for_client(status: Status) -> Status {
-    transport::unreadable(&status, Reading::Request).unwrap_or_else(|| gone(status))
+    transport::decode_error(&status, MessageKind::Request).unwrap_or_else(|| upstream_error(status))
 }
 
 #[cfg(test)]
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn a_lease_shows_only_keys_of_the_namespace() {
         let mut answer = LeaseTimeToLiveResponse { keys: ["a/k", "b/k", "a"].map(Bytes::from).to_vec(), ..Default::default() };
-        Namespace::new("a/", 0, 0).lease(&mut answer);
+        Namespace::new("a/", 0, 0).strip_lease(&mut answer);
         assert_eq!(answer.keys, ["k"]);
     }
 }

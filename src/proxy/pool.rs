@@ -11,18 +11,18 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// TCP keepalive interval, as in Go.
-const PROBE: Duration = Duration::from_secs(15);
+const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Connect timeout. The kernel's own would keep the client waiting for two minutes.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Among weighted servers, one with weight 0 is chosen once in this many times (RFC 2782: "a very
 /// small chance").
-const RARELY: u32 = 100;
+const ZERO_WEIGHT_ODDS: u32 = 100;
 
 /// All endpoints.
 #[derive(Debug)]
-pub struct Pool {
+pub struct EndpointPool {
     members: Vec<Target>,
-    turn: AtomicUsize,
+    next_index: AtomicUsize,
     interval: Duration,
 }
 
@@ -45,11 +45,11 @@ pub fn address(server: &Server) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-impl Pool {
+impl EndpointPool {
     /// All endpoints start active. Inactive ones are retried every `interval`.
     pub fn new(servers: Vec<Server>, interval: Duration) -> Self {
         let members = servers.into_iter().map(|server| Target { server, is_active: true.into() }).collect();
-        Self { members, turn: AtomicUsize::new(0), interval }
+        Self { members, next_index: AtomicUsize::new(0), interval }
     }
 
     /// Connects to an endpoint; `None` if none is reachable.
@@ -74,9 +74,9 @@ impl Pool {
         let (heavy, light): (Vec<&Target>, Vec<&Target>) =
             active().filter(|member| member.server.priority == first).partition(|member| member.server.weight > 0);
         let mut random = rand::rng();
-        if heavy.is_empty() || (!light.is_empty() && random.random_range(0..RARELY) == 0) {
+        if heavy.is_empty() || (!light.is_empty() && random.random_range(0..ZERO_WEIGHT_ODDS) == 0) {
             // Another task may have deactivated the last one meanwhile.
-            return light.get(self.turn.fetch_add(1, Ordering::Relaxed) % light.len().max(1)).copied();
+            return light.get(self.next_index.fetch_add(1, Ordering::Relaxed) % light.len().max(1)).copied();
         }
         let all: u32 = heavy.iter().map(|member| u32::from(member.server.weight)).sum();
         let mut left = random.random_range(0..all);
@@ -89,15 +89,15 @@ impl Pool {
     }
 
     /// Retries inactive endpoints forever.
-    pub async fn watch(&self) {
+    pub async fn retry_inactive(&self) {
         loop {
             tokio::time::sleep(self.interval).await;
             let gone = self.members.iter().filter(|member| !member.is_active.load(Ordering::Relaxed));
-            futures::future::join_all(gone.map(|member| self.look_again(member))).await;
+            futures::future::join_all(gone.map(|member| self.try_reactivate(member))).await;
         }
     }
 
-    async fn look_again(&self, member: &Target) {
+    async fn try_reactivate(&self, member: &Target) {
         match connect(&member.server).await {
             Ok(_) => {
                 member.is_active.store(true, Ordering::Relaxed);
@@ -113,7 +113,7 @@ impl Pool {
 
 async fn connect(server: &Server) -> io::Result<TcpStream> {
     let connecting = async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
-    let stream = tokio::time::timeout(PATIENCE, connecting).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
     prepare(&stream)?;
     Ok(stream)
 }
@@ -121,7 +121,7 @@ async fn connect(server: &Server) -> io::Result<TcpStream> {
 /// Sets `TCP_NODELAY`, and TCP keepalive to detect a dead peer.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE).with_interval(PROBE))
+    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE_INTERVAL).with_interval(TCP_KEEPALIVE_INTERVAL))
 }
 
 #[cfg(test)]
@@ -129,25 +129,25 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    fn pool(servers: &[(u16, u16)]) -> Pool {
+    fn pool(servers: &[(u16, u16)]) -> EndpointPool {
         let server = |(port, (priority, weight)): (usize, &(u16, u16))| Server {
             host: "127.0.0.1".into(),
             port: port as u16,
             priority: *priority,
             weight: *weight,
         };
-        Pool::new(servers.iter().enumerate().map(server).collect(), Duration::from_secs(1))
+        EndpointPool::new(servers.iter().enumerate().map(server).collect(), Duration::from_secs(1))
     }
 
     /// Counts how often each server is chosen in 10,000 picks.
-    fn chosen(pool: &Pool) -> BTreeMap<u16, u32> {
+    fn chosen(pool: &EndpointPool) -> BTreeMap<u16, u32> {
         let mut times = BTreeMap::new();
         (0..10_000).filter_map(|_| pool.choose()).for_each(|member| *times.entry(member.server.port).or_default() += 1);
         times
     }
 
     #[test]
-    fn servers_are_chosen_as_their_records_say() {
+    fn servers_are_chosen_by_priority_and_weight() {
         assert_eq!(chosen(&pool(&[(0, 0), (0, 0), (1, 9)])), BTreeMap::from([(0, 5000), (1, 5000)]));
         let weighted = chosen(&pool(&[(5, 10), (5, 30), (5, 0)]));
         assert!((2000..3000).contains(&weighted[&0]) && (7000..8000).contains(&weighted[&1]), "{weighted:?}");
@@ -156,14 +156,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_is_gone_is_left_alone_until_it_is_back() {
+    async fn an_unreachable_server_is_skipped_until_it_recovers() {
         let (here, back) = (std::net::TcpListener::bind("127.0.0.1:0"), std::net::TcpListener::bind("127.0.0.1:0"));
         let (here, back) = (here.expect("a free port"), back.expect("a free port"));
         let port = |listener: &std::net::TcpListener| listener.local_addr().expect("it is bound").port();
         let (here_port, back_port) = (port(&here), port(&back));
         drop(back);
         let server = |port| Server { host: "127.0.0.1".into(), port, priority: 0, weight: 0 };
-        let pool = Pool::new(vec![server(back_port), server(here_port)], Duration::from_millis(10));
+        let pool = EndpointPool::new(vec![server(back_port), server(here_port)], Duration::from_millis(10));
         for _ in 0..4 {
             assert_eq!(pool.connect().await.expect("one is there").peer_addr().expect("connected").port(), here_port);
         }
@@ -171,7 +171,7 @@ mod tests {
         assert!(pool.connect().await.is_none() && pool.choose().is_none());
         let _back = std::net::TcpListener::bind(("127.0.0.1", back_port)).expect("still free");
         tokio::select! {
-            () = pool.watch() => {}
+            () = pool.retry_inactive() => {}
             () = async { while pool.choose().is_none() { tokio::task::yield_now().await } } => {}
         }
         assert_eq!(pool.connect().await.expect("it is back").peer_addr().expect("connected").port(), back_port);

@@ -7,7 +7,7 @@ use crate::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
-use rusd_transport::limits::{ANSWER_HEADER_BYTES_MAX, ERRORS_MAX, PROXY_CONNECTION_WINDOW_BYTES, PROXY_STREAM_WINDOW_BYTES};
+use rusd_transport::limits::{MAX_RESPONSE_HEADER_BYTES, MAX_ERROR_RESETS, PROXY_CONNECTION_WINDOW_BYTES, PROXY_STREAM_WINDOW_BYTES};
 use rusd_transport::{Dialer, Stream};
 use std::io;
 use std::slice;
@@ -18,14 +18,14 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, TimeoutExpired};
 
 /// Connect timeout, as in etcd's proxy.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often unreachable members are probed for failback.
-const RETURN: Duration = Duration::from_secs(5);
+const FAILBACK_INTERVAL: Duration = Duration::from_secs(5);
 /// grpc-go's minimum keepalive interval. Members close connections that ping too often.
-const SILENCE_MIN: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// HTTP/2 keepalive settings for connections to members.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Questions {
+pub struct KeepaliveConfig {
     /// Idle time before a ping; at least 10 s.
     pub interval: Duration,
     /// Timeout for the ping's acknowledgement.
@@ -35,14 +35,14 @@ pub struct Questions {
 }
 
 /// Balances RPCs across the members.
-pub struct Ways {
-    ways: RwLock<Arc<Vec<Way>>>,
-    turn: AtomicUsize,
+pub struct Balancer {
+    backends: RwLock<Arc<Vec<Backend>>>,
+    next_index: AtomicUsize,
     endpoint: Endpoint,
     dialer: Dialer,
 }
 
-struct Way {
+struct Backend {
     route: Arc<Route>,
     channel: Mutex<Channel>,
 }
@@ -53,61 +53,61 @@ struct Route {
     /// The member's own URL, then the fallbacks.
     urls: Vec<String>,
     /// Whether the connection goes to another member.
-    is_detour: AtomicBool,
+    is_failed_over: AtomicBool,
 }
 
-impl Ways {
+impl Balancer {
     /// Creates a balancer for these URLs. It connects lazily.
-    pub fn new(dialer: &Dialer, urls: &[String], questions: Questions) -> Self {
+    pub fn new(dialer: &Dialer, urls: &[String], questions: KeepaliveConfig) -> Self {
         let endpoint = Endpoint::from_static("http://localhost")
             .initial_stream_window_size(PROXY_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(PROXY_CONNECTION_WINDOW_BYTES)
-            .http2_max_header_list_size(ANSWER_HEADER_BYTES_MAX)
-            .http2_max_local_error_reset_streams(ERRORS_MAX)
-            .http2_keep_alive_interval(questions.interval.max(SILENCE_MIN))
+            .http2_max_header_list_size(MAX_RESPONSE_HEADER_BYTES)
+            .http2_max_local_error_reset_streams(MAX_ERROR_RESETS)
+            .http2_keep_alive_interval(questions.interval.max(KEEPALIVE_INTERVAL_MIN))
             .keep_alive_timeout(questions.timeout)
             .keep_alive_while_idle(questions.when_idle);
-        let balancer = Self { ways: RwLock::default(), turn: AtomicUsize::new(0), endpoint, dialer: dialer.clone().for_clients() };
-        balancer.lead_to(urls);
+        let balancer = Self { backends: RwLock::default(), next_index: AtomicUsize::new(0), endpoint, dialer: dialer.clone().for_clients() };
+        balancer.set_endpoints(urls);
         balancer
     }
 
     /// Sends new RPCs to these URLs. Open RPCs are unaffected.
-    fn lead_to(&self, urls: &[String]) {
+    fn set_endpoints(&self, urls: &[String]) {
         let way = |first| {
             let mut urls = urls.to_vec();
             urls.rotate_left(first);
-            let route = Arc::new(Route { dialer: self.dialer.clone(), urls, is_detour: false.into() });
-            Way { channel: Mutex::new(route.channel(&self.endpoint)), route }
+            let route = Arc::new(Route { dialer: self.dialer.clone(), urls, is_failed_over: false.into() });
+            Backend { channel: Mutex::new(route.channel(&self.endpoint)), route }
         };
-        *self.ways.write() = Arc::new((0..urls.len()).map(way).collect());
+        *self.backends.write() = Arc::new((0..urls.len()).map(way).collect());
     }
 
     /// Returns the current endpoints.
     pub fn urls(&self) -> Vec<String> {
-        self.ways.read().first().map(|way| way.route.urls.clone()).unwrap_or_default()
+        self.backends.read().first().map(|way| way.route.urls.clone()).unwrap_or_default()
     }
 
     /// Returns the next channel, round-robin.
     pub fn next(&self) -> Channel {
-        let (turn, ways) = (self.turn.fetch_add(1, Ordering::Relaxed), self.ways.read().clone());
+        let (turn, ways) = (self.next_index.fetch_add(1, Ordering::Relaxed), self.backends.read().clone());
         ways[turn % ways.len()].channel.lock().clone()
     }
 
     /// Periodically sets the endpoints to those of all started voters. An interval of 0 disables
     /// this. Never returns.
-    pub async fn follow(&self, interval: Duration) {
+    pub async fn sync_endpoints(&self, interval: Duration) {
         if interval.is_zero() {
             return std::future::pending().await;
         }
         loop {
             tokio::time::sleep(interval).await;
-            let asked = tokio::time::timeout(PATIENCE, self.members()).await;
+            let asked = tokio::time::timeout(CONNECT_TIMEOUT, self.members()).await;
             match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
                 Ok(urls) if urls.is_empty() || same(&urls, &self.urls()) => {}
                 Ok(urls) => {
                     tracing::info!(endpoints = urls.join(","), "endpoints changed");
-                    self.lead_to(&urls);
+                    self.set_endpoints(&urls);
                 }
                 Err(status) => tracing::warn!(error = status.message(), "failed to sync endpoints from the member list"),
             }
@@ -123,13 +123,13 @@ impl Ways {
 
     /// Moves connections back to their own members once those recover. Open RPCs are unaffected.
     /// Never returns.
-    pub async fn watch(&self) {
+    pub async fn fail_back(&self) {
         loop {
-            tokio::time::sleep(RETURN).await;
-            let ways = self.ways.read().clone();
-            for way in ways.iter().filter(|way| way.route.is_detour.load(Ordering::Relaxed)) {
-                if way.route.reach(&way.route.urls[0]).await.is_ok() {
-                    way.route.is_detour.store(false, Ordering::Relaxed);
+            tokio::time::sleep(FAILBACK_INTERVAL).await;
+            let ways = self.backends.read().clone();
+            for way in ways.iter().filter(|way| way.route.is_failed_over.load(Ordering::Relaxed)) {
+                if way.route.connect(&way.route.urls[0]).await.is_ok() {
+                    way.route.is_failed_over.store(false, Ordering::Relaxed);
                     *way.channel.lock() = way.route.channel(&self.endpoint);
                     tracing::info!(url = way.route.urls[0], "member reachable again");
                 }
@@ -140,7 +140,7 @@ impl Ways {
 
 /// Maps a transport failure to the status of an unavailable server, so that clients know that they
 /// may retry.
-pub(super) fn gone(status: Status) -> Status {
+pub(super) fn upstream_error(status: Status) -> Status {
     // Only local errors have a source. Any other status came from a member.
     match std::error::Error::source(&status) {
         None => status,
@@ -166,9 +166,9 @@ impl Route {
     async fn dial(&self) -> io::Result<Stream> {
         let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no endpoint");
         for (at, url) in self.urls.iter().enumerate() {
-            match self.reach(url).await {
+            match self.connect(url).await {
                 Ok(stream) => {
-                    let was_detour = self.is_detour.swap(at > 0, Ordering::Relaxed);
+                    let was_detour = self.is_failed_over.swap(at > 0, Ordering::Relaxed);
                     if at > 0 && !was_detour {
                         tracing::warn!(url = self.urls[0], error = %last, instead = url, "member unreachable; failing over to another member");
                     }
@@ -180,19 +180,19 @@ impl Route {
         Err(last)
     }
 
-    async fn reach(&self, url: &String) -> io::Result<Stream> {
+    async fn connect(&self, url: &String) -> io::Result<Stream> {
         let reached = async {
             let stream = self.dialer.dial(slice::from_ref(url)).await?;
-            self.ask(url).await.map(|()| stream)
+            self.probe(url).await.map(|()| stream)
         };
-        tokio::time::timeout(PATIENCE, reached).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        tokio::time::timeout(CONNECT_TIMEOUT, reached).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Checks that the member serves RPCs. A starting member accepts connections long before it
     /// does.
-    async fn ask(&self, url: &str) -> io::Result<()> {
+    async fn probe(&self, url: &str) -> io::Result<()> {
         let endpoint = Endpoint::from_static("http://localhost");
-        let channel = remote::channel(&endpoint, self.dialer.clone(), vec![url.to_owned()], PATIENCE);
+        let channel = remote::channel(&endpoint, self.dialer.clone(), vec![url.to_owned()], CONNECT_TIMEOUT);
         match MaintenanceClient::new(channel).status(StatusRequest {}).await {
             // An error response also shows that it is serving.
             Err(status) if std::error::Error::source(&status).is_some() => Err(io::Error::other(status)),

@@ -1,7 +1,7 @@
 //! Request errors: a rejection, an unknown outcome, no leader, or a failure of this member.
 
-use crate::callers::Exceeded;
-use rusd_storage::command::Unfit;
+use crate::callers::LimitExceeded;
+use rusd_storage::command::InvalidProposal;
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::{Rejection, StorageError};
 
@@ -41,7 +41,7 @@ pub enum Error {
     TooManyRequests,
     /// A limit on write rate or in-flight requests is exceeded.
     #[error("too many requests")]
-    Limited(#[from] Exceeded),
+    Limited(#[from] LimitExceeded),
     /// The encoded command exceeds `--max-request-bytes`.
     #[error("request is too large")]
     RequestTooLarge,
@@ -77,7 +77,7 @@ pub enum Error {
     NotCapable,
     /// A downgrade cannot start.
     #[error(transparent)]
-    Downgrade(#[from] NoDowngrade),
+    Downgrade(#[from] DowngradeError),
     /// A password or token error without a gRPC code of its own.
     #[error(transparent)]
     Login(LoginError),
@@ -106,7 +106,7 @@ pub enum LoginError {
 
 /// Why a downgrade cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoDowngrade {
+pub enum DowngradeError {
     /// The target is not a valid version.
     #[error("wrong downgrade target version format")]
     Format,
@@ -121,11 +121,11 @@ pub enum NoDowngrade {
     UnderWay,
 }
 
-impl From<Unfit> for Error {
-    fn from(unfit: Unfit) -> Self {
+impl From<InvalidProposal> for Error {
+    fn from(unfit: InvalidProposal) -> Self {
         match unfit {
-            Unfit::TooLarge(_) => Self::RequestTooLarge,
-            Unfit::Unknown(_) => Self::Unfit,
+            InvalidProposal::TooLarge(_) => Self::RequestTooLarge,
+            InvalidProposal::Unknown(_) => Self::Unfit,
         }
     }
 }

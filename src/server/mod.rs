@@ -32,29 +32,29 @@ pub struct Server {
     /// Metrics of the replicated state.
     pub measures: Arc<Measures>,
     /// Request latency metrics.
-    pub requests: Arc<requests::Requests>,
+    pub requests: Arc<requests::RequestMetrics>,
     /// Peer admission: which peers may call this member.
     pub roster: Arc<peers::StateRoster>,
     /// The running Raft node.
     pub consensus: Arc<consensus::Consensus>,
     /// Proposes writes.
-    pub propose: requests::propose::Propose,
+    pub propose: requests::propose::Proposer,
     /// The backend quota.
     pub quota: requests::quota::Quota,
     /// Rate and concurrency limits.
     pub limits: limits::Limiter,
     /// Confirms linearizable reads.
-    pub read: requests::read::Read,
+    pub read: requests::read::ReadIndex,
     /// Whether this member has verified that it is corrupt, and so must reject reads.
-    pub own_history: duties::corruption::OwnHistory,
+    pub local_corruption: duties::corruption::LocalCorruption,
     /// Executes membership changes.
     pub members: Arc<members::Members>,
     /// Backup metrics.
-    pub backups: duties::backups::Backups,
+    pub backups: duties::backups::BackupMetrics,
     /// This member's TLS certificates.
     pub certificates: duties::certificates::Certificates,
     /// Maps times to revisions.
-    pub times: duties::times::Times,
+    pub revision_times: duties::times::RevisionTimes,
     /// Cached status of the other members.
-    pub others: overview::Others,
+    pub peer_status: overview::PeerStatusCache,
 }

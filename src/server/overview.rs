@@ -11,8 +11,8 @@
 use crate::server::Server;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use rusd_network::{CallError, Client, Links, Purpose, pb};
-use rusd_storage::raft::aside;
+use rusd_network::{CallError, Client, PeerLinks, TrafficClass, pb};
+use rusd_storage::raft::run_blocking;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,62 +21,62 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
 /// How long a caller waits for peers. A healthy peer takes a few milliseconds.
-const PATIENCE: Duration = Duration::from_millis(120);
+const WAIT_TIMEOUT: Duration = Duration::from_millis(120);
 /// Minimum interval between refreshes, so that ten open web UIs cost no more than one.
-const ROUND_EVERY: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of the Describe RPC. A refresh finishes before the next one starts.
-const TIMEOUT: Duration = ROUND_EVERY;
+const RPC_TIMEOUT: Duration = REFRESH_INTERVAL;
 /// How long a response is used if no newer one arrives. The web UI polls every few seconds.
-const LATELY: Duration = Duration::from_secs(10);
+const CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// Member status by id.
 type Descriptions = HashMap<u64, pb::DescribeResponse>;
 
 /// The peers' recent responses.
 #[derive(Default)]
-pub struct Others {
-    answers: Arc<Mutex<HashMap<u64, (Instant, pb::DescribeResponse)>>>,
-    newest: Mutex<Option<Round>>,
+pub struct PeerStatusCache {
+    responses: Arc<Mutex<HashMap<u64, (Instant, pb::DescribeResponse)>>>,
+    newest: Mutex<Option<Refresh>>,
 }
 
 /// One parallel query of all peers.
-struct Round {
+struct Refresh {
     began: Instant,
     /// Cancelled when every peer has responded or timed out.
-    over: CancellationToken,
+    done: CancellationToken,
     _task: AbortOnDropHandle<()>,
 }
 
 /// Returns the status of this member and of every peer that has responded recently.
-pub async fn ask_members(server: &Server) -> Descriptions {
+pub async fn describe_members(server: &Server) -> Descriptions {
     let over = {
-        let mut newest = server.others.newest.lock();
+        let mut newest = server.peer_status.newest.lock();
         match &*newest {
-            Some(round) if round.began.elapsed() < ROUND_EVERY => round.over.clone(),
-            _ => newest.insert(begin(server)).over.clone(),
+            Some(round) if round.began.elapsed() < REFRESH_INTERVAL => round.done.clone(),
+            _ => newest.insert(start_refresh(server)).done.clone(),
         }
     };
     // Late peers are reported from the cache.
-    let _ = tokio::time::timeout(PATIENCE, over.cancelled()).await;
+    let _ = tokio::time::timeout(WAIT_TIMEOUT, over.cancelled()).await;
     let presence = server.members.presence();
     let mut told = Descriptions::new();
-    server.others.answers.lock().retain(|id, (at, answer)| {
-        let is_new = at.elapsed() < LATELY;
+    server.peer_status.responses.lock().retain(|id, (at, answer)| {
+        let is_new = at.elapsed() < CACHE_TTL;
         if is_new && presence.seen(*id).is_some() {
             told.insert(*id, answer.clone());
         }
         is_new
     });
-    told.insert(server.identity.member_id, aside(|| describe(server)));
+    told.insert(server.identity.member_id, run_blocking(|| describe(server)));
     told
 }
 
 /// Starts querying the peers that respond to pings.
-fn begin(server: &Server) -> Round {
+fn start_refresh(server: &Server) -> Refresh {
     let (me, presence) = (server.identity.member_id, server.members.presence());
     let others = server.state.members().into_iter().map(|member| member.id).filter(|id| *id != me && presence.seen(*id).is_some());
-    let (links, answers) = (server.consensus.links().clone(), server.others.answers.clone());
-    let mut asked: FuturesUnordered<_> = others.map(|id| ask(links.clone(), id)).collect();
+    let (links, answers) = (server.consensus.links().clone(), server.peer_status.responses.clone());
+    let mut asked: FuturesUnordered<_> = others.map(|id| describe_peer(links.clone(), id)).collect();
     let (began, over) = (Instant::now(), CancellationToken::new());
     let end = over.clone().drop_guard();
     let task = tokio::spawn(async move {
@@ -87,13 +87,13 @@ fn begin(server: &Server) -> Round {
             }
         }
     });
-    Round { began, over, _task: AbortOnDropHandle::new(task) }
+    Refresh { began, done: over, _task: AbortOnDropHandle::new(task) }
 }
 
 /// Queries one member; `None` if it does not respond.
-async fn ask(links: Arc<Links>, id: u64) -> (u64, Option<pb::DescribeResponse>) {
+async fn describe_peer(links: Arc<PeerLinks>, id: u64) -> (u64, Option<pb::DescribeResponse>) {
     let send = |mut client: Client, request| async move { client.describe(request).await };
-    let answer = match links.call(id, Purpose::Read, Some(TIMEOUT), pb::DescribeRequest {}, send).await {
+    let answer = match links.call(id, TrafficClass::Read, Some(RPC_TIMEOUT), pb::DescribeRequest {}, send).await {
         Ok(answer) => Some(answer),
         // An older release: it is up, and nothing more is known.
         Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Some(pb::DescribeResponse::default()),

@@ -6,16 +6,16 @@ use crate::logging;
 use crate::names::ETCD_VERSION;
 use crate::server::consensus::Consensus;
 use crate::server::duties::{corruption, sick_disk};
-use crate::server::leases::{LeaderLeases, TimeToLive, Until};
+use crate::server::leases::{LeaderLeases, TimeToLive, RenewWait};
 use crate::server::{Error, Server, overview};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
-use rusd_network::caller::Bindings;
-use rusd_network::membership::{Expulsion, Record};
-use rusd_network::{CallError, Caller, Client, Links, Local, Purpose, Roster, pb};
+use rusd_network::caller::DataDirBindings;
+use rusd_network::membership::{FencingReason, MemberBinding};
+use rusd_network::{CallError, Caller, Client, PeerLinks, LocalMember, TrafficClass, MembershipView, pb};
 use rusd_storage::apply::State;
 use rusd_storage::cluster::Origin;
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use rusd_storage::raft::types::Vote;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,9 +46,9 @@ impl StateRoster {
 
     fn refresh(&self) {
         let members = self.state.members();
-        logging::know_members(members.iter().map(|member| (member.id, member.name.clone())));
+        logging::register_members(members.iter().map(|member| (member.id, member.name.clone())));
         *self.data_dirs.write() = members.iter().map(|member| (member.id, member.data_dir_id)).collect();
-        let me = Caller { incarnation: self.state.incarnation(), bindings: Bindings::of(&members), ..*self.me.read() };
+        let me = Caller { incarnation: self.state.incarnation(), bindings: DataDirBindings::of(&members), ..*self.me.read() };
         *self.me.write() = me;
         let origin = self.state.origin();
         if origin != Origin::NONE {
@@ -77,7 +77,7 @@ impl StateRoster {
             let links = consensus.links();
             links.table.update(members.into_iter().map(|member| (member.id, member.peer_urls)), |id| self.state.is_removed(id));
             if self.state.is_removed(consensus.member_id()) {
-                links.expelled.set(Expulsion::Removed);
+                links.fenced.set(FencingReason::Removed);
             }
             if changed.changed().await.is_err() {
                 return;
@@ -86,7 +86,7 @@ impl StateRoster {
     }
 }
 
-impl Roster for StateRoster {
+impl MembershipView for StateRoster {
     fn caller(&self) -> Caller {
         let me = *self.me.read();
         let oldest_version = me.oldest_version.max(self.state.oldest_reader());
@@ -99,22 +99,22 @@ impl Roster for StateRoster {
     fn follows(&self) -> Origin {
         if self.state.applied().is_none() { Origin::from_number(self.origin.load(Ordering::Acquire)) } else { Origin::NONE }
     }
-    fn record(&self, id: u64) -> Record {
+    fn record(&self, id: u64) -> MemberBinding {
         match self.data_dirs.read().get(&id) {
-            _ if self.state.is_removed(id) => Record::Removed,
-            Some(bound) => Record::Member(*bound),
-            None => Record::Unknown,
+            _ if self.state.is_removed(id) => MemberBinding::Removed,
+            Some(bound) => MemberBinding::Member(*bound),
+            None => MemberBinding::Unknown,
         }
     }
 }
 
 /// Handles the peer RPCs that need this member's state.
-pub struct PeerAnswers {
+pub struct PeerHandler {
     server: Arc<Server>,
     leases: Arc<dyn LeaderLeases>,
 }
 
-impl PeerAnswers {
+impl PeerHandler {
     /// `leases` is the local lease clock, which checks for leadership itself.
     pub fn new(server: Arc<Server>, leases: Arc<dyn LeaderLeases>) -> Arc<Self> {
         Arc::new(Self { server, leases })
@@ -122,7 +122,7 @@ impl PeerAnswers {
 }
 
 #[tonic::async_trait]
-impl Local for PeerAnswers {
+impl LocalMember for PeerHandler {
     fn vote(&self) -> Option<Vote> {
         self.server.consensus.vote().get()
     }
@@ -140,11 +140,11 @@ impl Local for PeerAnswers {
     }
 
     fn ping(&self, from: u64) -> pb::PingResponse {
-        self.server.members.presence().heard(from);
+        self.server.members.presence().record_contact(from);
         pb::PingResponse {
             data_dir_id: self.server.identity.data_dir_id,
             protocol_version: rusd_network::protocol().1,
-            disk_is_slow: sick_disk::is_sick(&self.server.engine, self.server.config.election_timeout),
+            disk_is_slow: sick_disk::is_slow(&self.server.engine, self.server.config.election_timeout),
             etcd_version: ETCD_VERSION.into(),
             disk_is_low: self.server.engine.is_low(),
             origin: self.server.consensus.links().roster.caller().origin.number(),
@@ -157,18 +157,18 @@ impl Local for PeerAnswers {
     }
 
     fn describe(&self) -> pb::DescribeResponse {
-        aside(|| overview::describe(&self.server))
+        run_blocking(|| overview::describe(&self.server))
     }
 
     async fn change_member(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse {
-        self.server.members.change_for(request).await
+        self.server.members.serve_change(request).await
     }
 
     async fn leases(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Status> {
         let refused = |refusal: pb::Refusal| pb::LeaseForwardResponse { refusal: refusal as i32, ..Default::default() };
         let mut answer = pb::LeaseForwardResponse::default();
         if !request.keep_alive.is_empty() {
-            let until = if request.soon { Until::Soon } else { Until::All };
+            let until = if request.soon { RenewWait::Soon } else { RenewWait::All };
             let ttls = match self.leases.renew(request.keep_alive.clone(), until).await {
                 Ok(ttls) => ttls,
                 Err(error) => return Ok(refused(refusal_of(&error))),
@@ -205,7 +205,7 @@ fn refusal_of(error: &Error) -> pb::Refusal {
 /// Forwards lease requests to the leader over the peer port.
 pub struct RemoteLeases {
     consensus: Arc<Consensus>,
-    links: Arc<Links>,
+    links: Arc<PeerLinks>,
 }
 
 impl RemoteLeases {
@@ -215,7 +215,7 @@ impl RemoteLeases {
         Arc::new(Self { consensus, links })
     }
 
-    async fn ask(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Error> {
+    async fn forward(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Error> {
         let leader = self.consensus.believed_leader();
         if leader == 0 {
             return Err(Error::NoLeader);
@@ -224,9 +224,9 @@ impl RemoteLeases {
             return Err(Error::NotLeader);
         }
         let send = |mut client: Client, request| async move { client.lease_forward(request).await };
-        let answer = match self.links.call(leader, Purpose::Read, Some(self.links.timeouts.stall), request, send).await {
+        let answer = match self.links.call(leader, TrafficClass::Read, Some(self.links.timeouts.stall), request, send).await {
             Ok(answer) => answer,
-            Err(CallError::Late(_)) => return Err(Error::Timeout),
+            Err(CallError::Timeout(_)) => return Err(Error::Timeout),
             Err(_) => return Err(Error::NoLeader),
         };
         match answer.refusal() {
@@ -239,10 +239,10 @@ impl RemoteLeases {
 }
 
 impl LeaderLeases for RemoteLeases {
-    fn renew(&self, ids: Vec<i64>, until: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(async move {
-            let (asked, soon) = (ids.len(), until != Until::All);
-            let answer = self.ask(pb::LeaseForwardRequest { keep_alive: ids, soon, ..Default::default() }).await?;
+            let (asked, soon) = (ids.len(), until != RenewWait::All);
+            let answer = self.forward(pb::LeaseForwardRequest { keep_alive: ids, soon, ..Default::default() }).await?;
             let ttls: Vec<_> = answer.keep_alive.into_iter().map(|answer| (!answer.ending).then_some(answer.ttl_secs)).collect();
             if ttls.len() == asked { Ok(ttls) } else { Err(Error::Timeout) }
         })
@@ -251,7 +251,7 @@ impl LeaderLeases for RemoteLeases {
     fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
         Box::pin(async move {
             let time_to_live = vec![pb::LeaseQuestion { id, keys }];
-            let answer = self.ask(pb::LeaseForwardRequest { time_to_live, ..Default::default() }).await?;
+            let answer = self.forward(pb::LeaseForwardRequest { time_to_live, ..Default::default() }).await?;
             let answer = answer.time_to_live.into_iter().next().ok_or(Error::Timeout)?;
             let pb::LeaseAnswer { ttl_secs, granted_ttl_secs, keys, not_found, .. } = answer;
             Ok((!not_found).then_some(TimeToLive { ttl_secs, granted_ttl_secs, keys }))

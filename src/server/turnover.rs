@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 /// Signals both events. Cheap to clone.
 #[derive(Clone)]
-pub struct Turnover {
+pub struct LeaderChange {
     leader: watch::Receiver<u64>,
     applied_term: watch::Receiver<u64>,
 }
@@ -18,27 +18,27 @@ pub struct Turnover {
 /// The leadership state before an attempt. Reading it afterwards would miss a change during the
 /// attempt.
 #[derive(Clone, Copy, Debug)]
-pub struct Known {
+pub struct LeaderView {
     /// The believed leader; 0 if there is none.
     pub leader: u64,
     /// The term of the last applied entry.
     pub applied_term: u64,
 }
 
-impl Turnover {
+impl LeaderChange {
     /// Watches the believed leader and the term of the last applied entry.
     pub fn new(leader: watch::Receiver<u64>, applied_term: watch::Receiver<u64>) -> Self {
         Self { leader, applied_term }
     }
 
     /// Returns the current view.
-    pub fn known(&self) -> Known {
+    pub fn view(&self) -> LeaderView {
         let leader = *self.leader.borrow();
-        Known { leader, applied_term: *self.applied_term.borrow() }
+        LeaderView { leader, applied_term: *self.applied_term.borrow() }
     }
 
     /// Backs off after a rejection until either event occurs, for at most `max_delay`.
-    pub async fn pause(&self, before: Known, most: Duration) {
+    pub async fn backoff(&self, before: LeaderView, most: Duration) {
         // Backoffs are rare; boxing keeps this future out of every request's.
         Box::pin(async {
             tokio::select! {
@@ -52,7 +52,7 @@ impl Turnover {
 
     /// Waits for the known leader's response, or returns `None` if it is replaced first: a hung
     /// leader never responds. The request must be idempotent.
-    pub async fn unless_replaced<T>(&self, before: Known, answer: impl Future<Output = T>) -> Option<T> {
+    pub async fn unless_replaced<T>(&self, before: LeaderView, answer: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             answer = answer => Some(answer),
@@ -78,28 +78,28 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
-    async fn a_pause_ends_at_either_moment_even_if_that_came_during_the_attempt() {
+    async fn a_backoff_ends_at_either_event_even_during_the_attempt() {
         let (leader, term) = (watch::Sender::new(1), watch::Sender::new(4));
-        let turnover = Turnover::new(leader.subscribe(), term.subscribe());
+        let turnover = LeaderChange::new(leader.subscribe(), term.subscribe());
         for (moment, value) in [(&leader, 2), (&term, 5)] {
-            let before = turnover.known();
-            let mut pause = pin!(turnover.pause(before, LONG));
+            let before = turnover.view();
+            let mut pause = pin!(turnover.backoff(before, LONG));
             assert!(poll!(&mut pause).is_pending());
             moment.send_replace(value);
             assert!(poll!(pause).is_ready());
-            assert!(poll!(pin!(turnover.pause(before, LONG))).is_ready());
+            assert!(poll!(pin!(turnover.backoff(before, LONG))).is_ready());
         }
         drop((leader, term));
         let begun = tokio::time::Instant::now();
-        turnover.pause(turnover.known(), LONG).await;
+        turnover.backoff(turnover.view(), LONG).await;
         assert_eq!(begun.elapsed(), LONG);
     }
 
     #[tokio::test]
-    async fn an_answer_is_waited_for_until_another_one_leads() {
+    async fn a_response_is_awaited_until_the_leader_changes() {
         let (leader, term) = (watch::Sender::new(1), watch::Sender::new(4));
-        let turnover = Turnover::new(leader.subscribe(), term.subscribe());
-        let before = turnover.known();
+        let turnover = LeaderChange::new(leader.subscribe(), term.subscribe());
+        let before = turnover.view();
         let mut asked = pin!(turnover.unless_replaced(before, std::future::pending::<()>()));
         leader.send_replace(0);
         assert!(poll!(&mut asked).is_pending(), "there is no other leader yet");

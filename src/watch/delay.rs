@@ -4,7 +4,7 @@
 //! This costs at most one clock read per dispatcher step. The store supplies the publication time
 //! of the step's oldest revision, and a stream reads the clock anyway when it dequeues.
 
-use crate::callers::{Caller, Cost};
+use crate::callers::{ClientConn, ClientCounter};
 use rusd_storage::measure::Histogram;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Events delayed for longer are late.
-pub const LATE: Duration = Duration::from_secs(1);
+pub const LATE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Histogram bucket bounds, in seconds.
-const BOUNDS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 10.0, 60.0];
+const BUCKET_BOUNDS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 10.0, 60.0];
 
 /// Minimum gap between recorded publication times. Revisions in between get the earlier time.
-const GRAIN: Duration = Duration::from_millis(250);
+const PUBLISH_TIME_RESOLUTION: Duration = Duration::from_millis(250);
 /// Number of publication times kept. They cover at least a minute.
-const TIMES_MAX: usize = 256;
+const MAX_PUBLISH_TIMES: usize = 256;
 
 /// When a batch's events started waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Since {
+pub struct PendingSince {
     /// Publication time of the oldest event, or the time the watch started or the stream fell
     /// behind, if that is later.
     pub at: Instant,
@@ -33,15 +33,15 @@ pub struct Since {
 
 /// Recent publication times, for measuring the delay of unsynced watchers.
 #[derive(Debug, Default)]
-pub struct Published(VecDeque<(i64, Instant)>);
+pub struct PublishTimes(VecDeque<(i64, Instant)>);
 
-impl Published {
+impl PublishTimes {
     /// Records that the revisions from `revision` on were published no earlier than `at`.
-    pub fn note(&mut self, revision: i64, at: Instant) {
-        if self.0.back().is_some_and(|(_, last)| at.saturating_duration_since(*last) < GRAIN) {
+    pub fn record(&mut self, revision: i64, at: Instant) {
+        if self.0.back().is_some_and(|(_, last)| at.saturating_duration_since(*last) < PUBLISH_TIME_RESOLUTION) {
             return;
         }
-        if self.0.len() >= TIMES_MAX {
+        if self.0.len() >= MAX_PUBLISH_TIMES {
             self.0.pop_front();
         }
         self.0.push_back((revision, at));
@@ -56,62 +56,62 @@ impl Published {
 
 /// Delay histograms over all streams.
 #[derive(Debug)]
-pub struct Delays {
+pub struct DelayMetrics {
     /// Delays of synced watchers.
     pub kept_up: Histogram,
     /// Delays of watchers that had to read history.
     pub caught_up: Histogram,
 }
 
-impl Default for Delays {
+impl Default for DelayMetrics {
     fn default() -> Self {
-        let times = || Histogram::seconds_within(&BOUNDS);
+        let times = || Histogram::seconds_within(&BUCKET_BOUNDS);
         Self { kept_up: times(), caught_up: times() }
     }
 }
 
 /// Events that a stream has dequeued.
 #[derive(Debug)]
-pub struct Taken {
+pub struct DequeuedEvents {
     /// When they started waiting.
-    pub since: Since,
+    pub since: PendingSince,
     /// Number of events.
     pub events: usize,
 }
 
 /// Measures one stream's event delays, and logs when they become late.
 #[derive(Debug)]
-pub struct Reader {
-    caller: Option<Arc<Caller>>,
+pub struct DelayTracker {
+    caller: Option<Arc<ClientConn>>,
     /// When the stream last became idle.
     idle: Instant,
     /// Whether the last events were late. Only the transition is logged.
     is_late: bool,
 }
 
-impl Reader {
+impl DelayTracker {
     /// Creates an idle tracker; `caller` is `None` for an internal stream.
-    pub fn new(caller: Option<Arc<Caller>>, now: Instant) -> Self {
+    pub fn new(caller: Option<Arc<ClientConn>>, now: Instant) -> Self {
         Self { caller, idle: now, is_late: false }
     }
 
     /// Records that the stream has nothing left to send.
-    pub fn waits(&mut self, now: Instant) {
+    pub fn on_idle(&mut self, now: Instant) {
         self.idle = now;
     }
 
     /// Records batches dequeued together. The first has waited longest and decides whether the
     /// stream is late.
-    pub fn takes(&mut self, taken: &[Taken], now: Instant, delays: &Delays) {
-        let waited = |since: &Since| now.saturating_duration_since(since.at);
+    pub fn on_dequeue(&mut self, taken: &[DequeuedEvents], now: Instant, delays: &DelayMetrics) {
+        let waited = |since: &PendingSince| now.saturating_duration_since(since.at);
         let mut late_events = 0;
-        for Taken { since, events } in taken {
+        for DequeuedEvents { since, events } in taken {
             if since.kept_up { &delays.kept_up } else { &delays.caught_up }.took(waited(since));
-            late_events += if waited(since) > LATE { *events } else { 0 };
+            late_events += if waited(since) > LATE_THRESHOLD { *events } else { 0 };
         }
-        let Some(Taken { since, .. }) = taken.first() else { return };
+        let Some(DequeuedEvents { since, .. }) = taken.first() else { return };
         let waited = waited(since);
-        if waited <= LATE {
+        if waited <= LATE_THRESHOLD {
             self.is_late = false;
             return;
         }
@@ -126,9 +126,9 @@ impl Reader {
     }
 
     /// Records the events left behind when the stream closes.
-    pub fn leaves(&mut self, left: &Taken, now: Instant) {
+    pub fn on_close(&mut self, left: &DequeuedEvents, now: Instant) {
         let waited = now.saturating_duration_since(left.since.at);
-        if waited > LATE {
+        if waited > LATE_THRESHOLD {
             self.report_late(waited, left.events, true, "the client disconnected without reading them");
         }
     }
@@ -138,7 +138,7 @@ impl Reader {
         let Some(caller) = &self.caller else { return };
         let client = caller.client();
         if by_client {
-            client.add(Cost::LateEvents, events as u64);
+            client.add(ClientCounter::LateEvents, events as u64);
         }
         if !std::mem::replace(&mut self.is_late, true) {
             let late = format!("{waited:.1?}");
@@ -150,32 +150,32 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::callers::Callers;
+    use crate::callers::ClientStats;
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_stays_late_while_the_oldest_of_what_it_takes_is() {
-        let caller = Arc::new(Callers::default()).connected(rusd_transport::Address::Unix, "slow".into(), "");
-        let (begin, delays) = (Instant::now(), Delays::default());
-        let (mut reader, now) = (Reader::new(Some(caller), begin), begin + 3 * LATE);
-        let taken = [begin, now].map(|at| Taken { since: Since { at, kept_up: true }, events: 1 });
-        reader.takes(&taken, now, &delays);
-        reader.takes(&[], now, &delays);
+    async fn a_stream_stays_late_while_its_oldest_batch_is() {
+        let caller = Arc::new(ClientStats::default()).connected(rusd_transport::Address::Unix, "slow".into(), "");
+        let (begin, delays) = (Instant::now(), DelayMetrics::default());
+        let (mut reader, now) = (DelayTracker::new(Some(caller), begin), begin + 3 * LATE_THRESHOLD);
+        let taken = [begin, now].map(|at| DequeuedEvents { since: PendingSince { at, kept_up: true }, events: 1 });
+        reader.on_dequeue(&taken, now, &delays);
+        reader.on_dequeue(&[], now, &delays);
         assert_eq!((reader.is_late, delays.kept_up.observed().count), (true, 2));
-        reader.takes(&taken[1..], now, &delays);
+        reader.on_dequeue(&taken[1..], now, &delays);
         assert!(!reader.is_late);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn times_of_publication_are_found_again() {
-        let (mut published, begin) = (Published::default(), Instant::now());
+    async fn publish_times_are_looked_up() {
+        let (mut published, begin) = (PublishTimes::default(), Instant::now());
         let at = |millis| begin + Duration::from_millis(millis);
         assert_eq!(published.at(7), None);
         for (revision, millis) in [(10, 0), (11, 100), (20, 300), (30, 5000)] {
-            published.note(revision, at(millis));
+            published.record(revision, at(millis));
         }
         assert_eq!(published.at(9), None);
         assert_eq!([10, 15, 20, 29, 30, 99].map(|revision| published.at(revision)), [0, 0, 300, 300, 5000, 5000].map(|ms| Some(at(ms))));
-        (0..2 * TIMES_MAX as u64).for_each(|second| published.note(100 + second as i64, at(6000 + 1000 * second)));
-        assert_eq!((published.0.len(), published.at(30)), (TIMES_MAX, None));
+        (0..2 * MAX_PUBLISH_TIMES as u64).for_each(|second| published.record(100 + second as i64, at(6000 + 1000 * second)));
+        assert_eq!((published.0.len(), published.at(30)), (MAX_PUBLISH_TIMES, None));
     }
 }

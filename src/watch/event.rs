@@ -51,7 +51,7 @@ impl Event {
         (self.record.tombstone || kv.create_revision != kv.mod_revision) && self.previous.get().is_none()
     }
 
-    fn found(&self, previous: Option<KeyValue>) {
+    fn set_previous(&self, previous: Option<KeyValue>) {
         let bytes = weight(previous.as_ref());
         if self.previous.set(previous).is_ok() {
             LIVE_BYTES.fetch_add(bytes, Relaxed);
@@ -77,14 +77,14 @@ impl Drop for Event {
 
 /// Loads the missing previous values in one batch, because each single lookup would read a whole
 /// frame. For a shared event, the first watcher that needs the value loads it.
-pub fn look_up(events: &[Arc<Event>], history: &dyn History) {
+pub fn load_previous(events: &[Arc<Event>], history: &dyn History) {
     let lacking: Vec<&Arc<Event>> = events.iter().filter(|event| event.lacks_previous()).collect();
     if lacking.is_empty() {
         return;
     }
     let wanted: Vec<(Bytes, i64)> = lacking.iter().map(|event| (event.record.kv.key.clone(), event.revision() - 1)).collect();
     match history.values_at(&wanted) {
-        Ok(values) => lacking.into_iter().zip(values).for_each(|(event, previous)| event.found(previous)),
+        Ok(values) => lacking.into_iter().zip(values).for_each(|(event, previous)| event.set_previous(previous)),
         // The events are sent without previous values, as if those had been compacted.
         Err(error) => error!(%error, "watch: failed to read previous values"),
     }

@@ -38,8 +38,8 @@ pub trait History: Send + Sync + 'static {
 }
 
 /// A snapshot install replaces the store on disk first, and the one in memory shortly after.
-const REPLACED_TRIES: usize = 100;
-const REPLACED_PAUSE: Duration = Duration::from_millis(1);
+const REPLACED_RETRIES: usize = 100;
+const REPLACED_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The replicated state's history. The store is fetched anew for each call, because an installed
 /// snapshot replaces it.
@@ -59,7 +59,7 @@ impl History for StateHistory {
         self.0.revision()
     }
     fn read(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), ReadError> {
-        self.of_one_store(|store| store.remaining_history(from, to, bytes_max))
+        self.retry_if_replaced(|store| store.remaining_history(from, to, bytes_max))
     }
     fn oldest(&self) -> i64 {
         self.0.store().oldest()
@@ -68,16 +68,16 @@ impl History for StateHistory {
         self.0.store().keep_from(revision);
     }
     fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError> {
-        self.of_one_store(|store| store.values_at(wanted))
+        self.retry_if_replaced(|store| store.values_at(wanted))
     }
 }
 
 impl StateHistory {
     /// Retries if a snapshot install replaced the store meanwhile.
-    fn of_one_store<T>(&self, ask: impl Fn(&Store) -> Result<T, ReadError>) -> Result<T, ReadError> {
-        for _ in 0..REPLACED_TRIES {
+    fn retry_if_replaced<T>(&self, ask: impl Fn(&Store) -> Result<T, ReadError>) -> Result<T, ReadError> {
+        for _ in 0..REPLACED_RETRIES {
             match ask(&self.0.store()) {
-                Err(ReadError::Storage(StorageError::Replaced)) => std::thread::sleep(REPLACED_PAUSE),
+                Err(ReadError::Storage(StorageError::Replaced)) => std::thread::sleep(REPLACED_RETRY_DELAY),
                 answer => return answer,
             }
         }

@@ -33,7 +33,7 @@ impl<T> Group<T> {
 
 /// The index. `T` is a handle of the watcher; its `serial` is unique.
 #[derive(Debug)]
-pub struct Interest<T> {
+pub struct WatcherIndex<T> {
     groups: Vec<Group<T>>,
     free: Vec<GroupId>,
     points: HashMap<Bytes, GroupId>,
@@ -41,13 +41,13 @@ pub struct Interest<T> {
     len: usize,
 }
 
-impl<T> Default for Interest<T> {
+impl<T> Default for WatcherIndex<T> {
     fn default() -> Self {
         Self { groups: Vec::new(), free: Vec::new(), points: HashMap::new(), spans: SpanTree::default(), len: 0 }
     }
 }
 
-impl<T> Interest<T> {
+impl<T> WatcherIndex<T> {
     /// Number of members.
     pub fn len(&self) -> usize {
         self.len
@@ -146,7 +146,7 @@ struct Node {
     start: Bytes,
     end: RangeEnd,
     /// Highest end in this subtree.
-    reach: RangeEnd,
+    max_end: RangeEnd,
     priority: u64,
     group: GroupId,
     left: Link,
@@ -160,9 +160,9 @@ impl Node {
 
     fn update(&mut self) {
         let children = [&self.left, &self.right];
-        let highest = children.into_iter().flatten().map(|child| &child.reach).fold(&self.end, |a, b| a.max(b));
-        if self.reach != *highest {
-            self.reach = highest.clone();
+        let highest = children.into_iter().flatten().map(|child| &child.max_end).fold(&self.end, |a, b| a.max(b));
+        if self.max_end != *highest {
+            self.max_end = highest.clone();
         }
     }
 }
@@ -191,7 +191,7 @@ impl SpanTree {
     fn insert(&mut self, start: Bytes, end: RangeEnd, group: GroupId) {
         let priority = self.next_priority();
         let (left, right) = split(self.root.take(), &start, &end);
-        let node = Box::new(Node { start, reach: end.clone(), end, priority, group, left: None, right: None });
+        let node = Box::new(Node { start, max_end: end.clone(), end, priority, group, left: None, right: None });
         self.root = merge(merge(left, Some(node)), right);
     }
 
@@ -219,7 +219,7 @@ impl SpanTree {
     fn stab(&self, key: &[u8], visit: &mut impl FnMut(GroupId)) {
         fn walk(link: &Link, key: &[u8], visit: &mut impl FnMut(GroupId)) {
             let Some(node) = link else { return };
-            if !below(key, &node.reach) {
+            if !below(key, &node.max_end) {
                 return;
             }
             walk(&node.left, key, visit);
@@ -317,10 +317,10 @@ mod tests {
         prop_oneof![3 => range().prop_map(Step::Insert), 2 => any::<usize>().prop_map(Step::Remove), 2 => key().prop_map(Step::Match)]
     }
 
-    fn check_reach(link: &Link) -> Option<RangeEnd> {
+    fn check_max_end(link: &Link) -> Option<RangeEnd> {
         let node = link.as_deref()?;
-        let highest = [check_reach(&node.left), check_reach(&node.right), Some(node.end.clone())].into_iter().flatten().max();
-        assert_eq!(Some(node.reach.clone()), highest);
+        let highest = [check_max_end(&node.left), check_max_end(&node.right), Some(node.end.clone())].into_iter().flatten().max();
+        assert_eq!(Some(node.max_end.clone()), highest);
         highest
     }
 
@@ -329,7 +329,7 @@ mod tests {
         /// of arrivals and departures.
         #[test]
         fn finds_what_a_full_scan_finds(steps in prop::collection::vec(step(), 1..120)) {
-            let mut index = Interest::default();
+            let mut index = WatcherIndex::default();
             let mut naive: Vec<(u64, KeyRange)> = Vec::new();
             for (serial, step) in steps.into_iter().enumerate() {
                 match step {
@@ -354,7 +354,7 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(index.len(), naive.len());
-                check_reach(&index.spans.root);
+                check_max_end(&index.spans.root);
             }
         }
     }
@@ -364,7 +364,7 @@ mod tests {
         fn depth(link: &Link) -> usize {
             link.as_deref().map_or(0, |node| 1 + depth(&node.left).max(depth(&node.right)))
         }
-        let mut index = Interest::default();
+        let mut index = WatcherIndex::default();
         for n in 0..10_000u64 {
             let key = Bytes::from(format!("{n:08}"));
             let end = Bytes::from(format!("{n:08}~"));

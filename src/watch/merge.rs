@@ -6,14 +6,14 @@
 
 use super::event::Event;
 use super::response::Response;
-use super::watcher::Queued;
+use super::watcher::QueueItem;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum event bytes in a merged response; far below any client's message limit.
-pub const MERGED_BYTES: usize = 64 << 10;
+pub const MAX_MERGED_BYTES: usize = 64 << 10;
 /// Maximum size of the queue items merged in one go.
-const ITEMS_BYTES: usize = 256 << 10;
+const MAX_INPUT_BYTES: usize = 256 << 10;
 
 /// Responses in order. Events are appended to an earlier response of their watch where possible, so
 /// they may overtake those of other watches.
@@ -36,11 +36,11 @@ struct Merged {
 impl Merger {
     /// Accounts for an item whose responses are to be added. Returns false if it exceeds the limit
     /// or cannot be merged; later items should then stay in the queue, where metrics count them.
-    pub fn makes_room(&mut self, item: &Queued) -> bool {
+    pub fn admit(&mut self, item: &QueueItem) -> bool {
         // Watches share a batch's event lists, but each merged response has its own.
         self.bytes += item.bytes() + item.events() * size_of::<Arc<Event>>();
-        let stays_apart = matches!(item, Queued::Round(round) if round.deliveries.iter().all(|delivery| delivery.watcher.prev_kv));
-        self.bytes <= ITEMS_BYTES && !stays_apart
+        let stays_apart = matches!(item, QueueItem::EventBatch(round) if round.deliveries.iter().all(|delivery| delivery.watcher.prev_kv));
+        self.bytes <= MAX_INPUT_BYTES && !stays_apart
     }
 
     /// Adds the next response, which must not be a fragment.
@@ -53,7 +53,7 @@ impl Merger {
         } else if response.prev_kv {
             // Previous values are not loaded yet, so the response's size is unknown.
         } else if let Some(open) = self.open.get(&response.watch_id).map(|at| &mut self.merged[*at])
-            && open.bytes + bytes <= MERGED_BYTES
+            && open.bytes + bytes <= MAX_MERGED_BYTES
         {
             open.first.revision = open.first.revision.max(response.revision);
             open.later.extend_from_slice(response.events());

@@ -50,7 +50,7 @@ pub use history::History;
 pub use hub::Hub;
 pub use range::KeyRange;
 pub use response::Response;
-pub use stream::{Create, WatchStream};
+pub use stream::{CreateRequest, WatchStream};
 
 #[cfg(test)]
 mod tests;

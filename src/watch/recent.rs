@@ -12,13 +12,13 @@ pub const RECENT_EVENTS: usize = 4096;
 
 /// All events from `from` up to the position of `Hub::dispatch`.
 #[derive(Debug)]
-pub struct Recent {
+pub struct RecentEvents {
     from: i64,
     events: VecDeque<Arc<Event>>,
     bytes: usize,
 }
 
-impl Recent {
+impl RecentEvents {
     /// Creates an empty cache that starts at `from`.
     pub fn new(from: i64) -> Self {
         Self { from, events: VecDeque::new(), bytes: 0 }

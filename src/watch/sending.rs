@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub struct SendTimes {
     /// Responses to create requests.
-    pub answers: Histogram,
+    pub create_responses: Histogram,
     /// Events, progress notifications and compaction notices.
     pub deliveries: Histogram,
     /// Average time per event of a delivery. etcd divides by zero if there are none.
@@ -23,21 +23,21 @@ pub struct SendTimes {
 impl Default for SendTimes {
     fn default() -> Self {
         let times = || Histogram::seconds(0.001, 14);
-        Self { answers: times(), deliveries: times(), events: times(), ticks: times() }
+        Self { create_responses: times(), deliveries: times(), events: times(), ticks: times() }
     }
 }
 
 /// Times a response being sent.
 #[derive(Debug)]
-pub struct Sending {
+pub struct SendTimer {
     since: Instant,
-    is_answer: bool,
+    is_create_response: bool,
     events: u32,
     /// Whether more fragments follow.
-    goes_on: bool,
+    has_more: bool,
 }
 
-impl Sending {
+impl SendTimer {
     /// Starts timing a response, or continues with its next fragment. As in etcd, cancel responses
     /// are not timed.
     pub fn new(response: &Response, before: Option<Self>, now: Instant) -> Option<Self> {
@@ -46,20 +46,20 @@ impl Sending {
         }
         let (since, events) = before.map_or((now, 0), |before| (before.since, before.events));
         let events = events.saturating_add(u32::try_from(response.events().len()).unwrap_or(u32::MAX));
-        Some(Self { since, is_answer: response.created, events, goes_on: response.fragment })
+        Some(Self { since, is_create_response: response.created, events, has_more: response.fragment })
     }
 }
 
 impl SendTimes {
     /// Records that the connection has taken the response. Returns the timer if more fragments
     /// follow.
-    pub fn sent(&self, sending: Sending, now: Instant) -> Option<Sending> {
-        if sending.goes_on {
+    pub fn sent(&self, sending: SendTimer, now: Instant) -> Option<SendTimer> {
+        if sending.has_more {
             return Some(sending);
         }
         let took: Duration = now - sending.since;
-        if sending.is_answer {
-            self.answers.took(took);
+        if sending.is_create_response {
+            self.create_responses.took(took);
             return None;
         }
         self.deliveries.took(took);
@@ -81,12 +81,12 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_of_a_response_are_measured_together() {
+    fn the_fragments_of_a_response_are_measured_together() {
         let (times, begin) = (SendTimes::default(), Instant::now());
         let at = |millis| begin + Duration::from_millis(millis);
-        let first = Sending::new(&response(|part| part.fragment = true), None, at(0)).expect("it is measured");
+        let first = SendTimer::new(&response(|part| part.fragment = true), None, at(0)).expect("it is measured");
         let first = times.sent(first, at(3)).expect("more follows");
-        let last = Sending::new(&Response::default(), Some(first), at(3)).expect("it is measured");
+        let last = SendTimer::new(&Response::default(), Some(first), at(3)).expect("it is measured");
         assert!(times.sent(last, at(7)).is_none());
         let deliveries = times.deliveries.observed();
         assert_eq!((deliveries.count, deliveries.sum), (1, 0.007));
@@ -94,13 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn answers_count_apart_and_ends_not_at_all() {
+    fn creates_count_separately_and_cancels_not_at_all() {
         let (times, now) = (SendTimes::default(), Instant::now());
         let refusal = response(|refusal| (refusal.created, refusal.canceled) = (true, true));
-        assert!(times.sent(Sending::new(&refusal, None, now).expect("it is measured"), now).is_none());
-        assert_eq!((times.answers.observed().count, times.deliveries.observed().count), (1, 0));
-        assert!(Sending::new(&response(|end| end.canceled = true), None, now).is_none());
+        assert!(times.sent(SendTimer::new(&refusal, None, now).expect("it is measured"), now).is_none());
+        assert_eq!((times.create_responses.observed().count, times.deliveries.observed().count), (1, 0));
+        assert!(SendTimer::new(&response(|end| end.canceled = true), None, now).is_none());
         let compacted = response(|end| (end.canceled, end.compact_revision) = (true, 7));
-        assert!(Sending::new(&compacted, None, now).is_some());
+        assert!(SendTimer::new(&compacted, None, now).is_some());
     }
 }

@@ -3,15 +3,15 @@
 //! The stream is driven only by sending its responses. While the client does not read, the bounded
 //! queue fills and nothing else happens.
 
-use super::delay::{Reader, Taken};
+use super::delay::{DelayTracker, DequeuedEvents};
 use super::hub::{Hub, NewWatcher};
 use super::merge::Merger;
 use super::range::KeyRange;
 use super::response::Response;
-use super::sending::Sending;
+use super::sending::SendTimer;
 use super::watcher::QUEUE_ITEMS;
-use super::watcher::{Delivery, Filters, Outlet, Place, Queued, Watcher};
-use crate::callers::Caller;
+use super::watcher::{Delivery, Filters, StreamQueue, SyncState, QueueItem, Watcher};
+use crate::callers::ClientConn;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -31,11 +31,11 @@ pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchSt
 pub const INVALID_ID: i64 = -1;
 /// Queue length at which a client counts as slow, until it catches up. A slow client's responses
 /// are merged. Other clients get one per batch, as with etcd.
-pub(super) const SLOW_ITEMS: usize = 8;
+pub(super) const SLOW_CLIENT_ITEMS: usize = 8;
 
 /// A watch create request, not yet validated.
 #[derive(Clone, Debug, Default)]
-pub struct Create {
+pub struct CreateRequest {
     /// First key, may be empty.
     pub key: Bytes,
     /// etcd's range end.
@@ -64,27 +64,27 @@ pub struct Options {
     pub fragment_bytes: usize,
 }
 
-struct Entry {
+struct WatchEntry {
     watcher: Arc<Watcher>,
     /// Whether there were no events since the last tick, so that the next tick sends a progress
     /// notification.
-    quiet: bool,
+    idle: bool,
 }
 
 /// A client's stream. Dropping it cancels all its watches.
 pub struct WatchStream {
     hub: Arc<Hub>,
     options: Options,
-    outlet: Arc<Outlet>,
-    queue: mpsc::Receiver<Queued>,
-    watches: HashMap<i64, Entry>,
+    stream_queue: Arc<StreamQueue>,
+    queue: mpsc::Receiver<QueueItem>,
+    watches: HashMap<i64, WatchEntry>,
     next_id: i64,
     outbox: VecDeque<Response>,
     /// Timer of the response returned last.
-    sending: Option<Sending>,
+    sending: Option<SendTimer>,
     /// Dequeued batches whose delay is not recorded yet.
-    taken: Vec<Taken>,
-    reader: Reader,
+    taken: Vec<DequeuedEvents>,
+    delay_tracker: DelayTracker,
     /// See [`SLOW_CLIENT_ITEMS`].
     is_slow: bool,
     /// How many watches want progress notifications. Without any there is no timer.
@@ -100,25 +100,25 @@ impl WatchStream {
     }
 
     /// Opens an empty stream for a client.
-    pub fn open_for(caller: Option<Arc<Caller>>, hub: Arc<Hub>, options: Options) -> Self {
+    pub fn open_for(caller: Option<Arc<ClientConn>>, hub: Arc<Hub>, options: Options) -> Self {
         let (outlet, queue) = hub.open(caller.clone());
         // etcd's jitter, so that a fleet of streams doesn't tick at once.
         let jitter = rand::rng().random_range(0.0..0.1);
         let tick = options.progress_interval.mul_f64(1.0 + jitter);
         let now = Instant::now();
         let (watches, outbox, next_tick) = (HashMap::new(), VecDeque::new(), now + tick);
-        let (sending, taken, reader) = (None, Vec::new(), Reader::new(caller, now));
+        let (sending, taken, reader) = (None, Vec::new(), DelayTracker::new(caller, now));
         Self {
             hub,
             options,
-            outlet,
+            stream_queue: outlet,
             queue,
             watches,
             next_id: 0,
             outbox,
             sending,
             taken,
-            reader,
+            delay_tracker: reader,
             is_slow: false,
             notified: 0,
             next_tick,
@@ -128,9 +128,9 @@ impl WatchStream {
 
     /// Starts a watch and returns its id, or queues a rejection. The create response precedes all
     /// events of the watch.
-    pub fn create(&mut self, create: Create) -> Option<i64> {
+    pub fn create(&mut self, create: CreateRequest) -> Option<i64> {
         let refuse = |stream: &mut Self, reason: &str| {
-            stream.refuse(reason.to_owned());
+            stream.reject(reason.to_owned());
             None
         };
         if create.start_revision < 0 {
@@ -142,7 +142,7 @@ impl WatchStream {
         // to all watches they know, and would resume after R. So those items must precede the
         // create response.
         self.take_queued();
-        let outlet = self.outlet.clone();
+        let outlet = self.stream_queue.clone();
         let asked_start = create.start_revision;
         let (filters, prev_kv) = (create.filters, create.prev_kv);
         let (fragment, progress_notify) = (create.fragment, create.progress_notify);
@@ -151,17 +151,17 @@ impl WatchStream {
             id,
             range,
             start,
-            asked_start,
+            requested_start: asked_start,
             compacted: -1,
             filters,
             prev_kv,
             fragment,
             progress_notify,
-            outlet,
-            place: Mutex::new(Place::Gone),
+            stream_queue: outlet,
+            state: Mutex::new(SyncState::Gone),
         });
         let (watcher, revision) = self.hub.add(NewWatcher { build, start_revision: asked_start });
-        self.watches.insert(id, Entry { watcher, quiet: true });
+        self.watches.insert(id, WatchEntry { watcher, idle: true });
         if progress_notify {
             self.notified += 1;
             let now = Instant::now();
@@ -174,7 +174,7 @@ impl WatchStream {
     }
 
     /// Rejects a create request; the stream stays open.
-    pub fn refuse(&mut self, reason: String) {
+    pub fn reject(&mut self, reason: String) {
         let revision = self.hub.history().revision();
         self.outbox.push_back(Response {
             revision,
@@ -200,7 +200,7 @@ impl WatchStream {
     /// is none if a watch is unsynced or there are no watches.
     pub fn request_progress(&mut self) {
         if !self.watches.is_empty() {
-            self.hub.request_progress(&self.outlet);
+            self.hub.request_progress(&self.stream_queue);
         }
     }
 
@@ -209,17 +209,17 @@ impl WatchStream {
     pub async fn pop(&mut self) -> Option<Response> {
         let now = Instant::now();
         let before = self.sending.take().and_then(|sending| self.hub.send_times.sent(sending, now));
-        self.reader.takes(&self.taken, now, &self.hub.delays);
+        self.delay_tracker.on_dequeue(&self.taken, now, &self.hub.delays);
         self.taken.clear();
         let Some(response) = self.outbox.pop_front() else {
-            self.reader.waits(now);
+            self.delay_tracker.on_idle(now);
             return None;
         };
         if response.prev_kv {
-            self.hub.look_up(response.events()).await;
+            self.hub.load_previous(response.events()).await;
         }
         let response = if response.splits { self.first_fragment(response) } else { response };
-        self.sending = Sending::new(&response, before, now);
+        self.sending = SendTimer::new(&response, before, now);
         Some(response)
     }
 
@@ -228,7 +228,7 @@ impl WatchStream {
         tokio::select! {
             item = self.queue.recv() => if let Some(item) = item {
                 let behind = self.queue.len();
-                self.is_slow = behind + 1 >= SLOW_ITEMS || (self.is_slow && behind > 0);
+                self.is_slow = behind + 1 >= SLOW_CLIENT_ITEMS || (self.is_slow && behind > 0);
                 if self.is_slow { self.take_merged(item, behind) } else { self.take(item) }
             },
             () = tokio::time::sleep_until(self.next_tick), if self.notified > 0 => self.tick(),
@@ -244,9 +244,9 @@ impl WatchStream {
     }
 
     /// Takes an item, and merges its responses with those of the items `behind` it.
-    fn take_merged(&mut self, first: Queued, mut behind: usize) {
+    fn take_merged(&mut self, first: QueueItem, mut behind: usize) {
         let (earlier, mut merger, mut next) = (self.outbox.len(), Merger::default(), Some(first));
-        while let Some(item) = next.take_if(|item| merger.makes_room(item)) {
+        while let Some(item) = next.take_if(|item| merger.admit(item)) {
             self.take(item);
             self.outbox.drain(earlier..).for_each(|response| merger.push(response));
             if behind > 0 {
@@ -259,9 +259,9 @@ impl WatchStream {
         }
     }
 
-    fn take(&mut self, item: Queued) {
-        if self.outlet.taken(&item) {
-            self.hub.unblock(&self.outlet);
+    fn take(&mut self, item: QueueItem) {
+        if self.stream_queue.on_dequeue(&item) {
+            self.hub.unblock(&self.stream_queue);
         }
         self.hub.sent.add(item.events() as u64);
         self.taken.extend(taken(&item));
@@ -285,40 +285,40 @@ impl WatchStream {
             self.next_tick += self.tick;
         }
         let notified = || self.watches.values().filter(|entry| entry.watcher.progress_notify);
-        let mut quiet = notified().filter(|entry| entry.quiet).map(|entry| &entry.watcher).peekable();
+        let mut quiet = notified().filter(|entry| entry.idle).map(|entry| &entry.watcher).peekable();
         if quiet.peek().is_some() {
-            self.hub.notify_progress(&self.outlet, quiet);
+            self.hub.notify_progress(&self.stream_queue, quiet);
         }
         for entry in self.watches.values_mut() {
-            entry.quiet = true;
+            entry.idle = true;
         }
         self.hub.send_times.ticks.took(now.elapsed());
     }
 
     /// Returns the watcher's entry, unless its id has been reused.
-    fn current(&mut self, watcher: &Arc<Watcher>) -> Option<&mut Entry> {
+    fn current(&mut self, watcher: &Arc<Watcher>) -> Option<&mut WatchEntry> {
         self.watches.get_mut(&watcher.id).filter(|entry| Arc::ptr_eq(&entry.watcher, watcher))
     }
 
-    pub(super) fn unpack(&mut self, item: Queued) {
+    pub(super) fn unpack(&mut self, item: QueueItem) {
         match item {
-            Queued::Round(round) => {
+            QueueItem::EventBatch(round) => {
                 for delivery in round.deliveries {
                     self.unpack_delivery(delivery, round.revision);
                 }
             }
-            Queued::Compacted { watcher, compact_revision } => {
+            QueueItem::Compacted { watcher, compact_revision } => {
                 if self.current(&watcher).is_some() {
                     let watch_id = watcher.id;
                     self.outbox.push_back(Response { watch_id, canceled: true, compact_revision, ..Response::default() });
                 }
             }
-            Queued::Progress { watch_ids, revision, newest } => self.unpack_progress(&watch_ids, revision, newest),
+            QueueItem::Progress { watch_ids, revision, newest } => self.unpack_progress(&watch_ids, revision, newest),
         }
     }
 
     fn unpack_progress(&mut self, watch_ids: &[i64], revision: i64, newest: u64) {
-        let complete = |entry: &Entry| entry.watcher.asked_start <= revision && entry.watcher.serial <= newest;
+        let complete = |entry: &WatchEntry| entry.watcher.requested_start <= revision && entry.watcher.serial <= newest;
         for id in watch_ids {
             let due = match self.watches.get(id) {
                 _ if *id == INVALID_ID && watch_ids.len() == 1 => {
@@ -341,7 +341,7 @@ impl WatchStream {
     fn unpack_delivery(&mut self, delivery: Delivery, revision: i64) {
         let Delivery { watcher, events } = delivery;
         let Some(entry) = self.current(&watcher) else { return };
-        entry.quiet = false;
+        entry.idle = false;
         let last = events.last().map_or(0, |event| event.revision());
         let revision = if revision == 0 { last } else { revision };
         self.outbox.push_back(Response {
@@ -381,16 +381,16 @@ impl WatchStream {
 }
 
 /// The delay sample of a dequeued item.
-fn taken(item: &Queued) -> Option<Taken> {
-    let Queued::Round(round) = item else { return None };
-    Some(Taken { since: round.since?, events: item.events() })
+fn taken(item: &QueueItem) -> Option<DequeuedEvents> {
+    let QueueItem::EventBatch(round) = item else { return None };
+    Some(DequeuedEvents { since: round.since?, events: item.events() })
 }
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
         if let Some(left) = self.queue.try_recv().ok().as_ref().and_then(taken) {
-            self.reader.leaves(&left, Instant::now());
+            self.delay_tracker.on_close(&left, Instant::now());
         }
-        self.hub.close(&self.outlet, self.watches.values().map(|entry| &entry.watcher));
+        self.hub.close(&self.stream_queue, self.watches.values().map(|entry| &entry.watcher));
     }
 }

@@ -10,11 +10,11 @@ mod random;
 mod scale;
 
 use super::history::History;
-use super::hub::{Counts, Hub};
+use super::hub::{WatchCounts, Hub};
 use super::response::Response;
-use super::stream::{self, Create, Options, WatchStream};
+use super::stream::{self, CreateRequest, Options, WatchStream};
 use super::watcher::QUEUE_ITEMS;
-use super::watcher::{Filters, Queued};
+use super::watcher::{Filters, QueueItem};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rusd_storage::mvcc::ReadError;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// An in-memory history.
-struct Told {
+struct FakeHistory {
     records: Mutex<Vec<Record>>,
     compacted: Mutex<i64>,
     /// The revision up to which GC has run.
@@ -40,13 +40,13 @@ struct Told {
     /// Number of previous values requested.
     lookups: AtomicUsize,
     /// Number of calls that requested them.
-    questions: AtomicUsize,
+    lookup_calls: AtomicUsize,
     reads: AtomicUsize,
     /// While set, reads fail.
     broken: AtomicBool,
 }
 
-impl Told {
+impl FakeHistory {
     fn new() -> Arc<Self> {
         Arc::new(Self {
             records: Mutex::default(),
@@ -56,7 +56,7 @@ impl Told {
             published: watch::Sender::new(1),
             unread: Mutex::default(),
             lookups: AtomicUsize::new(0),
-            questions: AtomicUsize::new(0),
+            lookup_calls: AtomicUsize::new(0),
             reads: AtomicUsize::new(0),
             broken: AtomicBool::new(false),
         })
@@ -122,7 +122,7 @@ impl Told {
     }
 }
 
-impl History for Told {
+impl History for FakeHistory {
     fn revision(&self) -> i64 {
         *self.published.borrow()
     }
@@ -163,13 +163,13 @@ impl History for Told {
         *self.kept.lock() = revision;
     }
     fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError> {
-        self.questions.fetch_add(1, Ordering::SeqCst);
+        self.lookup_calls.fetch_add(1, Ordering::SeqCst);
         self.lookups.fetch_add(wanted.len(), Ordering::SeqCst);
         Ok(wanted.iter().map(|(key, revision)| self.value_at(key, *revision)).collect())
     }
 }
 
-impl Told {
+impl FakeHistory {
     fn value_at(&self, key: &Bytes, revision: i64) -> Option<KeyValue> {
         if revision < *self.compacted.lock() {
             return None;
@@ -180,26 +180,26 @@ impl Told {
     }
 }
 
-struct Scene {
-    told: Arc<Told>,
+struct Fixture {
+    history: Arc<FakeHistory>,
     hub: Arc<Hub>,
     cancel: CancellationToken,
 }
 
-impl Drop for Scene {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.cancel.cancel();
     }
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
-        let told = Told::new();
+        let told = FakeHistory::new();
         let hub = Hub::new(told.clone());
         let cancel = CancellationToken::new();
-        tokio::spawn(hub.clone().follow(cancel.clone()));
+        tokio::spawn(hub.clone().dispatch(cancel.clone()));
         tokio::spawn(hub.clone().catch_up(cancel.clone()));
-        Self { told, hub, cancel }
+        Self { history: told, hub, cancel }
     }
 
     fn stream(&self) -> WatchStream {
@@ -217,12 +217,12 @@ impl Scene {
     }
 }
 
-fn create(key: &str) -> Create {
-    Create { key: Bytes::copy_from_slice(key.as_bytes()), ..Create::default() }
+fn create(key: &str) -> CreateRequest {
+    CreateRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..CreateRequest::default() }
 }
 
-fn prefix(key: &str, end: &str) -> Create {
-    Create { range_end: Bytes::copy_from_slice(end.as_bytes()), ..create(key) }
+fn prefix(key: &str, end: &str) -> CreateRequest {
+    CreateRequest { range_end: Bytes::copy_from_slice(end.as_bytes()), ..create(key) }
 }
 
 async fn next(stream: &mut WatchStream) -> Response {
@@ -256,40 +256,40 @@ async fn collect(stream: &mut WatchStream, until: i64) -> Vec<i64> {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_now_sees_what_follows_and_only_that() {
-    let scene = Scene::new();
-    scene.told.put("a");
+    let scene = Fixture::new();
+    scene.history.put("a");
     let mut stream = scene.stream();
     stream.create(create("a"));
     let created = next(&mut stream).await;
     assert!(created.created && !created.canceled && created.revision == 2 && created.watch_id == 0);
-    scene.told.put("b");
-    scene.told.put("a");
+    scene.history.put("b");
+    scene.history.put("a");
     let response = next(&mut stream).await;
     assert_eq!((response.revision, revisions(&response)), (4, vec![4]));
     nothing_more(&mut stream).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn ids_and_refusals_are_etcds() {
-    let scene = Scene::new();
+async fn ids_and_rejections_match_etcd() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     let refusal = |response: &Response, reason: &str| {
         assert!(response.created && response.canceled && response.watch_id == -1 && response.compact_revision == 0, "{response:?}");
         assert_eq!(response.cancel_reason, reason);
     };
-    stream.create(Create { watch_id: 1, ..create("a") });
+    stream.create(CreateRequest { watch_id: 1, ..create("a") });
     assert_eq!(next(&mut stream).await.watch_id, 1);
     stream.create(create("a"));
     assert_eq!(next(&mut stream).await.watch_id, 0);
     stream.create(create("a"));
     assert_eq!(next(&mut stream).await.watch_id, 2, "1 is taken");
-    stream.create(Create { watch_id: -7, ..create("a") });
+    stream.create(CreateRequest { watch_id: -7, ..create("a") });
     assert_eq!(next(&mut stream).await.watch_id, -7);
-    stream.create(Create { watch_id: 1, ..create("a") });
+    stream.create(CreateRequest { watch_id: 1, ..create("a") });
     refusal(&next(&mut stream).await, stream::DUPLICATE_ID);
-    stream.create(Create { watch_id: 1, ..prefix("b", "a") });
+    stream.create(CreateRequest { watch_id: 1, ..prefix("b", "a") });
     refusal(&next(&mut stream).await, stream::EMPTY_RANGE);
-    stream.create(Create { watch_id: 1, start_revision: -1, ..prefix("b", "a") });
+    stream.create(CreateRequest { watch_id: 1, start_revision: -1, ..prefix("b", "a") });
     refusal(&next(&mut stream).await, stream::COMPACTED);
     stream.cancel(99);
     stream.cancel(1);
@@ -299,41 +299,41 @@ async fn ids_and_refusals_are_etcds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_past_comes_before_the_present() {
-    let scene = Scene::new();
+async fn historical_events_precede_new_ones() {
+    let scene = Fixture::new();
     for _ in 0..5000 {
-        scene.told.put("a");
+        scene.history.put("a");
     }
     scene.settle().await;
     let mut stream = scene.stream();
-    stream.create(Create { start_revision: 3, ..create("a") });
-    scene.told.put("a");
+    stream.create(CreateRequest { start_revision: 3, ..create("a") });
+    scene.history.put("a");
     assert!(next(&mut stream).await.created);
     let first = next(&mut stream).await;
     assert!(first.events().len() <= 1000 && first.revision >= 5001, "catch-up headers carry the current revision");
     let mut seen = revisions(&first);
-    let last = scene.told.put("a");
+    let last = scene.history.put("a");
     seen.extend(collect(&mut stream, last).await);
     assert_eq!(seen, (3..=last).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_future_start_hides_what_comes_earlier() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let mut stream = scene.stream();
-    stream.create(Create { start_revision: 4, ..create("a") });
+    stream.create(CreateRequest { start_revision: 4, ..create("a") });
     assert!(next(&mut stream).await.created);
     stream.request_progress();
     nothing_more(&mut stream).await;
     for _ in 0..4 {
-        scene.told.put("a");
+        scene.history.put("a");
     }
     assert_eq!(collect(&mut stream, 5).await, [4, 5]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let (mut stopped, mut reading) = (scene.stream(), scene.stream());
     stopped.create(create("a"));
     stopped.create(create("b"));
@@ -341,14 +341,14 @@ async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
     assert!(next(&mut stopped).await.created && next(&mut stopped).await.created && next(&mut reading).await.created);
     let rounds = 6 * QUEUE_ITEMS as i64;
     for _ in 0..rounds {
-        scene.told.put("a");
+        scene.history.put("a");
         scene.settle().await;
         assert_eq!(next(&mut reading).await.events().len(), 1, "the other stream isn't held up");
     }
-    let counts = Counts { streams: 2, watchers: 3, lagging: 1, pending_events: QUEUE_ITEMS };
+    let counts = WatchCounts { streams: 2, watchers: 3, lagging: 1, pending_events: QUEUE_ITEMS };
     assert_eq!(scene.hub.counts(), counts, "only the watch with events lags");
-    let b = scene.told.put("b");
-    let last = scene.told.put("a");
+    let b = scene.history.put("b");
+    let last = scene.history.put("a");
     let mut seen = [Vec::new(), Vec::new()];
     while seen[0].last() != Some(&last) || seen[1].last() != Some(&b) {
         let response = next(&mut stopped).await;
@@ -357,35 +357,35 @@ async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
     assert_eq!(seen[0], (2..b).chain([last]).collect::<Vec<_>>());
     assert_eq!(seen[1], [b]);
     scene.settle().await;
-    assert_eq!(scene.hub.counts(), Counts { lagging: 0, pending_events: 1, ..counts }, "it is synced again; the other stream has one event to read");
+    assert_eq!(scene.hub.counts(), WatchCounts { lagging: 0, pending_events: 1, ..counts }, "it is synced again; the other stream has one event to read");
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_revision_comes_in_one_response() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.create(prefix("k", "l"));
     assert!(next(&mut stream).await.created);
     let keys: Vec<String> = (0..3000).map(|n| format!("k{n:04}")).collect();
     let changes: Vec<(&str, Option<&str>)> = keys.iter().map(|key| (key.as_str(), Some("some value or other"))).collect();
-    scene.told.write(&changes);
+    scene.history.write(&changes);
     assert_eq!(next(&mut stream).await.events().len(), 3000);
     // A watcher that catches up gets the same.
     let mut late = scene.stream();
-    late.create(Create { start_revision: 2, ..prefix("k", "l") });
+    late.create(CreateRequest { start_revision: 2, ..prefix("k", "l") });
     assert!(next(&mut late).await.created);
     assert_eq!(next(&mut late).await.events().len(), 3000);
 }
 
 #[tokio::test(start_paused = true)]
-async fn fragments_stay_below_the_limit_and_say_so() {
-    let scene = Scene::new();
+async fn fragments_stay_below_the_limit_and_are_flagged() {
+    let scene = Fixture::new();
     let mut stream = scene.stream_with(1000);
-    stream.create(Create { fragment: true, ..prefix("k", "l") });
+    stream.create(CreateRequest { fragment: true, ..prefix("k", "l") });
     stream.create(prefix("k", "l"));
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
     let big = "x".repeat(2000);
-    scene.told.write(&[("k1", Some("v")), ("k2", Some("v")), ("k3", Some(&big)), ("k4", Some("v"))]);
+    scene.history.write(&[("k1", Some("v")), ("k2", Some("v")), ("k3", Some(&big)), ("k4", Some("v"))]);
     let mut parts = Vec::new();
     for _ in 0..3 {
         let response = next(&mut stream).await;
@@ -399,56 +399,56 @@ async fn fragments_stay_below_the_limit_and_say_so() {
 
 #[tokio::test(start_paused = true)]
 async fn filters_drop_whole_responses() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let mut stream = scene.stream();
-    stream.create(Create { filters: Filters { no_put: true, no_delete: false }, ..create("a") });
-    stream.create(Create { filters: Filters { no_put: false, no_delete: true }, ..create("a") });
+    stream.create(CreateRequest { filters: Filters { no_put: true, no_delete: false }, ..create("a") });
+    stream.create(CreateRequest { filters: Filters { no_put: false, no_delete: true }, ..create("a") });
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
-    scene.told.put("a");
+    scene.history.put("a");
     let put = next(&mut stream).await;
     assert_eq!((put.watch_id, revisions(&put)), (1, vec![2]));
-    scene.told.write(&[("a", None)]);
+    scene.history.write(&[("a", None)]);
     let delete = next(&mut stream).await;
     assert_eq!((delete.watch_id, revisions(&delete)), (0, vec![3]));
     nothing_more(&mut stream).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_who_start_in_the_past_share_the_reading() {
-    let scene = Scene::new();
+async fn unsynced_watchers_share_history_reads() {
+    let scene = Fixture::new();
     for _ in 0..3000 {
-        scene.told.put("a");
+        scene.history.put("a");
     }
     scene.settle().await;
-    let before = scene.told.reads.load(Ordering::SeqCst);
+    let before = scene.history.reads.load(Ordering::SeqCst);
     let mut streams: Vec<WatchStream> = (0..200).map(|_| scene.stream()).collect();
     for stream in &mut streams {
-        stream.create(Create { start_revision: 2, ..create("a") });
+        stream.create(CreateRequest { start_revision: 2, ..create("a") });
         assert!(next(stream).await.created);
     }
     for stream in &mut streams {
         assert_eq!(collect(stream, 3001).await, (2..=3001).collect::<Vec<_>>());
     }
-    let reads = scene.told.reads.load(Ordering::SeqCst) - before;
+    let reads = scene.history.reads.load(Ordering::SeqCst) - before;
     assert!(reads < 20, "{reads} reads for 200 watchers of 3 chunks");
 }
 
 #[tokio::test(start_paused = true)]
 async fn streams_and_watches_leave_nothing_behind() {
-    let scene = Scene::new();
-    scene.told.put("a");
+    let scene = Fixture::new();
+    scene.history.put("a");
     for _ in 0..3 {
         let mut streams: Vec<WatchStream> = (0..50).map(|_| scene.stream()).collect();
         for (n, stream) in streams.iter_mut().enumerate() {
             for m in 0..20 {
-                stream.create(Create { start_revision: (m % 3) as i64, ..prefix(&format!("{n}"), "x") });
+                stream.create(CreateRequest { start_revision: (m % 3) as i64, ..prefix(&format!("{n}"), "x") });
             }
             stream.cancel(3);
         }
-        scene.told.put("5");
+        scene.history.put("5");
         scene.settle().await;
         assert_eq!(scene.hub.counts().watchers, 50 * 19);
         assert_eq!(scene.hub.watched().iter().map(|(_, watchers)| watchers).sum::<usize>(), 50 * 19);
     }
-    assert_eq!((scene.hub.counts(), scene.hub.watched()), (Counts::default(), Vec::new()));
+    assert_eq!((scene.hub.counts(), scene.hub.watched()), (WatchCounts::default(), Vec::new()));
 }

@@ -1,9 +1,9 @@
 //! A watcher, and the bounded queue between the dispatcher and a stream.
 
-use super::delay::Since;
+use super::delay::PendingSince;
 use super::event::{self, Event, Events};
 use super::range::KeyRange;
-use crate::callers::Caller;
+use crate::callers::ClientConn;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,9 +25,9 @@ pub struct Filters {
 
 /// A watcher's sync state. It changes only under the dispatcher's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum SyncState {
     /// In the index; it has been offered everything below the dispatcher's position.
-    Joined,
+    Synced,
     /// The watcher waits for the catch-up task at this cursor.
     Unsynced(i64),
     /// The catch-up task is reading for the watcher from this cursor.
@@ -52,7 +52,7 @@ pub struct Watcher {
     /// The first revision it may see.
     pub start: i64,
     /// The start revision that the client requested; 0 means now.
-    pub asked_start: i64,
+    pub requested_start: i64,
     /// The compact revision when the watch started. Older events count as compacted even if they
     /// still exist here, so that the response does not depend on caches. Events at the compact
     /// revision itself are available, but their previous values are not.
@@ -66,15 +66,15 @@ pub struct Watcher {
     /// Whether it gets periodic progress notifications.
     pub progress_notify: bool,
     /// The queue of its stream.
-    pub outlet: Arc<Outlet>,
+    pub stream_queue: Arc<StreamQueue>,
     /// Its sync state.
-    pub(super) place: Mutex<Place>,
+    pub(super) state: Mutex<SyncState>,
 }
 
 impl Watcher {
     /// Its current sync state.
-    pub fn place(&self) -> Place {
-        *self.place.lock()
+    pub fn state(&self) -> SyncState {
+        *self.state.lock()
     }
 
     /// Whether it wants an event of its range.
@@ -106,20 +106,20 @@ pub struct Delivery {
 
 /// The events that one dispatcher step produces for one stream.
 #[derive(Debug, Default)]
-pub struct Round {
+pub struct EventBatch {
     /// Revision of the header; 0 means that of the last event of each delivery.
     pub revision: i64,
     /// One delivery for each watcher.
     pub deliveries: Vec<Delivery>,
     /// When the events started waiting.
-    pub since: Option<Since>,
+    pub since: Option<PendingSince>,
     bytes: usize,
     events: usize,
 }
 
-impl Round {
+impl EventBatch {
     /// Creates an empty batch with a header revision.
-    pub fn new(revision: i64, since: Option<Since>) -> Self {
+    pub fn new(revision: i64, since: Option<PendingSince>) -> Self {
         Self { revision, since, ..Self::default() }
     }
 
@@ -137,9 +137,9 @@ impl Round {
 
 /// One item of a stream's queue.
 #[derive(Debug)]
-pub enum Queued {
+pub enum QueueItem {
     /// Events for some watchers of the stream.
-    Round(Round),
+    EventBatch(EventBatch),
     /// The watcher's cursor is compacted.
     Compacted {
         /// The watcher.
@@ -158,11 +158,11 @@ pub enum Queued {
     },
 }
 
-impl Queued {
+impl QueueItem {
     /// Returns how many bytes the item takes in the queue.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Round(round) => round.bytes,
+            Self::EventBatch(round) => round.bytes,
             Self::Compacted { .. } => 0,
             Self::Progress { watch_ids, .. } => watch_ids.len() * 8,
         }
@@ -171,7 +171,7 @@ impl Queued {
     /// Returns how many events the item carries.
     pub(super) fn events(&self) -> usize {
         match self {
-            Self::Round(round) => round.events,
+            Self::EventBatch(round) => round.events,
             Self::Compacted { .. } | Self::Progress { .. } => 0,
         }
     }
@@ -179,12 +179,12 @@ impl Queued {
 
 /// The dispatcher's end of a stream's bounded queue.
 #[derive(Debug)]
-pub struct Outlet {
+pub struct StreamQueue {
     /// Index in the dispatcher's table of streams.
     pub(super) slot: usize,
     /// The client; `None` for an internal stream.
-    pub(super) caller: Option<Arc<Caller>>,
-    sender: mpsc::Sender<Queued>,
+    pub(super) caller: Option<Arc<ClientConn>>,
+    sender: mpsc::Sender<QueueItem>,
     items: AtomicUsize,
     bytes: AtomicUsize,
     events: AtomicUsize,
@@ -194,8 +194,8 @@ pub struct Outlet {
     events_bytes_max: usize,
 }
 
-impl Outlet {
-    pub(super) fn new(slot: usize, caller: Option<Arc<Caller>>, events_bytes_max: usize) -> (Arc<Self>, mpsc::Receiver<Queued>) {
+impl StreamQueue {
+    pub(super) fn new(slot: usize, caller: Option<Arc<ClientConn>>, events_bytes_max: usize) -> (Arc<Self>, mpsc::Receiver<QueueItem>) {
         let (sender, receiver) = mpsc::channel(QUEUE_ITEMS);
         let outlet = Self {
             slot,
@@ -216,7 +216,7 @@ impl Outlet {
     }
 
     /// Whether the queue accepts another item.
-    pub fn takes_more(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         let (items, bytes) = (self.items.load(Ordering::SeqCst), self.bytes.load(Ordering::SeqCst));
         // An empty queue always accepts an item, so slow streams cannot starve others.
         items == 0 || (items < QUEUE_ITEMS && bytes < QUEUE_BYTES && event::live_bytes() < self.events_bytes_max)
@@ -234,8 +234,8 @@ impl Outlet {
 
     /// Queues an item, or returns it if the queue is full. Must be called under the dispatcher's
     /// lock, which makes the bounds exact.
-    pub(super) fn offer(&self, item: Queued) -> Result<(), Queued> {
-        if !self.takes_more() {
+    pub(super) fn offer(&self, item: QueueItem) -> Result<(), QueueItem> {
+        if !self.has_capacity() {
             return Err(item);
         }
         self.push(item);
@@ -245,7 +245,7 @@ impl Outlet {
     /// Queues an item after a capacity check. Its watchers already count it as delivered, so
     /// capacity must not be rechecked: it also depends on other streams' events, which change
     /// constantly.
-    pub(super) fn push(&self, item: Queued) {
+    pub(super) fn push(&self, item: QueueItem) {
         let bytes = item.bytes();
         self.items.fetch_add(1, Ordering::SeqCst);
         self.bytes.fetch_add(bytes, Ordering::SeqCst);
@@ -256,7 +256,7 @@ impl Outlet {
     }
 
     /// Must be called for each dequeued item. Returns true if blocked watchers should be unblocked.
-    pub(super) fn taken(&self, item: &Queued) -> bool {
+    pub(super) fn on_dequeue(&self, item: &QueueItem) -> bool {
         self.items.fetch_sub(1, Ordering::SeqCst);
         self.bytes.fetch_sub(item.bytes(), Ordering::SeqCst);
         self.events.fetch_sub(item.events(), Ordering::Relaxed);

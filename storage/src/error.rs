@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// The remedy for an unusable data dir. It starts with the mount, because deleting a data dir whose
 /// disk is merely unmounted loses data.
-pub const REPLACE: &str = "First check that its disk is mounted and healthy, and keep a copy of the data dir. Replace this member (rusd replace NAME) and start it with an empty data dir, or restore from a backup if there is no quorum without it";
+pub const REPLACE_ADVICE: &str = "First check that its disk is mounted and healthy, and keep a copy of the data dir. Replace this member (rusd replace NAME) and start it with an empty data dir, or restore from a backup if there is no quorum without it";
 
 /// A local storage failure. It is reported to openraft, and the member stops serving.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum StorageError {
         detail: String,
     },
     /// Corruption: the store holds data that was never written, or lacks data that was.
-    #[error("{} is damaged: {what}: {detail}. {REPLACE}", path.display())]
+    #[error("{} is damaged: {what}: {detail}. {REPLACE_ADVICE}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

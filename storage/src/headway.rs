@@ -9,26 +9,26 @@ use std::time::Duration;
 
 /// Seconds after which an ongoing condition is logged again: soon enough to be noticed, yet too
 /// rarely to fill a disk overnight.
-const TOLD_AFTER_SECS: [u64; 5] = [2, 5, 15, 30, 60];
+const REPORT_AFTER_SECS: [u64; 5] = [2, 5, 15, 30, 60];
 /// After that the interval doubles, up to this.
-const PAUSE_SECS_MAX: u64 = 600;
+const MAX_REPORT_INTERVAL_SECS: u64 = 600;
 /// No estimate of the remaining time is given before this.
 const ESTIMATED_AFTER: Duration = Duration::from_secs(1);
 
 /// Schedules repeated log lines about an ongoing condition, at growing intervals.
 #[derive(Clone, Copy, Debug)]
-pub struct Reminder {
+pub struct LogBackoff {
     since: Stopwatch,
     next_secs: u64,
 }
 
-impl Default for Reminder {
+impl Default for LogBackoff {
     fn default() -> Self {
-        Self::after(TOLD_AFTER_SECS[0])
+        Self::after(REPORT_AFTER_SECS[0])
     }
 }
 
-impl Reminder {
+impl LogBackoff {
     /// Starts now; first due after `first_secs`.
     pub fn after(first_secs: u64) -> Self {
         Self { since: Stopwatch::start(), next_secs: first_secs }
@@ -55,17 +55,17 @@ impl Reminder {
 }
 
 fn following(secs: u64) -> u64 {
-    let early = TOLD_AFTER_SECS.into_iter().find(|next| *next > secs);
-    early.unwrap_or_else(|| secs.saturating_add(secs.min(PAUSE_SECS_MAX)))
+    let early = REPORT_AFTER_SECS.into_iter().find(|next| *next > secs);
+    early.unwrap_or_else(|| secs.saturating_add(secs.min(MAX_REPORT_INTERVAL_SECS)))
 }
 
 /// The progress of one long operation, if any is running. The worker updates it.
 #[derive(Debug, Default)]
-pub struct Headway(Mutex<Option<Stage>>);
+pub struct ProgressTracker(Mutex<Option<Stage>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Stage {
-    doing: &'static str,
+    activity: &'static str,
     since: Stopwatch,
     /// The progress when the stage began, e.g. for a resumed snapshot transfer.
     begun_at: u64,
@@ -75,10 +75,10 @@ struct Stage {
     bytes: u64,
 }
 
-impl Headway {
+impl ProgressTracker {
     /// Starts a stage at `done` of `total`, in the caller's unit. A `total` of 0 means unknown.
     pub fn begin(&self, doing: &'static str, done: u64, total: u64) {
-        *self.0.lock() = Some(Stage { doing, since: Stopwatch::start(), begun_at: done, done, total, bytes: 0 });
+        *self.0.lock() = Some(Stage { activity: doing, since: Stopwatch::start(), begun_at: done, done, total, bytes: 0 });
     }
 
     /// Sets the progress to `done` and adds `bytes` to the bytes processed.
@@ -102,7 +102,7 @@ impl Headway {
 
 impl Stage {
     fn describe(&self, elapsed: Duration) -> String {
-        let mut text = self.doing.to_owned();
+        let mut text = self.activity.to_owned();
         let done = self.done.min(self.total);
         let percent = (u128::from(done) * 100).checked_div(u128::from(self.total));
         let bytes = (self.bytes > 0).then(|| format!("{} MiB", self.bytes >> 20));
@@ -116,14 +116,14 @@ impl Stage {
         let fresh = done.saturating_sub(self.begun_at);
         if fresh > 0 && elapsed >= ESTIMATED_AFTER {
             let left = elapsed.as_secs_f64() * (self.total - done) as f64 / fresh as f64;
-            let _ = write!(text, ", about {} left", rounded(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX)));
+            let _ = write!(text, ", about {} left", format_duration(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX)));
         }
         text
     }
 }
 
 /// Formats a rounded duration: `12 s`, `3 min`, `2 h 5 min`.
-pub fn rounded(time: Duration) -> String {
+pub fn format_duration(time: Duration) -> String {
     let secs = time.as_secs().saturating_add(u64::from(time.subsec_millis() >= 500));
     match secs {
         0..90 => format!("{secs} s"),
@@ -137,20 +137,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_on_is_told_ever_more_rarely() {
-        let mut times = vec![TOLD_AFTER_SECS[0]];
+    fn reports_back_off() {
+        let mut times = vec![REPORT_AFTER_SECS[0]];
         while times.len() < 12 {
             times.push(following(times[times.len() - 1]));
         }
         assert_eq!(times, [2, 5, 15, 30, 60, 120, 240, 480, 960, 1560, 2160, 2760]);
-        assert!(!Reminder::default().is_due());
-        let mut at_once = Reminder::after(0);
+        assert!(!LogBackoff::default().is_due());
+        let mut at_once = LogBackoff::after(0);
         assert!(at_once.is_due() && !at_once.is_due());
     }
 
     #[test]
-    fn headway_reads_as_a_sentence() {
-        let stage = |begun_at, done, total, bytes| Stage { doing: "reading", since: Stopwatch::start(), begun_at, done, total, bytes };
+    fn progress_is_formatted() {
+        let stage = |begun_at, done, total, bytes| Stage { activity: "reading", since: Stopwatch::start(), begun_at, done, total, bytes };
         let after = |stage: Stage, secs| stage.describe(Duration::from_secs(secs));
         assert_eq!(after(stage(0, 0, 0, 0), 9), "reading");
         assert_eq!(after(stage(0, 0, 0, 7_900_000), 9), "reading: 7 MiB so far");
@@ -162,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn times_are_rounded_as_people_do() {
-        let told = [0, 89, 90, 3600, 7500].map(|secs| rounded(Duration::from_secs(secs)));
+    fn durations_are_rounded() {
+        let told = [0, 89, 90, 3600, 7500].map(|secs| format_duration(Duration::from_secs(secs)));
         assert_eq!(told, ["0 s", "89 s", "2 min", "60 min", "2 h 5 min"]);
     }
 
     #[test]
-    fn work_is_told_until_it_ends() {
-        let headway = Headway::default();
+    fn progress_is_reported_until_the_end() {
+        let headway = ProgressTracker::default();
         headway.reached(1, 1);
         assert_eq!(headway.describe(), None);
         headway.begin("reading", 0, 10);

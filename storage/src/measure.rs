@@ -4,7 +4,7 @@
 mod instruments;
 mod kind;
 
-pub use instruments::{Begun, Counter, Histogram, Inflight, Observed, Outcomes, Stopwatch, Unread};
+pub use instruments::{InflightGuard, Counter, Histogram, Inflight, HistogramSnapshot, Outcomes, Stopwatch, PublishTimer};
 pub use kind::CommandKind;
 
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The key operations of one request. `mvcc/txn.rs` counts them, and adds them to the counters when
 /// the request is over.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
+pub struct OperationCounts {
     /// Number of range reads, including those of compares.
     pub ranges: u64,
     /// Puts.
@@ -41,7 +41,7 @@ pub struct Keys {
 
 impl Keys {
     /// Adds the operations of a finished request.
-    pub fn add(&self, tally: Tally) {
+    pub fn add(&self, tally: OperationCounts) {
         for (counter, more) in [(&self.ranges, tally.ranges), (&self.puts, tally.puts), (&self.deletes, tally.deletes)] {
             if more > 0 {
                 counter.add(more);
@@ -203,9 +203,9 @@ mod tests {
     #[test]
     fn only_several_operations_make_a_txn() {
         let keys = Keys::default();
-        keys.add(Tally { puts: 1, put_bytes: 7, ..Tally::default() });
-        keys.add(Tally { puts: 1, ranges: 2, ..Tally::default() });
-        keys.add(Tally::default());
+        keys.add(OperationCounts { puts: 1, put_bytes: 7, ..OperationCounts::default() });
+        keys.add(OperationCounts { puts: 1, ranges: 2, ..OperationCounts::default() });
+        keys.add(OperationCounts::default());
         assert_eq!((keys.puts.get(), keys.ranges.get(), keys.txns.get(), keys.put_bytes.get()), (2, 2, 1, 7));
     }
 }

@@ -5,7 +5,7 @@
 mod skipped;
 
 use bytes::Bytes;
-use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, Shown, Span, StateFrame};
+use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame};
 use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,8 +36,8 @@ fn open(path: &Path, options: Options) -> Result<(Engine, Option<Bytes>, Vec<Sta
     let mut frames = Vec::new();
     let (engine, recovered) = Engine::open(path, options, &mut |shown| {
         match shown {
-            Shown::Frame(_, frame) => frames.push(frame),
-            Shown::Anew => frames.clear(),
+            RecoveryEvent::Frame(_, frame) => frames.push(frame),
+            RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
     })?;
@@ -65,7 +65,7 @@ fn small_store(path: &Path) -> PathBuf {
 
 /// Opens the store. Returns true if everything is there, and false if it was refused, with an error
 /// that names the file.
-fn whole_or_refused(path: &Path, case: &str) -> bool {
+fn intact_or_rejected(path: &Path, case: &str) -> bool {
     let (engine, vote, frames) = match open(path, Options::default()) {
         Ok(opened) => opened,
         Err(error) => {
@@ -100,7 +100,7 @@ impl Image {
         Self(files)
     }
 
-    fn put_back(&self, directory: &Path) {
+    fn restore(&self, directory: &Path) {
         std::fs::remove_dir_all(directory).expect("removable");
         for (path, content) in &self.0 {
             std::fs::create_dir_all(path.parent().expect("a directory")).expect("creatable");
@@ -118,9 +118,9 @@ fn a_file_cut_short_is_refused() {
     let content = std::fs::read(&db).expect("readable");
     let used = content.iter().rposition(|byte| *byte != 0).expect("not empty");
     for part in 0..16 {
-        image.put_back(&path);
+        image.restore(&path);
         std::fs::write(&db, &content[..used * part / 16]).expect("writable");
-        assert!(!whole_or_refused(&path, &format!("cut to {part}/16")), "cut to {part}/16: opened as if nothing were missing");
+        assert!(!intact_or_rejected(&path, &format!("cut to {part}/16")), "cut to {part}/16: opened as if nothing were missing");
     }
 }
 
@@ -144,7 +144,7 @@ impl Drop for Mount {
 }
 
 #[test]
-fn on_a_full_disk_the_writer_waits_for_room_and_loses_nothing() {
+fn on_a_full_disk_the_writer_waits_for_space_and_loses_nothing() {
     const ENTRIES: u64 = 1000;
     let directory = tempfile::tempdir().expect("a directory");
     let small = directory.path().join("small");
@@ -190,9 +190,9 @@ struct Gate {
 }
 
 /// Opens the gate even if the test fails; otherwise dropping the engine would wait for ever.
-struct Open(Arc<Gate>);
+struct OpenOnDrop(Arc<Gate>);
 
-impl Drop for Open {
+impl Drop for OpenOnDrop {
     fn drop(&mut self) {
         self.0.closed.store(false, Ordering::Release);
     }
@@ -214,7 +214,7 @@ fn what_a_queued_truncation_drops_is_not_read_from_frames() {
     let options = Options { tail_bytes_max: 0, faults: Some(gate.clone()), ..Options::default() };
     let (engine, ..) = open(directory.path(), options).expect("a new store");
     wait(|done| engine.append((0..10).map(|index| entry(1, index, 100)).collect(), done)).expect("appended");
-    let open_at_end = Open(gate.clone());
+    let open_at_end = OpenOnDrop(gate.clone());
     gate.closed.store(true, Ordering::Release);
     engine.sync(Box::new(|_| {}));
     let (sender, done) = mpsc::channel();
@@ -230,9 +230,9 @@ fn what_a_queued_truncation_drops_is_not_read_from_frames() {
     assert_eq!(engine.read_log(0, 100, usize::MAX).expect("readable"), expected, "when both are done");
 }
 
-struct Stop<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -248,7 +248,7 @@ fn readers_never_see_a_slot_change_under_them() {
     std::thread::scope(|scope| {
         // If a round fails, this makes the readers stop; otherwise the scope would wait
         // for them for ever.
-        let _stop = Stop(&stop);
+        let _stop = StopOnDrop(&stop);
         let readers: Vec<_> = (0..2)
             .map(|_| {
                 scope.spawn(|| {
@@ -293,12 +293,12 @@ fn an_install_that_is_dropped_leaves_no_directory() {
 
 /// Begins another install at each step of a switch.
 #[derive(Debug, Default)]
-struct Another {
+struct ConcurrentInstall {
     engine: std::sync::OnceLock<std::sync::Weak<Engine>>,
     begun: std::sync::Mutex<Vec<bool>>,
 }
 
-impl Faults for Another {
+impl Faults for ConcurrentInstall {
     fn at(&self, _step: &'static str) -> std::io::Result<()> {
         let engine = self.engine.get().and_then(std::sync::Weak::upgrade).expect("open");
         let begun = std::thread::spawn(move || engine.begin_install().map(drop).is_ok()).join().expect("it does not panic");
@@ -310,7 +310,7 @@ impl Faults for Another {
 #[test]
 fn another_install_may_begin_at_any_step_of_a_switch() {
     let directory = tempfile::tempdir().expect("a directory");
-    let another = Arc::new(Another::default());
+    let another = Arc::new(ConcurrentInstall::default());
     let (engine, ..) = open(directory.path(), Options { faults: Some(another.clone()), ..Options::default() }).expect("a new store");
     let engine = Arc::new(engine);
     another.engine.set(Arc::downgrade(&engine)).expect("once");

@@ -3,16 +3,16 @@
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::{Cluster, READY};
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, eventually, ports, rusd};
+use crate::harness::{TEST_TIMEOUT, eventually, ports, rusd};
 use std::process::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// After a restart the stored identity and membership override the flags.
 #[tokio::test]
-async fn a_restart_ignores_what_founded_the_cluster() {
+async fn a_restart_ignores_bootstrap_flags() {
     let mut cluster = Cluster::running(1, &["--initial-cluster-token=first"]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     client.put("k", "v").await.expect("a put");
     let before = client.status().await.expect("a status").header.expect("a header");
     let nobody = format!("http://127.0.0.1:{}", ports::free());
@@ -38,14 +38,14 @@ async fn a_restart_ignores_what_founded_the_cluster() {
 /// The first of three members can't serve until the second starts. It sends systemd the reason and
 /// extends the start timeout.
 #[tokio::test]
-async fn systemd_is_told_why_a_founder_waits() {
+async fn systemd_is_notified_while_bootstrap_waits() {
     let mut cluster = Cluster::prepare(3, &[]);
     let path = cluster.root().join("notify");
     let socket = tokio::net::UnixDatagram::bind(&path).expect("it binds");
     cluster.members[0].environment.push(("NOTIFY_SOCKET".into(), path.to_str().expect("UTF-8").into()));
     let hear = async || {
         let mut message = [0; 4096];
-        let length = tokio::time::timeout(PATIENCE, socket.recv(&mut message)).await.expect("a message").expect("it is open");
+        let length = tokio::time::timeout(TEST_TIMEOUT, socket.recv(&mut message)).await.expect("a message").expect("it is open");
         String::from_utf8_lossy(&message[..length]).into_owned()
     };
     cluster.start(0);
@@ -77,7 +77,7 @@ async fn another_clusters_member_is_refused_by_its_peers() {
     }
     cluster.start_all();
     cluster.wait_all().await;
-    Client::patient(&cluster.members[0].client_url()).put("k", "b").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("k", "b").await.expect("a put");
     cluster.terminate(2).await;
     let others = std::mem::replace(&mut cluster.members[2].data_dir, own);
     cluster.start(2);
@@ -89,12 +89,12 @@ async fn another_clusters_member_is_refused_by_its_peers() {
     .await;
     assert_eq!(cluster.client(2).get("k").await.ok(), None, "it has no peers");
     // The cluster keeps serving, and its real member can rejoin.
-    assert_eq!(Client::patient(&cluster.members[1].client_url()).get("k").await.expect("a read"), Some(b"b".to_vec()));
+    assert_eq!(Client::long_timeout(&cluster.members[1].client_url()).get("k").await.expect("a read"), Some(b"b".to_vec()));
     cluster.terminate(2).await;
     cluster.members[2].data_dir = others;
     cluster.start(2);
     cluster.wait_ready(2).await;
-    assert_eq!(Client::patient(&cluster.members[2].client_url()).get("k").await.expect("a read"), Some(b"b".to_vec()));
+    assert_eq!(Client::long_timeout(&cluster.members[2].client_url()).get("k").await.expect("a read"), Some(b"b".to_vec()));
 }
 
 /// Without `--data-dir` the data dir is `NAME.etcd` in the working directory, accessible
@@ -113,7 +113,7 @@ async fn the_default_data_dir_is_named_after_the_member() {
     let mode = std::fs::metadata(place.path().join("someone.etcd")).expect("it is there").permissions().mode() & 0o777;
     assert_eq!(mode, 0o700);
     assert!(process.line("'data-dir' was empty; using default").is_some());
-    Client::patient(&client).put("k", "v").await.expect("a put");
+    Client::long_timeout(&client).put("k", "v").await.expect("a put");
     process.signal(libc::SIGTERM);
     assert!(process.wait().await.success());
 }
@@ -132,7 +132,7 @@ async fn all_addresses_are_served() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     for host in ["127.0.0.1", "127.0.0.2", "localhost"] {
-        Client::patient(&format!("http://{host}:{client}")).put("k", host).await.unwrap_or_else(|status| panic!("{host}: {status}"));
+        Client::long_timeout(&format!("http://{host}:{client}")).put("k", host).await.unwrap_or_else(|status| panic!("{host}: {status}"));
         assert!(tokio::net::TcpStream::connect((host, peer)).await.is_ok(), "{host}");
     }
     // The member still advertises the URL that it was given.
@@ -143,7 +143,7 @@ async fn all_addresses_are_served() {
 /// A browser, curl, or etcdctl on the wrong port gets a hint. Other clients get exactly etcd's
 /// bytes.
 #[tokio::test]
-async fn somebody_who_looks_around_is_led_on() {
+async fn interactive_clients_get_a_hint() {
     let cluster = Cluster::running(1, &[]).await;
     let member = &cluster.members[0];
     let page = async |port: u16, head: &str| {
@@ -162,14 +162,14 @@ async fn somebody_who_looks_around_is_led_on() {
     for port in [member.client_port, member.peer_port] {
         assert!(page(port, "").await.ends_with("\r\n\r\n404 page not found\n"));
     }
-    let status = Client::patient(&format!("http://127.0.0.1:{}", member.peer_port)).put("k", "v").await.expect_err("peers take no puts");
+    let status = Client::long_timeout(&format!("http://127.0.0.1:{}", member.peer_port)).put("k", "v").await.expect_err("peers take no puts");
     assert_eq!(status.code(), tonic::Code::Unimplemented);
     assert!(status.message().contains(&member.client_url()), "{status}");
 }
 
 /// The log reports effective settings, deprecated flags and slow requests with etcd's messages.
 #[tokio::test]
-async fn settings_and_their_consequences_are_told() {
+async fn settings_deprecations_and_slow_requests_are_logged() {
     let flags = [
         "--snapshot-catchup-entries=1000",
         "--bootstrap-defrag-threshold-megabytes=1000",
@@ -210,7 +210,7 @@ async fn settings_and_their_consequences_are_told() {
 
 /// Without the flag the endpoint returns 404.
 #[tokio::test]
-async fn whoever_asks_for_a_profile_gets_one() {
+async fn enable_pprof_serves_cpu_profiles() {
     for (flags, status, begin) in [(&[][..], "404 Not Found", &b"404"[..]), (&["--enable-pprof"], "200 OK", &[0x1f, 0x8b])] {
         let cluster = Cluster::running(1, flags).await;
         let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].client_port)).await.expect("it listens");
@@ -289,7 +289,7 @@ async fn a_complete_config_file_starts_a_member() {
     let mut process = Process::spawn(command, &place.path().join("log"));
     process.wait_line(READY).await;
     for url in [&client, &second] {
-        Client::patient(url).put("k", "v").await.expect("a put");
+        Client::long_timeout(url).put("k", "v").await.expect("a put");
     }
     let members = etcdctl(std::slice::from_ref(&client), &["member", "list"]).stdout;
     assert!(members.contains(", sample, ") && members.contains(&peer), "{members}");

@@ -10,11 +10,11 @@ use std::process::Command;
 #[derive(Clone)]
 pub enum Record {
     /// An A record for 127.0.0.1.
-    Here,
+    Localhost,
     /// An SRV record: port and host.
-    Server(u16, String),
+    Srv(u16, String),
     /// The server responds with SERVFAIL.
-    Sick,
+    ServFail,
 }
 
 pub struct Dns {
@@ -76,8 +76,8 @@ fn answer(zone: &[(String, Record)], question: &[u8]) -> Vec<u8> {
     let kind = question[at + 2];
     let known: Vec<&Record> = zone.iter().filter(|(known, _)| format!("{known}.") == name).map(|(_, record)| record).collect();
     let data = |record: &Record| match (record, kind) {
-        (Record::Here, 1) => Some(vec![127, 0, 0, 1]),
-        (Record::Server(port, host), 33) => {
+        (Record::Localhost, 1) => Some(vec![127, 0, 0, 1]),
+        (Record::Srv(port, host), 33) => {
             let labels = host.split('.').flat_map(|label| [&[label.len() as u8], label.as_bytes()].concat());
             Some([0, 0, 0, 0].into_iter().chain(port.to_be_bytes()).chain(labels).chain([0]).collect())
         }
@@ -86,7 +86,7 @@ fn answer(zone: &[(String, Record)], question: &[u8]) -> Vec<u8> {
     let found: Vec<Vec<u8>> = known.iter().filter_map(|record| data(record)).collect();
     let code = match known[..] {
         [] => 3,
-        [Record::Sick, ..] => 2,
+        [Record::ServFail, ..] => 2,
         _ => 0,
     };
     let mut answer = question[..at + 5].to_vec();

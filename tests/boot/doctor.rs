@@ -4,7 +4,7 @@
 use crate::boot::shim::Shim;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, rusd, skipped, tool};
+use crate::harness::{TEST_TIMEOUT, rusd, skipped, tool};
 use crate::security::certificates::Authority;
 use serde_json::Value;
 use std::net::TcpListener;
@@ -27,7 +27,7 @@ impl Report {
     }
 
     fn by(command: Command) -> Self {
-        let ended = run(command, PATIENCE);
+        let ended = run(command, TEST_TIMEOUT);
         let report: Value = serde_json::from_str(&ended.stdout).unwrap_or_else(|error| panic!("{error}: {ended:?}"));
         let checks = report["checks"].as_array().expect("checks").iter();
         let of_check = |check: &Value| {
@@ -60,7 +60,7 @@ impl Report {
 }
 
 #[tokio::test]
-async fn a_member_that_may_start_hears_so_and_nothing_is_changed() {
+async fn a_valid_configuration_passes_and_nothing_is_changed() {
     let cluster = Cluster::prepare(1, &[]);
     let report = Report::of(&cluster, 0, &[]);
     assert_eq!(report.wrong(), Vec::<String>::new());
@@ -69,7 +69,7 @@ async fn a_member_that_may_start_hears_so_and_nothing_is_changed() {
 
 /// The data dir alone suffices, because the running member supplies its flags.
 #[tokio::test]
-async fn running_members_are_well_and_stay_so() {
+async fn running_members_pass_and_are_not_disturbed() {
     let mut cluster = Cluster::running(3, &[]).await;
     for more in [true, false] {
         let report = match more {
@@ -125,7 +125,7 @@ async fn flags_that_would_keep_a_member_from_starting_get_their_right_value() {
 }
 
 #[tokio::test]
-async fn certificates_are_tried_as_others_would_try_them() {
+async fn certificates_are_verified_as_peers_would() {
     let mut cluster = Cluster::prepare(3, &[]);
     let authority = Authority::new(cluster.root());
     authority.sign("m");
@@ -187,7 +187,7 @@ async fn a_slow_disk_is_measured() {
 #[tokio::test]
 async fn running_etcds_are_examined_and_left_alone() {
     let mut cluster = Cluster::prepare(3, &[]);
-    cluster.members.iter_mut().for_each(|member| member.program = tool("etcd"));
+    cluster.members.iter_mut().for_each(|member| member.binary = tool("etcd"));
     cluster.start_all();
     cluster.wait_all().await;
     let report = Report::of(&cluster, 1, &[]);

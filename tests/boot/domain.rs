@@ -2,13 +2,13 @@
 
 use crate::boot::dns::{Dns, Record};
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{self, PATIENCE, eventually};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{self, TEST_TIMEOUT, eventually};
 use crate::security::certificates::Authority;
 use std::path::{Path, PathBuf};
 
 /// The rusd binary, and etcd's if installed.
-pub fn programs() -> Vec<PathBuf> {
+pub fn binaries() -> Vec<PathBuf> {
     let etcd = harness::find_tool("etcd");
     if etcd.is_none() {
         harness::skipped("discovery with etcd itself", "tools/bin/etcd is missing");
@@ -22,13 +22,13 @@ fn prepare(program: &Path, scheme: &str, service: &str, flags: &[&str]) -> Optio
     let mut zone = Vec::new();
     for member in &cluster.members {
         let host = format!("{}.rusd.test", member.name);
-        zone.push((format!("_{service}._tcp.rusd.test"), Record::Server(member.peer_port, host.clone())));
-        zone.push((host, Record::Here));
+        zone.push((format!("_{service}._tcp.rusd.test"), Record::Srv(member.peer_port, host.clone())));
+        zone.push((host, Record::Localhost));
     }
     let dns = Dns::start(zone)?;
     cluster.initial_cluster = String::new();
     for member in &mut cluster.members {
-        member.program = program.into();
+        member.binary = program.into();
         member.prefix = dns.prefix();
         let (name, port) = (&member.name, member.peer_port);
         member.flags.extend([
@@ -52,31 +52,31 @@ fn expected(cluster: &Cluster, scheme: &str) -> Vec<String> {
 }
 
 /// Retries etcdctl until it succeeds, since the leader may change.
-async fn said(cluster: &Cluster, arguments: &[&str]) -> String {
+async fn etcdctl_stdout(cluster: &Cluster, arguments: &[&str]) -> String {
     eventually("an answer", || async { Some(cluster.etcdctl(arguments)).filter(|ended| ended.code == Some(0)) }).await.stdout
 }
 
 async fn listed(cluster: &Cluster) -> Vec<String> {
-    let mut lines: Vec<String> = said(cluster, &["member", "list"]).await.lines().map(str::to_owned).collect();
+    let mut lines: Vec<String> = etcdctl_stdout(cluster, &["member", "list"]).await.lines().map(str::to_owned).collect();
     lines.sort();
     lines
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_find_each_other_in_a_domain() {
-    for program in programs() {
+    for program in binaries() {
         let flags = ["--discovery-srv=rusd.test", "--discovery-srv-name=two"];
         let Some((mut cluster, _dns)) = prepare(&program, "http", "etcd-server-two", &flags) else { return };
         cluster.start_all();
         cluster.wait_all().await;
         assert_eq!(listed(&cluster).await, expected(&cluster, "http"), "{}", program.display());
-        said(&cluster, &["put", "k", "v"]).await;
+        etcdctl_stdout(&cluster, &["put", "k", "v"]).await;
         // The membership is in the data dir, so a restart doesn't query DNS.
         cluster.terminate(0).await;
         cluster.members[0].flags.push("--discovery-srv=gone.test".into());
         cluster.start(0);
         cluster.wait_ready(0).await;
-        assert_eq!(said(&cluster, &["get", "k", "--print-value-only"]).await, "v\n");
+        assert_eq!(etcdctl_stdout(&cluster, &["get", "k", "--print-value-only"]).await, "v\n");
     }
 }
 
@@ -84,7 +84,7 @@ async fn three_members_find_each_other_in_a_domain() {
 /// discovery domain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_for_the_domain_are_enough() {
-    for program in programs() {
+    for program in binaries() {
         let Some((mut cluster, _dns)) = prepare(&program, "https", "etcd-server-ssl", &["--discovery-srv=rusd.test"]) else { return };
         let authority = Authority::new(cluster.root());
         authority.sign_for("member", "member", &["rusd.test"]);
@@ -100,21 +100,21 @@ async fn certificates_for_the_domain_are_enough() {
 }
 
 /// The error in the last line that has one.
-pub fn sentence(ended: &Ended) -> String {
+pub fn last_error(ended: &RunOutput) -> String {
     let lines = ended.stderr.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     lines.filter_map(|line| line["error"].as_str().map(str::to_owned)).next_back().unwrap_or_default()
 }
 
 #[test]
-fn records_that_lead_nowhere_are_told_of_in_etcds_words() {
+fn bad_srv_records_give_etcds_errors() {
     let (ours, other) = (harness::ports::free(), harness::ports::free());
-    let server = |port: u16, host: &str| Record::Server(port, host.into());
+    let server = |port: u16, host: &str| Record::Srv(port, host.into());
     let zone = [
-        ("us.test", Record::Here),
+        ("us.test", Record::Localhost),
         ("_etcd-server._tcp.others.test", server(other, "us.test")),
         ("_etcd-server-ssl._tcp.secure.test", server(ours, "us.test")),
         ("_etcd-server._tcp.lost.test", server(ours, "nobody.test")),
-        ("_etcd-server._tcp.sick.test", Record::Sick),
+        ("_etcd-server._tcp.sick.test", Record::ServFail),
     ];
     let Some(dns) = Dns::start(zone.map(|(name, record)| (name.to_owned(), record)).to_vec()) else { return };
     let none = |service: &str, domain: &str, why: &str| {
@@ -138,7 +138,7 @@ fn records_that_lead_nowhere_are_told_of_in_etcds_words() {
         ),
         ("others.test", "nobody.test", vec![format!("lookup nobody.test on {}: {no_host}", dns.address); 2].join("\n")),
     ] {
-        for program in programs() {
+        for program in binaries() {
             let directory = tempfile::tempdir().expect("a directory");
             let mut command = dns.command(&program);
             command.current_dir(&directory).args([
@@ -148,9 +148,9 @@ fn records_that_lead_nowhere_are_told_of_in_etcds_words() {
             ]);
             command.args([format!("--listen-peer-urls=http://127.0.0.1:{ours}"), format!("--discovery-srv={domain}")]);
             command.arg(format!("--initial-advertise-peer-urls=http://{host}:{ours}"));
-            let ended = run(command, PATIENCE);
+            let ended = run(command, TEST_TIMEOUT);
             let expected = format!("error setting up initial cluster: {error}");
-            assert_eq!((ended.code, sentence(&ended)), (Some(1), expected), "{} {domain} {host}", program.display());
+            assert_eq!((ended.code, last_error(&ended)), (Some(1), expected), "{} {domain} {host}", program.display());
             assert_eq!(ended.line("discovery failed")["level"], "fatal");
         }
     }

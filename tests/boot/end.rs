@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 
 /// Open streams get a grace period of 6 s, and watches never close by themselves.
-const SECONDS: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Opens a watch of all keys that the client doesn't close.
 async fn open_watch(client: &Client) -> tonic::Streaming<WatchResponse> {
@@ -23,11 +23,11 @@ async fn open_watch(client: &Client) -> tonic::Streaming<WatchResponse> {
 }
 
 #[tokio::test]
-async fn signals_end_a_member_in_seconds_under_open_streams() {
+async fn signals_stop_a_member_in_seconds_despite_open_streams() {
     for (count, signal) in [(1, libc::SIGTERM), (1, libc::SIGINT), (3, libc::SIGINT)] {
         let mut cluster = Cluster::running(count, &[]).await;
         let leader = cluster.wait_leader().await;
-        let client = Client::patient(&cluster.members[leader].client_url());
+        let client = Client::long_timeout(&cluster.members[leader].client_url());
         let mut streams = Vec::new();
         for _ in 0..20 {
             streams.push(open_watch(&client).await);
@@ -41,7 +41,7 @@ async fn signals_end_a_member_in_seconds_under_open_streams() {
         let process = cluster.members[leader].process();
         process.signal(signal);
         assert_eq!(process.wait().await.code(), Some(0), "{count} members, signal {signal}");
-        assert!(begin.elapsed() < SECONDS, "{:?}", begin.elapsed());
+        assert!(begin.elapsed() < SHUTDOWN_TIMEOUT, "{:?}", begin.elapsed());
         for mut stream in streams {
             while let Some(Ok(_)) = stream.next().await {}
         }
@@ -54,12 +54,12 @@ async fn signals_end_a_member_in_seconds_under_open_streams() {
 
 /// A client won't fail over while its connection is open.
 #[tokio::test]
-async fn a_watch_hears_others_while_its_member_ends() {
+async fn a_watch_gets_events_during_shutdown() {
     let mut cluster = Cluster::running(3, &[]).await;
     for leads in [false, true] {
         let leader = cluster.wait_leader().await;
         let (ending, other) = if leads { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
-        let mut stream = open_watch(&Client::patient(&cluster.members[ending].client_url())).await;
+        let mut stream = open_watch(&Client::long_timeout(&cluster.members[ending].client_url())).await;
         let process = cluster.members[ending].process();
         process.signal(libc::SIGTERM);
         process.wait_line("received signal; shutting down").await;
@@ -80,7 +80,7 @@ async fn a_watch_hears_others_while_its_member_ends() {
 
 /// Otherwise an unrenewed lease would never expire on a member that restarts often.
 #[tokio::test]
-async fn a_restart_does_not_give_a_lease_its_whole_time_again() {
+async fn a_restart_does_not_reset_lease_ttls() {
     let mut cluster = Cluster::running(1, &[]).await;
     let mut lease = cluster.client(0).lease;
     lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 60 }).await.expect("a lease");
@@ -97,7 +97,7 @@ async fn a_restart_does_not_give_a_lease_its_whole_time_again() {
 }
 
 /// The log lines at error level or above.
-fn loud(log: &str) -> Vec<&str> {
+fn error_lines(log: &str) -> Vec<&str> {
     log.lines()
         .filter(|line| ["error", "dpanic", "panic", "fatal"].iter().any(|level| line.contains(&format!(r#""level":"{level}""#))))
         .collect()
@@ -105,10 +105,10 @@ fn loud(log: &str) -> Vec<&str> {
 
 /// Normal operation must not trigger alerts on logged errors.
 #[tokio::test]
-async fn a_normal_life_logs_no_error() {
+async fn normal_operation_logs_no_error() {
     let mut cluster = Cluster::running(3, &[]).await;
     for member in 0..3 {
-        let client = Client::patient(&cluster.members[member].client_url());
+        let client = Client::long_timeout(&cluster.members[member].client_url());
         let mut stream = open_watch(&client).await;
         for number in 0..20 {
             client.put(format!("k{member}-{number}"), "v").await.expect("a put");
@@ -125,21 +125,21 @@ async fn a_normal_life_logs_no_error() {
         let leader = cluster.wait_leader().await;
         assert!(cluster.terminate(leader).await.success());
         eventually("a put without it", || async { cluster.client((leader + 1) % 3).put("k", "w").await.ok() }).await;
-        wrong.extend(loud(&cluster.log(leader)).into_iter().map(str::to_owned));
+        wrong.extend(error_lines(&cluster.log(leader)).into_iter().map(str::to_owned));
         cluster.start(leader);
         cluster.wait_ready(leader).await;
     }
     for member in 0..3 {
         assert!(cluster.terminate(member).await.success());
     }
-    (0..3).for_each(|member| wrong.extend(loud(&cluster.log(member)).into_iter().map(str::to_owned)));
+    (0..3).for_each(|member| wrong.extend(error_lines(&cluster.log(member)).into_iter().map(str::to_owned)));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// Log rotation tools signal the process that writes the log. etcd survives these signals, handled
 /// or not.
 #[tokio::test]
-async fn signals_without_a_meaning_change_nothing() {
+async fn other_signals_are_ignored() {
     let mut cluster = Cluster::running(1, &[]).await;
     let signals = [
         libc::SIGUSR1,
@@ -162,7 +162,7 @@ async fn signals_without_a_meaning_change_nothing() {
 /// `--socket-reuse-port` lets a new process wait beside the old one, so that an upgrade never
 /// leaves the ports without a listener.
 #[tokio::test]
-async fn a_process_that_waits_beside_another_goes_on_in_its_place() {
+async fn a_standby_process_takes_over_the_data_dir() {
     let mut cluster = Cluster::running(1, &["--socket-reuse-port"]).await;
     cluster.client(0).put("k", "v").await.expect("a put");
     let log = cluster.root().join("second");
@@ -174,7 +174,7 @@ async fn a_process_that_waits_beside_another_goes_on_in_its_place() {
     }
     assert!(cluster.terminate(0).await.success());
     second.wait_line(READY).await;
-    assert_eq!(Client::patient(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
+    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
     second.signal(libc::SIGTERM);
     assert!(second.wait().await.success());
 }

@@ -14,7 +14,7 @@ fn names(directory: &Path) -> Vec<String> {
 
 /// The settings are given partly as environment variables and partly as flags.
 #[tokio::test]
-async fn a_large_log_is_replaced_and_its_predecessors_are_looked_after() {
+async fn a_large_log_is_rotated_pruned_and_compressed() {
     let mut cluster = Cluster::prepare(1, &["--enable-log-rotation"]);
     let directory = cluster.root().join("logs");
     let rotation = r#"{"maxsize": 1, "maxbackups": 1, "compress": true}"#;
@@ -40,10 +40,10 @@ async fn a_large_log_is_replaced_and_its_predecessors_are_looked_after() {
 
 /// Every write to `/dev/full` fails. Only the log lines are lost.
 #[tokio::test]
-async fn a_full_disk_under_the_log_stops_nobody() {
+async fn a_full_log_disk_does_not_stop_the_member() {
     for flags in [&["--log-outputs=stderr,/dev/full"][..], &["--log-outputs=stdout,/dev/full", "--enable-log-rotation"]] {
         let mut cluster = Cluster::running(1, flags).await;
-        Client::patient(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
+        Client::long_timeout(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
         let complaint = cluster.members[0].process().wait_line("log file write failed; lines are dropped until it is writable again").await;
         assert_eq!((&complaint["path"], &complaint["error"]), (&"/dev/full".into(), &"no space left on device".into()));
         let complaints = cluster.log(0).matches("log file write failed").count();
@@ -53,7 +53,7 @@ async fn a_full_disk_under_the_log_stops_nobody() {
     // The member also shuts down cleanly when no output is writable.
     let mut cluster = Cluster::prepare(1, &["--log-outputs=/dev/full"]);
     cluster.start(0);
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     eventually("it serves", || async { client.put("k", "v").await.ok() }).await;
     assert!(cluster.terminate(0).await.success());
 }

@@ -1,11 +1,11 @@
 //! Failover through the TCP gateway and the gRPC proxy. Each scenario also runs against etcd's
 //! gateway and proxy.
 
-use crate::boot::domain::programs;
+use crate::boot::domain::binaries;
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{Process, run};
-use crate::harness::{self, PATIENCE, eventually, ports};
+use crate::harness::{self, TEST_TIMEOUT, eventually, ports};
 use crate::security::certificates::Authority;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::*;
@@ -23,14 +23,14 @@ fn start(program: &Path, kind: &str, cluster: &Cluster, flags: &[String]) -> (Pr
     (Process::spawn(command, &cluster.root().join(format!("{kind}.log"))), address)
 }
 
-fn said(endpoint: &str, arguments: &[&str]) -> String {
+fn etcdctl_stdout(endpoint: &str, arguments: &[&str]) -> String {
     let ended = etcdctl(&[endpoint.to_owned()], &[arguments, &["--command-timeout=60s"]].concat());
     assert_eq!(ended.code, Some(0), "{arguments:?}: {}", ended.stderr);
     ended.stdout
 }
 
 /// Waits until the endpoint routes a request to this member.
-async fn wait_turn(endpoint: &str, cluster: &Cluster, member: usize) {
+async fn wait_routed_to(endpoint: &str, cluster: &Cluster, member: usize) {
     let id = |status: StatusResponse| status.header.map(|header| header.member_id);
     let wanted = id(cluster.client(member).status().await.expect("it serves"));
     let reached = || async { id(Client::new(&format!("http://{endpoint}")).status().await.ok()?).filter(|id| Some(*id) == wanted) };
@@ -39,26 +39,26 @@ async fn wait_turn(endpoint: &str, cluster: &Cluster, member: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_leaves_dead_members_out_until_they_return() {
-    for program in programs() {
+    for program in binaries() {
         let mut cluster = Cluster::running(3, &[]).await;
         let (mut gateway, endpoint) = start(&program, "gateway", &cluster, &["--retry-delay=100ms".into()]);
         gateway.wait_line("ready to proxy client requests").await;
         for round in 0..4 {
-            assert_eq!(said(&endpoint, &["put", "k", &round.to_string()]), "OK\n");
+            assert_eq!(etcdctl_stdout(&endpoint, &["put", "k", &round.to_string()]), "OK\n");
         }
-        wait_turn(&endpoint, &cluster, 0).await;
+        wait_routed_to(&endpoint, &cluster, 0).await;
 
         cluster.kill(0);
         // Each command opens a new connection, so some would be routed to the dead member.
         for round in 0..6 {
-            assert_eq!(said(&endpoint, &["put", "k", &round.to_string()]), "OK\n");
+            assert_eq!(etcdctl_stdout(&endpoint, &["put", "k", &round.to_string()]), "OK\n");
         }
         gateway.wait_line("deactivated endpoint").await;
         cluster.start(0);
         cluster.wait_ready(0).await;
         gateway.wait_line("activated").await;
-        wait_turn(&endpoint, &cluster, 0).await;
-        assert_eq!(said(&endpoint, &["get", "k", "--print-value-only"]), "5\n");
+        wait_routed_to(&endpoint, &cluster, 0).await;
+        assert_eq!(etcdctl_stdout(&endpoint, &["get", "k", "--print-value-only"]), "5\n");
     }
 }
 
@@ -72,7 +72,7 @@ async fn watched(client: &Client, key: &str, end: &str, count: usize) -> Vec<Str
     let (mut answers, mut events) = (opened.expect("it watches").into_inner(), Vec::new());
     while events.len() < count {
         let answer =
-            tokio::time::timeout(PATIENCE, answers.message()).await.expect("an event").expect("the watch lives").expect("it goes on");
+            tokio::time::timeout(TEST_TIMEOUT, answers.message()).await.expect("an event").expect("the watch lives").expect("it goes on");
         let kvs = answer.events.into_iter().filter_map(|event| event.kv);
         events.extend(kvs.map(|kv| format!("{}={}", String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value))));
     }
@@ -90,24 +90,24 @@ async fn send_without_path(endpoint: &str) {
     for _ in 0..3 {
         let request = http::Request::connect("member:1").header("content-type", "application/grpc");
         let request = request.body(http_body_util::Empty::<bytes::Bytes>::new()).expect("a request");
-        let _ = tokio::time::timeout(PATIENCE, sender.send_request(request)).await.expect("an answer");
+        let _ = tokio::time::timeout(TEST_TIMEOUT, sender.send_request(request)).await.expect("an answer");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_passes_calls_on_to_members_that_live() {
-    for program in programs() {
+async fn a_proxy_forwards_rpcs_to_live_members() {
+    for program in binaries() {
         let mut cluster = Cluster::running(3, &[]).await;
         let (mut proxy, endpoint) = start(&program, "grpc-proxy", &cluster, &["--advertise-client-url=http://proxy:1".into()]);
         proxy.wait_line("started gRPC proxy").await;
-        let client = Client::patient(&format!("http://{endpoint}"));
+        let client = Client::long_timeout(&format!("http://{endpoint}"));
         eventually("a write", || async { client.put("k", "1").await.ok() }).await;
-        assert!(said(&endpoint, &["member", "list"]).contains("http://proxy:1"));
+        assert!(etcdctl_stdout(&endpoint, &["member", "list"]).contains("http://proxy:1"));
         assert_eq!(watched(&client, "k", "", 1).await, ["k=1"]);
-        let lease = said(&endpoint, &["lease", "grant", "600"]);
+        let lease = etcdctl_stdout(&endpoint, &["lease", "grant", "600"]);
         let lease = lease.split(' ').nth(1).expect("its id");
-        assert_eq!(said(&endpoint, &["put", "k", "2", &format!("--lease={lease}")]), "OK\n");
-        assert!(said(&endpoint, &["lease", "keep-alive", "--once", lease]).contains("keepalived with TTL(600)"));
+        assert_eq!(etcdctl_stdout(&endpoint, &["put", "k", "2", &format!("--lease={lease}")]), "OK\n");
+        assert!(etcdctl_stdout(&endpoint, &["lease", "keep-alive", "--once", lease]).contains("keepalived with TTL(600)"));
 
         send_without_path(&endpoint).await;
         cluster.kill(1);
@@ -116,14 +116,14 @@ async fn a_proxy_passes_calls_on_to_members_that_live() {
         }
         cluster.start(1);
         cluster.wait_ready(1).await;
-        wait_turn(&endpoint, &cluster, 1).await;
+        wait_routed_to(&endpoint, &cluster, 1).await;
         cluster.kill(2);
         eventually("a write", || async { client.put("k", "last").await.ok() }).await;
-        assert_eq!(said(&endpoint, &["get", "k", "--print-value-only"]), "last\n");
+        assert_eq!(etcdctl_stdout(&endpoint, &["get", "k", "--print-value-only"]), "last\n");
         let page = |path: &str| {
             let mut curl = Command::new("curl");
             curl.args(["-s", &format!("http://{endpoint}{path}")]);
-            run(curl, PATIENCE).stdout
+            run(curl, TEST_TIMEOUT).stdout
         };
         assert!(page("/health").starts_with(r#"{"health":"true""#));
         let grants = r#"{grpc_code="OK",grpc_method="LeaseGrant",grpc_service="etcdserverpb.Lease",grpc_type="unary"} 1"#;
@@ -134,16 +134,16 @@ async fn a_proxy_passes_calls_on_to_members_that_live() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_shows_only_its_namespace() {
     let cluster = Cluster::running(1, &[]).await;
-    for (program, namespace) in programs().into_iter().zip(["a/", "b/"]) {
+    for (program, namespace) in binaries().into_iter().zip(["a/", "b/"]) {
         let (mut proxy, endpoint) = start(&program, "grpc-proxy", &cluster, &[format!("--namespace={namespace}")]);
         proxy.wait_line("started gRPC proxy").await;
-        let (client, direct) = (Client::patient(&format!("http://{endpoint}")), cluster.client(0));
+        let (client, direct) = (Client::long_timeout(&format!("http://{endpoint}")), cluster.client(0));
         for key in ["a", "other", "z"] {
             direct.put(key, "not here").await.expect("it writes");
         }
         eventually("a write", || async { client.put("k", "1").await.ok() }).await;
         assert_eq!(direct.get(format!("{namespace}k")).await.expect("it reads").as_deref(), Some(&b"1"[..]));
-        assert_eq!(said(&endpoint, &["get", "--prefix", ""]), "k\n1\n");
+        assert_eq!(etcdctl_stdout(&endpoint, &["get", "--prefix", ""]), "k\n1\n");
 
         let compare = Compare { key: "k".into(), result: compare::CompareResult::Greater.into(), ..Default::default() };
         let put = PutRequest { key: "l".into(), value: "2".into(), ..Default::default() };
@@ -157,11 +157,11 @@ async fn a_proxy_shows_only_its_namespace() {
         assert_eq!((answer.succeeded, keys), (true, vec![&b"k"[..], b"l"]));
 
         assert_eq!(watched(&client, "\0", "\0", 2).await, ["k=1", "l=2"]);
-        let lease = said(&endpoint, &["lease", "grant", "600"]);
+        let lease = etcdctl_stdout(&endpoint, &["lease", "grant", "600"]);
         let lease = lease.split(' ').nth(1).expect("its id");
-        said(&endpoint, &["put", "m", "3", &format!("--lease={lease}")]);
-        assert!(said(&endpoint, &["lease", "timetolive", "--keys", lease]).contains("attached keys([m])"));
-        assert_eq!(said(&endpoint, &["del", "--prefix", ""]), "3\n");
+        etcdctl_stdout(&endpoint, &["put", "m", "3", &format!("--lease={lease}")]);
+        assert!(etcdctl_stdout(&endpoint, &["lease", "timetolive", "--keys", lease]).contains("attached keys([m])"));
+        assert_eq!(etcdctl_stdout(&endpoint, &["del", "--prefix", ""]), "3\n");
         assert_eq!(direct.get("z").await.expect("it reads").as_deref(), Some(&b"not here"[..]));
     }
 }
@@ -169,7 +169,7 @@ async fn a_proxy_shows_only_its_namespace() {
 /// Head-of-line blocking: all RPCs share one upstream connection, whose window 24 stalled clients
 /// could otherwise exhaust.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_do_not_read_keep_nobody_waiting() {
+async fn stalled_clients_do_not_block_others() {
     let cluster = Cluster::running(1, &[]).await;
     let (mut proxy, endpoint) = start(&harness::rusd(), "grpc-proxy", &cluster, &[]);
     proxy.wait_line("started gRPC proxy").await;
@@ -184,7 +184,7 @@ async fn clients_that_do_not_read_keep_nobody_waiting() {
         silent.push((client.watch.clone().watch(requests).await.expect("it watches"), client));
     }
     cluster.client(0).put("k", vec![0; 1 << 20]).await.expect("it writes");
-    let client = Client::patient(&url);
+    let client = Client::long_timeout(&url);
     for _ in 0..8 {
         assert_eq!(client.get("k").await.expect("it reads").map(|value| value.len()), Some(1 << 20));
     }
@@ -206,7 +206,7 @@ async fn a_proxy_speaks_tls_on_both_sides() {
     member.flags.extend(to_clients.clone());
     cluster.start_all();
     cluster.wait_all().await;
-    for program in programs() {
+    for program in binaries() {
         let command = |to_members: &[String]| {
             let address = format!("127.0.0.1:{}", ports::free());
             let mut command = Command::new(&program);
@@ -221,19 +221,19 @@ async fn a_proxy_speaks_tls_on_both_sides() {
             proxy.wait_line("started gRPC proxy").await;
             let (endpoint, ca) = (format!("https://{address}"), format!("--cacert={ca}"));
             let shown = [format!("--cert={certificate}"), format!("--key={key}")];
-            assert_eq!(said(&endpoint, &[&shown[0], &shown[1], &ca, "put", "k", "v"]), "OK\n");
+            assert_eq!(etcdctl_stdout(&endpoint, &[&shown[0], &shown[1], &ca, "put", "k", "v"]), "OK\n");
             assert_ne!(etcdctl(&[endpoint], &[&ca, "put", "k", "v"]).code, Some(0), "a client certificate is required");
         }
         let (command, _) = command(&[format!("--cert={certificate}"), format!("--key={key}")]);
-        let ended = run(command, PATIENCE);
+        let ended = run(command, TEST_TIMEOUT);
         let refusal = format!("cert has non empty Common Name (named): {certificate}");
         assert!(ended.code == Some(1) && ended.stderr.contains(&refusal), "{}: {ended:?}", program.display());
     }
 }
 
 #[test]
-fn wrong_flags_end_with_1_as_with_etcd() {
-    for program in programs() {
+fn invalid_flags_exit_with_1_like_etcd() {
+    for program in binaries() {
         for (arguments, part) in [
             (&["gateway", "start", "--nope"][..], "--nope"),
             (&["gateway", "start", "--retry-delay=5"], "missing unit in duration \"5\""),
@@ -243,7 +243,7 @@ fn wrong_flags_end_with_1_as_with_etcd() {
         ] {
             let mut command = Command::new(&program);
             command.args(arguments);
-            let ended = run(command, PATIENCE);
+            let ended = run(command, TEST_TIMEOUT);
             assert_eq!(ended.code, Some(1), "{} {arguments:?}", program.display());
             assert!(format!("{}{}", ended.stdout, ended.stderr).contains(part), "{} {arguments:?}: {ended:?}", program.display());
         }

@@ -1,10 +1,10 @@
 //! Bootstrap through a discovery service (a registry in another cluster). Both registry and members
 //! may be rusd or etcd.
 
-use crate::boot::domain::{programs, sentence};
+use crate::boot::domain::{binaries, last_error};
 use crate::harness::cluster::{Cluster, Member};
-use crate::harness::process::{Ended, run};
-use crate::harness::{self, PATIENCE};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{self, TEST_TIMEOUT};
 use crate::security::certificates::Authority;
 use std::path::Path;
 
@@ -12,9 +12,9 @@ const JOINED: &str = "discovery joined cluster successfully";
 const ALREADY_USED: &str = "failed to bootstrap; discovery token was already used";
 
 /// Starts a single-member registry with the expected size for `token`.
-async fn keeper(program: &Path, flags: &[&str], token: &str, size: &str) -> Cluster {
+async fn registry(program: &Path, flags: &[&str], token: &str, size: &str) -> Cluster {
     let mut keeper = Cluster::prepare(1, flags);
-    keeper.members[0].program = program.into();
+    keeper.members[0].binary = program.into();
     keeper.start_all();
     keeper.wait_all().await;
     put(&keeper, &format!("{token}/_config/size"), size);
@@ -32,12 +32,12 @@ fn discovery(keeper: &Cluster, token: &str) -> Vec<String> {
 /// The registry requires TLS and a password, and one of its endpoints is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_find_each_other_in_a_registry() {
-    for program in programs() {
+    for program in binaries() {
         let mut keeper = Cluster::prepare(1, &["--bcrypt-cost=4"]);
         let authority = Authority::new(keeper.root());
         authority.sign("keeper");
         let address = format!("127.0.0.1:{}", keeper.members[0].client_port);
-        keeper.members[0].program = program.clone();
+        keeper.members[0].binary = program.clone();
         keeper.members[0].flags.extend([
             format!("--listen-client-urls=http://{address},https://{address}"),
             format!("--cert-file={}", authority.path("keeper.crt")),
@@ -64,7 +64,7 @@ async fn three_members_find_each_other_in_a_registry() {
         let founders: Vec<_> = cluster.members.iter().map(urls).collect();
         for (at, member) in cluster.members.iter().enumerate() {
             let header = cluster.client(at).status().await.expect("it serves").header.expect("always there");
-            let expected = rusd::identity::Stored::of_new_cluster(&member.name, &founders, "first").expect("it is listed");
+            let expected = rusd::identity::StoredIdentity::of_new_cluster(&member.name, &founders, "first").expect("it is listed");
             assert_eq!((header.member_id, header.cluster_id), (expected.member_id, expected.cluster_id));
         }
         let entries = keeper.etcdctl(&["--user=root:pw", "get", "--prefix", "/_etcd/registry/first/members/"]).stdout;
@@ -74,7 +74,7 @@ async fn three_members_find_each_other_in_a_registry() {
 
         // A fourth member is rejected, and a bootstrapped member never queries the registry again.
         let fourth = cluster.add(&flags);
-        let ended = run(cluster.command(fourth), PATIENCE);
+        let ended = run(cluster.command(fourth), TEST_TIMEOUT);
         let full = "failed to join discovery cluster (discovery: cluster is full)";
         assert_eq!((ended.code, &ended.line(ALREADY_USED)["error"]), (Some(1), &full.into()));
         drop(keeper);
@@ -87,38 +87,38 @@ async fn three_members_find_each_other_in_a_registry() {
 /// etcd and rusd can't form one cluster, but each reads the other's entry, in either order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_and_rusd_see_each_others_entries() {
-    let [rusd, etcd] = &programs()[..] else { return };
-    let keeper = keeper(rusd, &[], "ab", "2").await;
+    let [rusd, etcd] = &binaries()[..] else { return };
+    let keeper = registry(rusd, &[], "ab", "2").await;
     put(&keeper, "ba/_config/size", "2");
     for (token, order) in [("ab", [rusd, etcd]), ("ba", [etcd, rusd])] {
         let mut both = Cluster::prepare(2, &[]);
         let expected = std::mem::take(&mut both.initial_cluster);
         for (member, program) in both.members.iter_mut().zip(order) {
-            member.program = program.clone();
+            member.binary = program.clone();
             member.flags = discovery(&keeper, token);
         }
         both.start(0);
         both.members[0].process().wait_line("waiting for peers from discovery service").await;
         both.start(1);
         for member in &mut both.members {
-            assert_eq!(member.process().wait_line(JOINED).await["cluster"], expected.as_str(), "{}", member.program.display());
+            assert_eq!(member.process().wait_line(JOINED).await["cluster"], expected.as_str(), "{}", member.binary.display());
         }
     }
 }
 
 /// Runs a member that is expected to exit.
-fn refused(program: &Path, flags: &[String]) -> Ended {
+fn refused(program: &Path, flags: &[String]) -> RunOutput {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.initial_cluster = String::new();
-    cluster.members[0].program = program.into();
+    cluster.members[0].binary = program.into();
     cluster.members[0].flags = flags.to_vec();
-    run(cluster.command(0), PATIENCE)
+    run(cluster.command(0), TEST_TIMEOUT)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_with_a_registry_is_told_in_etcds_words() {
-    let keeper = keeper(&harness::rusd(), &[], "bad", "x").await;
-    for (number, program) in programs().into_iter().enumerate() {
+async fn registry_faults_give_etcds_errors() {
+    let keeper = registry(&harness::rusd(), &[], "bad", "x").await;
+    for (number, program) in binaries().into_iter().enumerate() {
         let url = format!("url{number}");
         put(&keeper, &format!("{url}/_config/size"), "2");
         put(&keeper, &format!("{url}/members/1"), "a=nowhere");
@@ -135,14 +135,14 @@ async fn what_is_wrong_with_a_registry_is_told_in_etcds_words() {
         }
         let ended = refused(&program, &[discovery(&keeper, "bad"), vec!["--initial-cluster-state=existing".into()]].concat());
         assert_eq!(ended.code, Some(1));
-        assert_eq!(sentence(&ended), "discovery URL should not be set when joining existing initial cluster");
+        assert_eq!(last_error(&ended), "discovery URL should not be set when joining existing initial cluster");
     }
 }
 
 /// An etcd panics here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_with_the_same_name_are_refused() {
-    let keeper = keeper(&harness::rusd(), &[], "same", "2").await;
+    let keeper = registry(&harness::rusd(), &[], "same", "2").await;
     let mut cluster = Cluster::prepare(2, &["--name=same"]);
     cluster.initial_cluster = String::new();
     for member in 0..2 {

@@ -9,11 +9,11 @@ use rusd::pb::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio_stream::StreamExt;
 
 #[tokio::test]
-async fn a_second_signal_ends_the_waiting_and_loses_nothing() {
+async fn a_second_signal_skips_the_grace_period_and_loses_nothing() {
     for count in [1, 3] {
         let mut cluster = Cluster::running(count, &[]).await;
         let leader = cluster.wait_leader().await;
-        let client = Client::patient(&cluster.members[leader].client_url());
+        let client = Client::long_timeout(&cluster.members[leader].client_url());
         // A watch never closes by itself, so the member waits for its client.
         let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -33,7 +33,7 @@ async fn a_second_signal_ends_the_waiting_and_loses_nothing() {
         cluster.kill(leader);
         cluster.start(leader);
         cluster.wait_ready(leader).await;
-        let client = Client::patient(&cluster.members[leader].client_url());
+        let client = Client::long_timeout(&cluster.members[leader].client_url());
         assert_eq!(client.get("k").await.expect("a read"), Some(count.to_string().into_bytes()));
     }
 }

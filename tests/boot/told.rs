@@ -32,7 +32,7 @@ fn secured(cluster: &mut Cluster, authority: &Authority) -> String {
     address
 }
 
-fn ending_in(secs: u64) -> impl FnOnce(&mut rcgen::CertificateParams) {
+fn expiring_in(secs: u64) -> impl FnOnce(&mut rcgen::CertificateParams) {
     move |params| params.not_after = (SystemTime::now() + Duration::from_secs(secs)).into()
 }
 
@@ -56,7 +56,7 @@ async fn members_have_names_beside_their_ids() {
 
 /// Needed when three members share one terminal, as in a trial setup.
 #[tokio::test]
-async fn lines_for_people_say_whose_they_are() {
+async fn console_lines_name_their_member() {
     let mut cluster = Cluster::prepare(1, &["--log-format=console"]);
     cluster.start(0);
     eventually("it serves", || async { cluster.log(0).contains("ready to serve client requests").then_some(()) }).await;
@@ -69,7 +69,7 @@ async fn lines_for_people_say_whose_they_are() {
 /// A line repeated for one client is logged a few times. The rest are counted, at shutdown at the
 /// latest.
 #[tokio::test]
-async fn a_flood_is_counted_and_not_written() {
+async fn repeated_lines_are_rate_limited_and_counted() {
     const CONNECTIONS: u64 = 60;
     for (flags, written) in [(&[][..], 11), (&["--log-level=debug"][..], CONNECTIONS as usize)] {
         let mut cluster = Cluster::prepare(1, flags);
@@ -93,10 +93,10 @@ async fn a_flood_is_counted_and_not_written() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_told_of_before_its_end_at_its_end_and_when_it_is_renewed() {
+async fn certificate_expiry_and_renewal_are_logged() {
     let mut cluster = Cluster::prepare(1, &[]);
     let authority = Authority::new(cluster.root());
-    authority.sign_as("member", "member", &["127.0.0.1"], ending_in(15));
+    authority.sign_as("member", "member", &["127.0.0.1"], expiring_in(15));
     secured(&mut cluster, &authority);
     cluster.start(0);
     let warned = line(&cluster, 0, "certificate ends soon").await;
@@ -115,7 +115,7 @@ async fn a_certificate_is_told_of_before_its_end_at_its_end_and_when_it_is_renew
 }
 
 #[tokio::test]
-async fn whoever_is_refused_is_told_of_with_the_reason() {
+async fn rejected_clients_are_logged_with_the_reason() {
     let mut cluster = Cluster::prepare(1, &["--client-cert-auth"]);
     let (authority, elsewhere) = (Authority::new(cluster.root()), tempfile::tempdir().expect("a directory"));
     ["member", "alice"].iter().for_each(|name| authority.sign(name));
@@ -160,7 +160,7 @@ async fn whoever_is_refused_is_told_of_with_the_reason() {
 #[tokio::test]
 async fn a_full_quota_names_the_commands_that_help() {
     let cluster = Cluster::running(1, &["--quota-backend-bytes=4000000"]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     for _ in 0..34 {
         client.put("k", vec![b'v'; 100_000]).await.expect("there is room");
     }

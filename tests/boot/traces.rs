@@ -3,7 +3,7 @@
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, find_tool, skipped};
+use crate::harness::{TEST_TIMEOUT, find_tool, skipped};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::KeyValue;
@@ -39,7 +39,7 @@ async fn collector() -> (String, mpsc::UnboundedReceiver<ExportTraceServiceReque
 }
 
 /// `name=value` for each attribute, in their order.
-fn told(attributes: &[KeyValue]) -> String {
+fn format_attributes(attributes: &[KeyValue]) -> String {
     let value = |attribute: &KeyValue| match attribute.value.as_ref().and_then(|value| value.value.clone()) {
         Some(Value::StringValue(text)) => text,
         Some(Value::IntValue(number)) => number.to_string(),
@@ -61,7 +61,7 @@ fn operation(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-async fn ask_for_everything(client: &Client) {
+async fn send_all_rpcs(client: &Client) {
     let (mut kv, mut lease) = (client.kv.clone(), client.lease.clone());
     let range = pb::RangeRequest { key: "key".into(), count_only: true, ..Default::default() };
     kv.range(traced(range.clone(), "00")).await.expect("a range that isn't traced");
@@ -95,7 +95,7 @@ async fn ask_for_everything(client: &Client) {
 }
 
 /// The expected spans: name and attributes.
-const STEPS: [(&str, &str); 10] = [
+const CHILD_SPANS: [(&str, &str); 10] = [
     ("compact", "is_physical=false rev=1000000"),
     ("delete_range", "range_begin=a range_end=b"),
     ("lease_grant", "id=77 ttl=1000123"),
@@ -115,13 +115,13 @@ const STEPS: [(&str, &str); 10] = [
 /// Receives spans until all expected ones have arrived. Returns them by name.
 async fn spans(received: &mut mpsc::UnboundedReceiver<ExportTraceServiceRequest>) -> BTreeMap<String, Vec<Span>> {
     let mut spans: BTreeMap<String, Vec<Span>> = BTreeMap::new();
-    while !STEPS.iter().all(|(name, _)| spans.contains_key(*name)) {
-        let missing = || STEPS.iter().filter(|(name, _)| !spans.contains_key(*name)).collect::<Vec<_>>();
-        let batch = tokio::time::timeout(PATIENCE, received.recv()).await.unwrap_or_else(|_| panic!("spans never received: {:?}", missing()));
+    while !CHILD_SPANS.iter().all(|(name, _)| spans.contains_key(*name)) {
+        let missing = || CHILD_SPANS.iter().filter(|(name, _)| !spans.contains_key(*name)).collect::<Vec<_>>();
+        let batch = tokio::time::timeout(TEST_TIMEOUT, received.recv()).await.unwrap_or_else(|_| panic!("spans never received: {:?}", missing()));
         for resource in batch.expect("the collector runs").resource_spans {
             let mut attributes = resource.resource.expect("it has one").attributes;
             attributes.sort_by(|a, b| a.key.cmp(&b.key));
-            assert_eq!(told(&attributes), "service.instance.id=one service.name=shop");
+            assert_eq!(format_attributes(&attributes), "service.instance.id=one service.name=shop");
             for span in resource.scope_spans.into_iter().flat_map(|scope| scope.spans) {
                 spans.entry(span.name.clone()).or_default().push(span);
             }
@@ -131,7 +131,7 @@ async fn spans(received: &mut mpsc::UnboundedReceiver<ExportTraceServiceRequest>
 }
 
 #[tokio::test]
-async fn calls_of_traced_clients_reach_the_collector_with_their_steps() {
+async fn traced_rpcs_reach_the_collector_with_child_spans() {
     let mut programs = vec![crate::harness::rusd()];
     match find_tool("etcd") {
         Some(etcd) => programs.push(etcd),
@@ -143,15 +143,15 @@ async fn calls_of_traced_clients_reach_the_collector_with_their_steps() {
         let flags =
             ["--enable-distributed-tracing", &address, "--distributed-tracing-service-name=shop", "--distributed-tracing-instance-id=one"];
         let mut cluster = Cluster::prepare(1, &flags);
-        cluster.members[0].program.clone_from(&program);
+        cluster.members[0].binary.clone_from(&program);
         cluster.members[0].environment = vec![("OTEL_BSP_SCHEDULE_DELAY".into(), "100".into())];
         cluster.start(0);
         cluster.wait_ready(0).await;
-        ask_for_everything(&Client::patient(&cluster.members[0].client_url())).await;
+        send_all_rpcs(&Client::long_timeout(&cluster.members[0].client_url())).await;
         let spans = spans(&mut received).await;
-        for (name, expected) in STEPS {
+        for (name, expected) in CHILD_SPANS {
             let [span] = &spans[name][..] else { panic!("{name} is there {} times", spans[name].len()) };
-            let text = told(&span.attributes);
+            let text = format_attributes(&span.attributes);
             assert_eq!(hex(&span.trace_id), TRACE, "{name}");
             if name.contains('/') {
                 assert!(
@@ -179,7 +179,7 @@ async fn without_a_collector_the_member_serves() {
     let flags =
         ["--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:1", "--distributed-tracing-sampling-rate=1000000"];
     let mut cluster = Cluster::running(1, &flags).await;
-    Client::patient(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
     cluster.members[0].process().wait_line("span export failed; dropping spans until the collector is reachable").await;
     assert!(cluster.terminate(0).await.success());
 }

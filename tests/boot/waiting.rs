@@ -5,7 +5,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, ports, tool};
 
 /// Waits for a log message that starts with `begin` and satisfies `fits`. Returns the last one.
-async fn told(cluster: &Cluster, member: usize, begin: &str, fits: impl Fn(&str) -> bool) -> String {
+async fn wait_logged(cluster: &Cluster, member: usize, begin: &str, fits: impl Fn(&str) -> bool) -> String {
     eventually(begin, || async {
         let log = cluster.log(member);
         let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
@@ -16,10 +16,10 @@ async fn told(cluster: &Cluster, member: usize, begin: &str, fits: impl Fn(&str)
 }
 
 #[tokio::test]
-async fn the_first_founder_names_the_others() {
+async fn the_first_initial_member_names_the_others() {
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.start(1);
-    let text = told(&cluster, 1, "waiting for a quorum: 1 of 3 voters reachable, 2 needed", |_| true).await;
+    let text = wait_logged(&cluster, 1, "waiting for a quorum: 1 of 3 voters reachable, 2 needed", |_| true).await;
     for other in [0, 2] {
         let named = format!("m{other} at {}: connection refused", cluster.members[other].peer_url());
         assert!(text.contains(&named), "{named:?} in {text}");
@@ -35,7 +35,7 @@ async fn a_restarted_member_without_a_leader_names_the_others() {
         assert!(cluster.terminate(member).await.success());
     }
     cluster.start(2);
-    let text = told(&cluster, 2, "waiting for a quorum: 1 of 3 voters", |_| true).await;
+    let text = wait_logged(&cluster, 2, "waiting for a quorum: 1 of 3 voters", |_| true).await;
     assert!(text.contains("m0 at ") && text.contains("m1 at "), "{text}");
     cluster.start(0);
     cluster.wait_ready(2).await;
@@ -45,7 +45,7 @@ async fn a_restarted_member_without_a_leader_names_the_others() {
 #[tokio::test]
 async fn whatever_is_found_instead_of_a_member_is_named() {
     let mut etcd = Cluster::prepare(1, &[]);
-    etcd.members[0].program = tool("etcd");
+    etcd.members[0].binary = tool("etcd");
     etcd.start_all();
     etcd.wait_all().await;
     let other = Cluster::running(1, &["--initial-cluster-token=other"]).await;
@@ -62,7 +62,7 @@ async fn whatever_is_found_instead_of_a_member_is_named() {
     let named = others.iter().map(|(name, url, _)| format!("{name}={url}"));
     cluster.initial_cluster = named.chain([cluster.peers()]).collect::<Vec<_>>().join(",");
     cluster.start(0);
-    let text = told(&cluster, 0, "waiting for a quorum: 1 of 6 voters reachable, 4 needed", |_| true).await;
+    let text = wait_logged(&cluster, 0, "waiting for a quorum: 1 of 6 voters reachable, 4 needed", |_| true).await;
     for (name, url, said) in others {
         assert!(text.contains(&format!("{name} at {url}: {said}")), "{name} in {text}");
     }

@@ -9,13 +9,13 @@ use crate::cluster::operator::{QUICK, add, http, newcomer, start_joining};
 use crate::cluster::shim::Shim;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually, skipped};
+use crate::harness::{TEST_TIMEOUT, eventually, skipped};
 use rusd::pb::etcdserverpb::{AlarmRequest, PutRequest};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
 /// How long the leader is paused: more than two heartbeats, less than an election timeout.
-const PAUSE: Duration = Duration::from_millis(400);
+const LEADER_PAUSE: Duration = Duration::from_millis(400);
 
 /// An injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ enum Fault {
     /// The leader is killed, and another member is elected.
     LeaderDies,
     /// Two of three members die, while clients and probes keep querying the third.
-    MajorityDies,
+    QuorumLost,
     /// The leader's process is paused briefly.
     LeaderPauses,
     /// Syncs take more than a second.
@@ -43,14 +43,14 @@ enum Fault {
 /// A log line that tools search for.
 struct Line {
     /// Part of the message.
-    words: &'static str,
+    fragment: &'static str,
     level: &'static str,
     fields: &'static [&'static str],
     fault: Fault,
 }
 
 const fn line(fault: Fault, level: &'static str, words: &'static str, fields: &'static [&'static str]) -> Line {
-    Line { words, level, fields, fault }
+    Line { fragment: words, level, fields, fault }
 }
 
 const LINES: &[Line] = &[
@@ -59,19 +59,19 @@ const LINES: &[Line] = &[
     line(Fault::LeaderDies, "info", "leader changed", &["leader", "term"]),
     line(Fault::LeaderDies, "warn", "peer became inactive (message send to peer failed)", &["peer-id", "error"]),
     line(Fault::LeaderDies, "info", "peer became active", &["peer-id"]),
-    line(Fault::MajorityDies, "warn", "prober detected unhealthy status", &["round-tripper-name", "remote-peer-id", "rtt", "error"]),
-    line(Fault::MajorityDies, "warn", "stepped down to follower since quorum is not active", &[]),
-    line(Fault::MajorityDies, "warn", "quorum lost, no majority: 1 of 3 voters reachable, 2 needed", &["missing"]),
-    line(Fault::MajorityDies, "warn", "waiting for ReadIndex response took too long, retrying", &["retry-timeout"]),
+    line(Fault::QuorumLost, "warn", "prober detected unhealthy status", &["round-tripper-name", "remote-peer-id", "rtt", "error"]),
+    line(Fault::QuorumLost, "warn", "stepped down to follower since quorum is not active", &[]),
+    line(Fault::QuorumLost, "warn", "quorum lost, no majority: 1 of 3 voters reachable, 2 needed", &["missing"]),
+    line(Fault::QuorumLost, "warn", "waiting for ReadIndex response took too long, retrying", &["retry-timeout"]),
     line(
-        Fault::MajorityDies,
+        Fault::QuorumLost,
         "warn",
         "timed out waiting for read index response (local node might have slow network)",
         &["timeout", "error"],
     ),
-    line(Fault::MajorityDies, "warn", "serving /health false; no leader", &[]),
-    line(Fault::MajorityDies, "warn", "/health error", &["output", "status-code"]),
-    line(Fault::MajorityDies, "error", "Health check error", &["path", "reason", "status-code"]),
+    line(Fault::QuorumLost, "warn", "serving /health false; no leader", &[]),
+    line(Fault::QuorumLost, "warn", "/health error", &["output", "status-code"]),
+    line(Fault::QuorumLost, "error", "Health check error", &["path", "reason", "status-code"]),
     line(
         Fault::LeaderPauses,
         "warn",
@@ -96,7 +96,7 @@ impl Line {
             Some((name, value)) => line[name] == value,
             None => !line[*field].is_null(),
         };
-        line["level"] == self.level && line["msg"].as_str().is_some_and(|text| text.contains(self.words)) && self.fields.iter().all(has)
+        line["level"] == self.level && line["msg"].as_str().is_some_and(|text| text.contains(self.fragment)) && self.fields.iter().all(has)
     }
 
     /// Whether any member has written it.
@@ -106,16 +106,16 @@ impl Line {
     }
 }
 
-fn has_told(cluster: &Cluster, fault: Fault) -> bool {
+fn has_logged(cluster: &Cluster, fault: Fault) -> bool {
     LINES.iter().filter(|line| line.fault == fault).all(|line| line.is_in(cluster))
 }
 
 /// Waits until every line of this fault is logged. Calls `between_polls` on each attempt.
-async fn wait_told<F: Future<Output = ()>>(cluster: &Cluster, fault: Fault, mut go_on: impl FnMut() -> F) {
+async fn wait_logged<F: Future<Output = ()>>(cluster: &Cluster, fault: Fault, mut go_on: impl FnMut() -> F) {
     let wanted: Vec<&Line> = LINES.iter().filter(|line| line.fault == fault).collect();
     assert!(!wanted.is_empty(), "{fault:?} has no row");
     for line in wanted {
-        eventually(&format!("{fault:?}: {:?} at level {} with {:?}", line.words, line.level, line.fields), || {
+        eventually(&format!("{fault:?}: {:?} at level {} with {:?}", line.fragment, line.level, line.fields), || {
             let step = go_on();
             async move {
                 step.await;
@@ -129,26 +129,26 @@ async fn wait_told<F: Future<Output = ()>>(cluster: &Cluster, fault: Fault, mut 
 async fn nothing() {}
 
 #[tokio::test]
-async fn the_death_of_a_leader_is_told() {
+async fn leader_failure_is_logged() {
     let mut cluster = Cluster::running(3, &[]).await;
     let leader = cluster.wait_leader().await;
     cluster.kill(leader);
-    wait_told(&cluster, Fault::LeaderDies, nothing).await;
+    wait_logged(&cluster, Fault::LeaderDies, nothing).await;
 }
 
 #[tokio::test]
-async fn the_loss_of_a_majority_is_told_to_whoever_asks() {
+async fn quorum_loss_is_logged_for_reads_and_probes() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let leader = cluster.wait_leader().await;
     (0..3).filter(|member| *member != leader).for_each(|member| cluster.kill(member));
-    let (url, client) = (cluster.members[leader].client_url(), Client::patient(&cluster.members[leader].client_url()));
+    let (url, client) = (cluster.members[leader].client_url(), Client::long_timeout(&cluster.members[leader].client_url()));
     // A read takes seconds to fail, so it runs concurrently with the probes.
     let reads = tokio::spawn(async move {
         loop {
             let _ = client.get("k").await;
         }
     });
-    wait_told(&cluster, Fault::MajorityDies, || async {
+    wait_logged(&cluster, Fault::QuorumLost, || async {
         let _ = tokio::join!(http(&url, "/health"), http(&url, "/readyz/linearizable_read"));
     })
     .await;
@@ -158,14 +158,14 @@ async fn the_loss_of_a_majority_is_told_to_whoever_asks() {
 /// The pause must be longer than two heartbeats. If it costs the member its leadership, the next
 /// leader is paused.
 #[tokio::test]
-async fn late_heartbeats_are_told() {
+async fn late_heartbeats_are_logged() {
     let mut cluster = Cluster::running(3, &[]).await;
-    let deadline = Instant::now() + PATIENCE;
-    while !has_told(&cluster, Fault::LeaderPauses) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !has_logged(&cluster, Fault::LeaderPauses) {
         assert!(Instant::now() < deadline, "no late heartbeat was logged");
         let leader = cluster.wait_leader().await;
         cluster.stop(leader);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(LEADER_PAUSE).await;
         cluster.resume(leader);
         cluster.wait_leader().await;
     }
@@ -188,53 +188,53 @@ pub fn faulty(cluster: &mut Cluster, member: usize) -> Option<Shim> {
 }
 
 #[tokio::test]
-async fn a_slow_disk_is_told() {
+async fn a_slow_disk_is_logged() {
     let mut cluster = Cluster::prepare(1, &[]);
     let Some(shim) = faulty(&mut cluster, 0) else { return };
     cluster.start_all();
     cluster.wait_all().await;
     shim.slow(Duration::from_millis(1100));
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     client.put("k", "v").await.expect("it takes its time");
-    wait_told(&cluster, Fault::SlowDisk, nothing).await;
+    wait_logged(&cluster, Fault::SlowDisk, nothing).await;
 }
 
 #[tokio::test]
-async fn a_wrong_clock_is_told() {
+async fn clock_drift_is_logged() {
     let mut cluster = Cluster::prepare(3, &[]);
     let Some(shim) = faulty(&mut cluster, 0) else { return };
     cluster.start_all();
     cluster.wait_all().await;
     shim.set_clock(3600);
-    wait_told(&cluster, Fault::WrongClock, nothing).await;
+    wait_logged(&cluster, Fault::WrongClock, nothing).await;
 }
 
 #[tokio::test]
-async fn slow_requests_lost_leases_and_alarms_are_told() {
+async fn slow_requests_lost_leases_and_alarms_are_logged() {
     let cluster = Cluster::running(1, &["--warning-apply-duration=1ns"]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     client.put("k", "v").await.expect("a put");
-    wait_told(&cluster, Fault::SlowRequests, nothing).await;
+    wait_logged(&cluster, Fault::SlowRequests, nothing).await;
     let log = cluster.log(0);
     assert!(log.contains(r#"put:<key:\"k\" value_size:1>"#), "{}", crate::harness::process::tail(&log));
 
     let leased = PutRequest { key: "k".into(), lease: 77, ..PutRequest::default() };
     client.kv.clone().put(leased).await.expect_err("there is no such lease");
-    wait_told(&cluster, Fault::LostLease, nothing).await;
+    wait_logged(&cluster, Fault::LostLease, nothing).await;
 
     let member_id = client.status().await.expect("a status").header.expect("a header").member_id;
     // The first alarm is NOSPACE, and 1 is the action that raises it.
     let raise = AlarmRequest { action: 1, member_id, alarm: 1 };
     client.maintenance.clone().alarm(raise).await.expect("an alarm");
     let url = cluster.members[0].client_url();
-    wait_told(&cluster, Fault::Alarm, || async { drop(http(&url, "/health").await) }).await;
+    wait_logged(&cluster, Fault::Alarm, || async { drop(http(&url, "/health").await) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_way_of_a_snapshot_is_told() {
+async fn a_snapshot_transfer_is_logged() {
     let flags = [&QUICK[..], &["--snapshot-count=10", "--snapshot-catchup-entries=1"]].concat();
     let mut cluster = Cluster::running(1, &flags).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     // Trigger a log purge, so that the new member needs a snapshot.
     for number in 0..500 {
         client.put(format!("k{number}"), "v").await.expect("a put");
@@ -243,5 +243,5 @@ async fn the_way_of_a_snapshot_is_told() {
     add(&cluster, 0, member, false).await.expect("added");
     start_joining(&mut cluster, member, &[0]);
     cluster.wait_ready(member).await;
-    wait_told(&cluster, Fault::Joins, nothing).await;
+    wait_logged(&cluster, Fault::Joins, nothing).await;
 }

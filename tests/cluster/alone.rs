@@ -1,7 +1,7 @@
 //! `--force-new-cluster`: after quorum loss one member continues with all its data, and the cluster
 //! grows again. Also covers misuse of the flag, which is rejected.
 
-use crate::cluster::operator::{QUICK, add, ctl, error_of, grow, id_of, insist, members, newcomer, start_joining, wait_equal};
+use crate::cluster::operator::{QUICK, add, ctl, error_of, grow, id_of, retry, members, newcomer, start_joining, wait_equal};
 use crate::cluster::writer::Writer;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -78,7 +78,7 @@ async fn a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again() {
     }
     // The two new members form a quorum without the survivor, so the leftover flag is an error.
     cluster.kill(survivor);
-    insist("a majority is left", || async { cluster.client(second).put("two", "of three").await }).await;
+    retry("a majority is left", || async { cluster.client(second).put("two", "of three").await }).await;
     cluster.start(survivor);
     must_refuse(&mut cluster, survivor, "quorum is not lost").await;
     // After a power cut it may start first. That must not lose writes which the others acknowledged

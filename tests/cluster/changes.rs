@@ -1,7 +1,7 @@
 //! Membership changes: adding members, promoting learners, and rejected requests.
 
 use crate::cluster::operator::{
-    self, QUICK, add, ctl, error_of, grow, id_of, insist, insist_added, insist_removed, members, newcomer, promote, remove, start_joining,
+    self, QUICK, add, ctl, error_of, grow, id_of, retry, add_with_retry, remove_with_retry, members, newcomer, promote, remove, start_joining,
 };
 use crate::harness::client::Client;
 use crate::harness::cluster::{Cluster, READY};
@@ -74,17 +74,17 @@ async fn a_learner_is_promoted_when_it_is_ready() {
     for refused in [client.get("k1").await.err(), client.put("k1", "x").await.err(), members(&client).await.err()] {
         assert_eq!(refused.expect("a learner refuses").message(), "etcdserver: rpc not supported for learner");
     }
-    insist("promotion", || promote(&cluster, 0, id)).await;
+    retry("promotion", || promote(&cluster, 0, id)).await;
     let refused = promote(&cluster, 0, id).await.expect_err("it votes already");
     assert_eq!(refused.message(), "etcdserver: can only promote a learner member");
-    insist("a write through the new voter", || async { client.put("k1", "new").await }).await;
+    retry("a write through the new voter", || async { client.put("k1", "new").await }).await;
     assert!(!client.status().await.expect("a status").is_learner);
 }
 
 /// A real etcd returns the same errors for the same invalid requests, on a leader and on a
 /// follower.
 #[tokio::test(flavor = "multi_thread")]
-async fn refusals_are_etcds() {
+async fn errors_match_etcd() {
     let mut cluster = Cluster::running(1, &QUICK).await;
     let other = grow(&mut cluster, 0, &QUICK, &[0]).await;
     let etcd = RealEtcd::start().await;
@@ -154,11 +154,11 @@ async fn the_strict_check_protects_the_quorum() {
         // Only allowed if the bootstrap took that long.
         Ok(id) => {
             assert!(begin.elapsed() >= Duration::from_secs(5), "links must have been up for five seconds");
-            insist_removed(&cluster, 0, id).await;
+            remove_with_retry(&cluster, 0, id).await;
         }
     }
     // The links have been healthy for five seconds now.
-    let id = insist_added(&cluster, 1, fourth, false).await;
+    let id = add_with_retry(&cluster, 1, fourth, false).await;
     remove(&cluster, 2, id).await.expect("what has never been up may go");
 
     let ids = [id_of(&cluster, 0, 0).await, id_of(&cluster, 0, 1).await, id_of(&cluster, 0, 2).await];
@@ -178,7 +178,7 @@ async fn the_strict_check_protects_the_quorum() {
     }
     let refused = remove(&cluster, 0, ids[1]).await.expect_err("it keeps the quorum");
     assert_eq!(refused.message(), "etcdserver: unhealthy cluster");
-    insist_removed(&cluster, 0, ids[2]).await;
+    remove_with_retry(&cluster, 0, ids[2]).await;
     let gone = remove(&cluster, 0, ids[2]).await.expect_err("it is gone");
     assert_eq!((gone.code(), gone.message()), (Code::NotFound, "etcdserver: member not found"));
 }
@@ -200,7 +200,7 @@ async fn the_last_voter_stays() {
 
 /// `--initial-cluster` must name exactly the current members.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_joins_with_a_wrong_list_is_turned_away() {
+async fn joining_with_a_wrong_member_list_is_rejected() {
     let mut cluster = Cluster::running(1, &QUICK).await;
     let joiner = newcomer(&mut cluster, &QUICK);
     let first = format!("m0={}", cluster.members[0].peer_url());
@@ -229,7 +229,7 @@ async fn who_joins_with_a_wrong_list_is_turned_away() {
 
 /// Like etcd, a member lists the names of initial members that have never started.
 #[tokio::test(flavor = "multi_thread")]
-async fn founders_have_their_names_before_they_come() {
+async fn initial_members_are_named_before_they_start() {
     let mut cluster = Cluster::prepare(3, &QUICK);
     cluster.start(0);
     cluster.start(1);

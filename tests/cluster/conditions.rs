@@ -6,7 +6,7 @@
 
 use crate::cluster::alerts::faulty;
 use crate::cluster::bridge;
-use crate::cluster::operator::{id_of, insist, leadership, wait_equal};
+use crate::cluster::operator::{id_of, retry, leadership, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const FLAGS: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=3000"];
 
 fn client(cluster: &Cluster, member: usize) -> Client {
-    Client::patient(&cluster.members[member].client_url())
+    Client::long_timeout(&cluster.members[member].client_url())
 }
 
 /// Each sync takes longer than a quarter of the election timeout.
@@ -30,7 +30,7 @@ async fn slow_disks_elect_a_leader_in_one_term() {
     disks.iter().for_each(|disk| disk.slow(Duration::from_millis(1200)));
     cluster.kill(old);
     let survivor = client(&cluster, (old + 1) % 3);
-    insist("a write", || survivor.put("k", "v")).await;
+    retry("a write", || survivor.put("k", "v")).await;
     assert_eq!(leadership(&cluster).await.1, term + 1);
 }
 
@@ -97,7 +97,7 @@ async fn a_new_leader_does_not_send_its_log_again() {
     let before = sent();
     cluster.kill(old);
     let survivor = client(&cluster, (old + 1) % 3);
-    insist("a write", || survivor.put("k", "v")).await;
+    retry("a write", || survivor.put("k", "v")).await;
     assert!(sent() - before < 200_000, "{} bytes were sent", sent() - before);
 }
 

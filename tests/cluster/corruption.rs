@@ -1,7 +1,7 @@
 //! Corruption detection: when one member's MVCC history diverges, the leader detects it and raises
 //! the CORRUPT alarm, which every member obeys. A healthy cluster must never raise it.
 
-use crate::cluster::operator::{QUICK, ctl, id_of, insist, insist_added, insist_removed, start_joining, wait_equal};
+use crate::cluster::operator::{QUICK, ctl, id_of, retry, add_with_retry, remove_with_retry, start_joining, wait_equal};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -9,7 +9,7 @@ use crate::harness::eventually;
 use bytes::Bytes;
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
-use rusd::server::duties::self_check::{self, Pace};
+use rusd::server::duties::self_check::{self, ScrubPace};
 use rusd_storage::command::{ApplyResult, Proposal, Put, proposal::Command};
 use rusd_storage::engine::{FrameId, LogEntry};
 use rusd_storage::raft::{Options, ResultSink, open};
@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 const CORRUPT: i32 = pb::AlarmType::Corrupt as i32;
 
-struct Nobody;
+struct NullSink;
 
-impl ResultSink for Nobody {
+impl ResultSink for NullSink {
     fn applied(&self, _: u64, _: u64, _: LogPosition, _: ApplyResult) {}
     fn advanced(&self, _: LogPosition) {}
 }
@@ -32,7 +32,7 @@ impl ResultSink for Nobody {
 /// checksums are right afterwards.
 pub fn alter(data_dir: &Path, with: impl Fn(Put) -> Vec<u8>) {
     let opened =
-        open(&data_dir.join("member"), Options { memory_bytes: 64 << 20, ..Options::default() }, Arc::new(Nobody)).expect("it opens");
+        open(&data_dir.join("member"), Options { memory_bytes: 64 << 20, ..Options::default() }, Arc::new(NullSink)).expect("it opens");
     let (oldest, last) = opened.engine.log_bounds().0.expect("it has a log");
     let first = opened.state.applied().map_or(oldest, |applied| applied.index + 1);
     let mut entries = opened.engine.read_log(first, last.index + 1, usize::MAX).expect("readable");
@@ -71,7 +71,7 @@ pub async fn altered_cluster(flags: &[&str]) -> (Cluster, u64) {
     let mut cluster = Cluster::running(3, &[&QUICK[..], flags].concat()).await;
     let id = id_of(&cluster, 0, 1).await;
     for number in 0..5 {
-        Client::patient(&cluster.members[0].client_url()).put(format!("k{number}"), "right").await.expect("a put");
+        Client::long_timeout(&cluster.members[0].client_url()).put(format!("k{number}"), "right").await.expect("a put");
     }
     wait_equal(&cluster, &[0, 1, 2]).await;
     cluster.kill(1);
@@ -80,7 +80,7 @@ pub async fn altered_cluster(flags: &[&str]) -> (Cluster, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_differs_is_found_and_stops_serving() {
+async fn a_diverged_member_is_detected_and_stops_serving() {
     let (mut cluster, id) = altered_cluster(&["--corrupt-check-time=300ms"]).await;
     cluster.start(1);
     cluster.wait_ready(1).await;
@@ -107,17 +107,17 @@ async fn a_member_that_differs_is_found_and_stops_serving() {
     eventually("the alarm again", || async { alarms(&clients[0]).await.filter(|alarms| !alarms.is_empty()) }).await;
 
     // The documented procedure repairs it.
-    insist_removed(&cluster, 0, id).await;
+    remove_with_retry(&cluster, 0, id).await;
     cluster.members[1].process().wait().await;
     cluster.kill(1);
     std::fs::remove_dir_all(&cluster.members[1].data_dir).expect("it was there");
     assert!(ctl(&cluster, &[0], &["alarm", "disarm"]).stdout.contains("CORRUPT"));
-    insist_added(&cluster, 0, 1, false).await;
+    add_with_retry(&cluster, 0, 1, false).await;
     cluster.members[1].flags.push("--initial-cluster-state=existing".into());
     start_joining(&mut cluster, 1, &[0, 2]);
     cluster.wait_ready(1).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
-    insist("a write", || async { cluster.client(1).put("healed", "v").await }).await;
+    retry("a write", || async { cluster.client(1).put("healed", "v").await }).await;
     assert_eq!(alarms(&cluster.client(0)).await, Some(Vec::new()));
 }
 
@@ -127,7 +127,7 @@ async fn compaction_hashes_are_compared_by_default() {
     let (mut cluster, id) = altered_cluster(&["--compact-hash-check-time=300ms"]).await;
     cluster.start(1);
     cluster.wait_ready(1).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let request = pb::CompactionRequest { revision: 5, physical: true };
     client.kv.clone().compact(request).await.expect("compacted");
     let on = eventually("the alarm", || async { alarms(&client).await.filter(|alarms| !alarms.is_empty()) }).await;
@@ -135,7 +135,7 @@ async fn compaction_hashes_are_compared_by_default() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_differs_does_not_start_when_it_is_to_check() {
+async fn a_diverged_member_fails_the_initial_corrupt_check() {
     let (mut cluster, id) = altered_cluster(&["--feature-gates=InitialCorruptCheck=true"]).await;
     cluster.start(1);
     let status = cluster.members[1].process().wait().await;
@@ -155,15 +155,15 @@ async fn a_member_that_differs_does_not_start_when_it_is_to_check() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_checks_itself_finds_damage() {
     let mut cluster = Cluster::running(1, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     for number in 0..300 {
         client.put(format!("k{number}"), "v".repeat(500)).await.expect("a put");
     }
     cluster.terminate(0).await;
     let options = Options { memory_bytes: 64 << 20, ..Options::default() };
-    let opened = open(&cluster.members[0].data_dir.join("member"), options, Arc::new(Nobody)).expect("it opens");
+    let opened = open(&cluster.members[0].data_dir.join("member"), options, Arc::new(NullSink)).expect("it opens");
     let (engine, measures, mut failure) = (opened.engine.clone(), opened.engine.measures(), opened.engine.failure());
-    let pace = Pace { rest: 1, rest_max: Duration::from_millis(1), pass: Duration::ZERO };
+    let pace = ScrubPace { sleep_factor: 1, max_sleep: Duration::from_millis(1), min_pass_interval: Duration::ZERO };
     let checking = tokio::spawn(self_check::run(engine.clone(), opened.state.clone(), pace, CancellationToken::new()));
     eventually("some passes", || async { (measures.checks.passes.get() > 10).then_some(()) }).await;
     let (keys, records) = (measures.checks.keys.get(), measures.checks.records.get());
@@ -188,13 +188,13 @@ async fn a_healthy_cluster_never_has_the_alarm() {
         let member = round % 3;
         cluster.kill(member);
         let other = cluster.client((member + 1) % 3);
-        let before = insist("a revision", || async { other.put("round", round.to_string()).await }).await;
+        let before = retry("a revision", || async { other.put("round", round.to_string()).await }).await;
         // After this many writes the member needs a snapshot.
         eventually("many writes", || async { (other.status().await.ok()?.header?.revision > before + 150).then_some(()) }).await;
         let delete = pb::DeleteRangeRequest { key: "w/000".into(), range_end: "w/00000100".into(), ..Default::default() };
-        insist("a delete", || async { other.kv.clone().delete_range(delete.clone()).await }).await;
+        retry("a delete", || async { other.kv.clone().delete_range(delete.clone()).await }).await;
         let compact = pb::CompactionRequest { revision: before + 100, physical: round % 2 == 0 };
-        insist("a compaction", || async { other.kv.clone().compact(compact).await }).await;
+        retry("a compaction", || async { other.kv.clone().compact(compact).await }).await;
         cluster.start(member);
         cluster.wait_ready(member).await;
     }

@@ -1,7 +1,7 @@
 //! Crash tests: `kill -9` at the critical points of a membership change.
 
 use crate::cluster::operator::{
-    QUICK, add, id_of, insist_added, insist_removed, members, newcomer, remove, start_joining, wait_equal, wait_votes,
+    QUICK, add, id_of, add_with_retry, remove_with_retry, members, newcomer, remove, start_joining, wait_equal, wait_votes,
 };
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
@@ -25,7 +25,7 @@ async fn ids(client: &Client) -> Option<BTreeSet<u64>> {
 /// The leader is killed around the commit of a change. An acknowledged change survives; an
 /// unacknowledged one may or may not be applied, but all members agree.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_killed_amid_a_change_leaves_one_truth() {
+async fn members_agree_after_a_leader_is_killed_during_a_change() {
     let mut random = StdRng::seed_from_u64(seed());
     let mut cluster = Cluster::running(3, &QUICK).await;
     let writer = Writer::start(&cluster);
@@ -33,7 +33,7 @@ async fn a_leader_killed_amid_a_change_leaves_one_truth() {
         let leader = cluster.wait_leader().await;
         let asked = if random.random() { leader } else { (leader + 1) % 3 };
         let peer_ur_ls = vec![format!("http://127.0.0.1:{}", 1 + round)];
-        let client = Client::patient(&cluster.members[asked].client_url());
+        let client = Client::long_timeout(&cluster.members[asked].client_url());
         let adding = tokio::spawn(async move {
             let request = rusd::pb::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: false };
             client.cluster.clone().member_add(request).await
@@ -51,7 +51,7 @@ async fn a_leader_killed_amid_a_change_leaves_one_truth() {
             assert!(known.contains(&added), "an acknowledged change was lost");
         }
         for extra in members(&cluster.client(asked)).await.expect("it lists").into_iter().filter(|member| member.name.is_empty()) {
-            insist_removed(&cluster, asked, extra.id).await;
+            remove_with_retry(&cluster, asked, extra.id).await;
         }
     }
     let written = writer.stop().await;
@@ -64,13 +64,13 @@ async fn a_leader_killed_amid_a_change_leaves_one_truth() {
 /// Concurrent changes through several members. Each is applied or rejected; none is lost or applied
 /// twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_in_flight_together_are_made_one_after_the_other() {
+async fn concurrent_changes_are_serialized() {
     // The requests are serialized. Each waits up to the request timeout, which grows with the
     // election timeout.
     let cluster = Cluster::running(3, &[&QUICK[..], &["--max-learners=100", "--election-timeout=5000"]].concat()).await;
     let calls: Vec<_> = (0..12u16)
         .map(|number| {
-            let client = Client::patient(&cluster.members[usize::from(number) % 3].client_url());
+            let client = Client::long_timeout(&cluster.members[usize::from(number) % 3].client_url());
             let peer_ur_ls = vec![format!("http://127.0.0.1:{}", 1 + number)];
             tokio::spawn(async move {
                 let request = rusd::pb::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: number % 2 == 0 };
@@ -99,13 +99,13 @@ async fn changes_in_flight_together_are_made_one_after_the_other() {
 /// A new member has joined, and each leader that should promote it is killed at a random time. It
 /// must become a voter eventually.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_promotion_is_finished_by_whoever_leads() {
+async fn any_leader_completes_a_promotion() {
     let mut random = StdRng::seed_from_u64(seed());
     let mut cluster = Cluster::running(3, &QUICK).await;
     for round in 0..4 {
         let leader = cluster.wait_leader().await;
         let member = newcomer(&mut cluster, &QUICK);
-        let id = insist_added(&cluster, leader, member, false).await;
+        let id = add_with_retry(&cluster, leader, member, false).await;
         // Every member that the new one may ask must know of it.
         wait_equal(&cluster, &[0, 1, 2]).await;
         start_joining(&mut cluster, member, &[0, 1, 2]);
@@ -121,7 +121,7 @@ async fn a_promotion_is_finished_by_whoever_leads() {
         wait_votes(&cluster, 0, id).await;
         println!("round {round}: {id:x} votes");
         wait_equal(&cluster, &[0, 1, 2, member]).await;
-        insist_removed(&cluster, 0, id).await;
+        remove_with_retry(&cluster, 0, id).await;
         cluster.members[member].process().wait().await;
         cluster.kill(member);
         // The harness must not ask the removed member any more.
@@ -138,7 +138,7 @@ async fn a_joining_member_may_die_at_any_moment() {
     let mut random = StdRng::seed_from_u64(seed());
     let flags = [&QUICK[..], &["--snapshot-count=100", "--snapshot-catchup-entries=10"]].concat();
     let mut cluster = Cluster::running(1, &flags).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     for number in 0..400 {
         client.put(format!("big/{number}"), vec![b'x'; 20_000]).await.expect("a put");
     }

@@ -1,14 +1,14 @@
 //! Leader failover: a killed leader is replaced immediately, an unresponsive one only after the
 //! election timeout.
 
-use crate::cluster::operator::{id_of, insist, members, promote, remove, wait_equal};
+use crate::cluster::operator::{id_of, retry, members, promote, remove, wait_equal};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::time::Duration;
 
-const SENTENCE: &str = "leader is down (peer port closed)";
+const LEADER_EXITED: &str = "leader is down (peer port closed)";
 
 /// Waits for a leader other than `old`.
 async fn successor(cluster: &Cluster, old: usize) -> usize {
@@ -26,9 +26,9 @@ async fn a_killed_leader_is_replaced_without_waiting() {
         for _ in 0..count / 2 {
             cluster.kill(dead);
             dead = successor(&cluster, dead).await;
-            insist("a write", || async { cluster.client(dead).put("k", "v").await }).await;
+            retry("a write", || async { cluster.client(dead).put("k", "v").await }).await;
         }
-        assert!(cluster.log(dead).contains(SENTENCE));
+        assert!(cluster.log(dead).contains(LEADER_EXITED));
         let written = writer.stop().await;
         assert!(written.gap < Duration::from_secs(9), "no write was taken for {:?}", written.gap);
         println!("{count} members: no write was taken for {:?}", written.gap);
@@ -45,21 +45,21 @@ async fn a_paused_leader_is_not_taken_for_dead() {
     cluster.stop(leader);
     let next = successor(&cluster, leader).await;
     cluster.resume(leader);
-    insist("a write", || async { cluster.client(next).put("k", "v").await }).await;
+    retry("a write", || async { cluster.client(next).put("k", "v").await }).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
-    assert!((0..3).all(|member| !cluster.log(member).contains(SENTENCE)));
+    assert!((0..3).all(|member| !cluster.log(member).contains(LEADER_EXITED)));
 }
 
 /// The requests start while the follower still takes the paused member for the leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_asked_of_a_paused_leader_is_answered_by_its_successor() {
+async fn requests_to_a_paused_leader_are_served_by_its_successor() {
     let mut cluster = Cluster::running(3, &["--strict-reconfig-check=false"]).await;
     let leader = cluster.wait_leader().await;
     let follower = (leader + 1) % 3;
     let id = id_of(&cluster, follower, leader).await;
     let voter = id_of(&cluster, follower, follower).await;
-    let client = Client::patient(&cluster.members[follower].client_url());
-    insist("a write", || async { client.put("k", "v").await }).await;
+    let client = Client::long_timeout(&cluster.members[follower].client_url());
+    retry("a write", || async { client.put("k", "v").await }).await;
     cluster.stop(leader);
     let (read, removed, promoted) = tokio::join!(client.get("k"), remove(&cluster, follower, id), promote(&cluster, follower, voter));
     assert_eq!(promoted.expect_err("it votes already").message(), "etcdserver: can only promote a learner member");

@@ -2,41 +2,41 @@
 //! with the same ids; then a member returns with its old data.
 
 use crate::cluster::operator::{
-    QUICK, ctl, id_of, insist, insist_added, insist_removed, leadership, members, start_joining, wait_equal, wait_votes,
+    QUICK, ctl, id_of, retry, add_with_retry, remove_with_retry, leadership, members, start_joining, wait_equal, wait_votes,
 };
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, eventually, rusd, tool};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd, tool};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 /// The exit message of a member from another incarnation.
-pub const OTHER_HISTORY: &str = "another history of this cluster";
+pub const OTHER_INCARNATION: &str = "another history of this cluster";
 /// The exit message of a member whose disk was rolled back.
-const SET_BACK: &str = "has lost entries that it had acknowledged";
+const ROLLED_BACK: &str = "has lost entries that it had acknowledged";
 
 /// Election timeout short enough for quick tests, and long enough that a busy machine causes no
 /// election.
 pub const STEADY: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=2000", "--strict-reconfig-check=false"];
 
 pub async fn put(cluster: &Cluster, member: usize, key: &str) {
-    insist(key, || async { cluster.client(member).put(key, "here").await }).await;
+    retry(key, || async { cluster.client(member).put(key, "here").await }).await;
 }
 
 pub async fn must_have(cluster: &Cluster, which: &[usize], keys: &[&str]) {
     for (member, key) in which.iter().flat_map(|member| keys.iter().map(move |key| (*member, *key))) {
-        let value = insist(key, || async { cluster.client(member).get(key).await }).await;
+        let value = retry(key, || async { cluster.client(member).get(key).await }).await;
         assert_eq!(value.as_deref(), Some(&b"here"[..]), "{key} at m{member}");
     }
 }
 
 async fn must_lack(cluster: &Cluster, which: &[usize], key: &str) {
     for member in which {
-        let value = insist(key, || async { cluster.client(*member).get(key).await }).await;
+        let value = retry(key, || async { cluster.client(*member).get(key).await }).await;
         assert_eq!(value, None, "{key} at m{member}");
     }
 }
@@ -94,7 +94,7 @@ pub fn restore(cluster: &mut Cluster, member: usize, backup: &Path, program: Pat
     command.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(&it.data_dir);
     command.args(["--name", &it.name, "--initial-cluster", &cluster.initial_cluster]);
     command.args(["--initial-advertise-peer-urls", &it.peer_url()]);
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
@@ -111,17 +111,17 @@ pub async fn restored(cluster: &mut Cluster, which: &[usize], backup: &Path) {
 async fn replace(cluster: &mut Cluster, member: usize) {
     let others: Vec<usize> = (0..cluster.len()).filter(|other| *other != member).collect();
     let old = id_of(cluster, others[0], member).await;
-    insist_removed(cluster, others[0], old).await;
+    remove_with_retry(cluster, others[0], old).await;
     cluster.kill(member);
     fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
-    let new = insist_added(cluster, others[0], member, false).await;
+    let new = add_with_retry(cluster, others[0], member, false).await;
     cluster.members[member].flags.push("--initial-cluster-state=existing".into());
     start_joining(cluster, member, &others);
     cluster.wait_ready(member).await;
     wait_votes(cluster, others[0], new).await;
 }
 
-pub async fn must_end(cluster: &mut Cluster, member: usize, why: &str) {
+pub async fn must_exit(cluster: &mut Cluster, member: usize, why: &str) {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
     assert!(status.code() == Some(1) && log.contains(why), "m{member} ended with {status}, and not with {why:?}:\n{log}");
@@ -129,7 +129,7 @@ pub async fn must_end(cluster: &mut Cluster, member: usize, why: &str) {
 }
 
 /// Starts members that must exit. Meanwhile the others keep serving, without an election.
-async fn must_end_unnoticed(cluster: &mut Cluster, which: &[usize], why: &str) {
+async fn must_exit_without_disruption(cluster: &mut Cluster, which: &[usize], why: &str) {
     let others = (0..cluster.len()).filter(|member| !which.contains(member));
     let clients: Vec<Client> = others.map(|member| cluster.client(member)).collect();
     let before = leadership(cluster).await;
@@ -137,7 +137,7 @@ async fn must_end_unnoticed(cluster: &mut Cluster, which: &[usize], why: &str) {
     which.iter().for_each(|member| cluster.start(*member));
     let end = async {
         for member in which {
-            must_end(cluster, *member, why).await;
+            must_exit(cluster, *member, why).await;
         }
     };
     let reads = async {
@@ -157,7 +157,7 @@ async fn must_end_unnoticed(cluster: &mut Cluster, which: &[usize], why: &str) {
 
 /// Old members exit and leave their data untouched: it may be the only copy of the last writes.
 async fn old_one_returns(cluster: &mut Cluster, which: &[usize]) {
-    must_end_unnoticed(cluster, which, OTHER_HISTORY).await;
+    must_exit_without_disruption(cluster, which, OTHER_INCARNATION).await;
     for member in which {
         let mark = cluster.members[*member].data_dir.join("member/REMOVED");
         assert!(!mark.exists(), "{mark:?}");
@@ -165,7 +165,7 @@ async fn old_one_returns(cluster: &mut Cluster, which: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_returns_with_old_data_ends_and_the_restored_ones_go_on() {
+async fn a_member_with_old_data_exits_and_restored_ones_keep_serving() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let old: Vec<PathBuf> = cluster.members.iter().map(|member| member.data_dir.clone()).collect();
     let backup = disaster(&mut cluster).await;
@@ -194,7 +194,7 @@ async fn an_old_member_cannot_remove_a_restored_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_returns_to_a_cluster_that_was_founded_anew_ends() {
+async fn an_old_member_of_a_rebootstrapped_cluster_exits() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     disaster(&mut cluster).await;
     for member in [0, 1] {
@@ -208,7 +208,7 @@ async fn who_returns_to_a_cluster_that_was_founded_anew_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_old_members_of_five_end_too() {
+async fn two_old_members_of_five_exit_too() {
     let mut cluster = Cluster::running(5, &STEADY).await;
     let backup = disaster(&mut cluster).await;
     restored(&mut cluster, &[0, 1, 2], &backup).await;
@@ -217,7 +217,7 @@ async fn two_old_members_of_five_end_too() {
 
 /// With one old and one restored member, it is undecided which incarnation survives.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_ends_before_a_majority_is_restored() {
+async fn no_member_exits_before_a_quorum_is_restored() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let backup = disaster(&mut cluster).await;
     cluster.start(2);
@@ -229,10 +229,10 @@ async fn nobody_ends_before_a_majority_is_restored() {
     assert!(answers.0.is_err() && answers.1.is_err(), "one of them serves alone: {answers:?}");
     restore(&mut cluster, 1, &backup, rusd());
     for member in [0, 2] {
-        assert_eq!(cluster.members[member].process().ended(), None, "m{member}");
+        assert_eq!(cluster.members[member].process().exit_status(), None, "m{member}");
     }
     cluster.start(1);
-    must_end(&mut cluster, 2, OTHER_HISTORY).await;
+    must_exit(&mut cluster, 2, OTHER_INCARNATION).await;
     cluster.wait_all().await;
     must_have(&cluster, &[0, 1], &["kept"]).await;
     must_lack(&cluster, &[0, 1], "lost").await;
@@ -248,7 +248,7 @@ async fn restored_ones_that_start_together_with_an_old_one_find_each_other() {
         cluster.kill(0);
         cluster.kill(1);
         order.into_iter().for_each(|member| cluster.start(member));
-        must_end(&mut cluster, 2, OTHER_HISTORY).await;
+        must_exit(&mut cluster, 2, OTHER_INCARNATION).await;
         cluster.wait_all().await;
         must_have(&cluster, &[0, 1], &["kept", "new"]).await;
     }
@@ -306,14 +306,14 @@ async fn who_was_restored_from_another_backup_ends() {
         restore(&mut cluster, member, backup, rusd());
     }
     cluster.start_all();
-    must_end(&mut cluster, 2, OTHER_HISTORY).await;
+    must_exit(&mut cluster, 2, OTHER_INCARNATION).await;
     cluster.wait_all().await;
     must_have(&cluster, &[0, 1], &["kept"]).await;
     must_lack(&cluster, &[0, 1], "deleted").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_does_not_matter_which_program_restores_a_member() {
+async fn rusd_and_etcdutl_restores_can_be_mixed() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let backup = disaster(&mut cluster).await;
     for third in [rusd(), tool("etcdutl")] {
@@ -362,12 +362,12 @@ async fn forced_by_mistake(which: impl FnOnce(usize) -> usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_was_forced_by_mistake_does_not_end_the_others() {
+async fn a_follower_forced_by_mistake_does_not_fence_the_others() {
     forced_by_mistake(|leader| (leader + 1) % 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_forced_by_mistake_does_not_end_the_others() {
+async fn a_leader_forced_by_mistake_does_not_fence_the_others() {
     forced_by_mistake(|leader| leader).await;
 }
 
@@ -380,7 +380,7 @@ async fn who_was_set_back_ends_until_it_is_replaced() {
     cluster.kill(follower);
     let mut copy = Command::new("cp");
     copy.arg("-r").args([&data_dir, &image]);
-    assert_eq!(run(copy, PATIENCE).code, Some(0));
+    assert_eq!(run(copy, TEST_TIMEOUT).code, Some(0));
     cluster.start(follower);
     cluster.wait_ready(follower).await;
     for _ in 0..100 {
@@ -391,11 +391,11 @@ async fn who_was_set_back_ends_until_it_is_replaced() {
     fs::remove_dir_all(&data_dir).expect("it was there");
     fs::rename(&image, &data_dir).expect("it was copied");
 
-    must_end_unnoticed(&mut cluster, &[follower], SET_BACK).await;
-    must_end_unnoticed(&mut cluster, &[follower], SET_BACK).await;
+    must_exit_without_disruption(&mut cluster, &[follower], ROLLED_BACK).await;
+    must_exit_without_disruption(&mut cluster, &[follower], ROLLED_BACK).await;
     // The new leader doesn't know what this member had acknowledged.
     move_leader(&cluster).await;
-    must_end_unnoticed(&mut cluster, &[follower], SET_BACK).await;
+    must_exit_without_disruption(&mut cluster, &[follower], ROLLED_BACK).await;
     replace(&mut cluster, follower).await;
     must_have(&cluster, &[0, 1, 2], &["kept", "forgotten"]).await;
 }

@@ -1,8 +1,8 @@
 //! Split-brain prevention: a cluster is bootstrapped again with the same ids. The two incarnations
 //! never merge, and only one serves.
 
-use crate::cluster::histories::{OTHER_HISTORY, STEADY, disaster, must_end, must_have, put, restore, restored, save};
-use crate::cluster::operator::{QUICK, grow, insist, wait_equal};
+use crate::cluster::histories::{OTHER_INCARNATION, STEADY, disaster, must_exit, must_have, put, restore, restored, save};
+use crate::cluster::operator::{QUICK, grow, retry, wait_equal};
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd};
 use std::fs;
@@ -28,14 +28,14 @@ fn wipe(cluster: &mut Cluster, member: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_first_member_does_not_go_on_beside_the_others() {
+async fn a_wiped_first_member_causes_no_split_brain() {
     let mut cluster = grown().await;
     wipe(&mut cluster, 0);
     put(&cluster, 1, "without").await;
     for _ in 0..2 {
         cluster.start(0);
         // On a busy machine it may bootstrap before the first ping arrives.
-        must_end(&mut cluster, 0, "rusd replace").await;
+        must_exit(&mut cluster, 0, "rusd replace").await;
     }
     must_have(&cluster, &[1, 2], &["kept", "without"]).await;
 }
@@ -48,12 +48,12 @@ async fn a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others
     cluster.start(0);
     put(&cluster, 0, "alone").await;
     (1..3).for_each(|member| cluster.start(member));
-    must_end(&mut cluster, 0, SPLIT_BRAIN).await;
+    must_exit(&mut cluster, 0, SPLIT_BRAIN).await;
     must_have(&cluster, &[1, 2], &["kept"]).await;
     // It stays fenced even when no peer is up.
     (1..3).for_each(|member| cluster.kill(member));
     cluster.start(0);
-    must_end(&mut cluster, 0, SPLIT_BRAIN).await;
+    must_exit(&mut cluster, 0, SPLIT_BRAIN).await;
     cluster.members[0].flags.push("--force-new-cluster".into());
     cluster.start(0);
     must_have(&cluster, &[0], &["alone"]).await;
@@ -88,14 +88,14 @@ async fn a_lone_old_follower_stops_no_cluster() {
     put(&cluster, others[0], "new").await;
     must_have(&cluster, &others, &["new"]).await;
     cluster.start(old);
-    must_end(&mut cluster, old, OTHER_HISTORY).await;
+    must_exit(&mut cluster, old, OTHER_INCARNATION).await;
     must_have(&cluster, &others, &["new"]).await;
 }
 
 /// m0 and m1 bootstrap the cluster; then m1, wiped, bootstraps again with m2. Neither m0 nor m2
 /// knows the other's data dir.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_foundings_do_not_merge() {
+async fn two_bootstraps_do_not_merge() {
     let mut cluster = Cluster::prepare(3, &STEADY);
     for (founders, key) in [([0, 1], "first"), ([2, 1], "second")] {
         founders.into_iter().for_each(|member| cluster.start(member));
@@ -136,7 +136,7 @@ async fn a_log_that_has_forked_does_not_merge() {
         }
     }
     cluster.start(0);
-    must_end(&mut cluster, 0, OTHER_HISTORY).await;
+    must_exit(&mut cluster, 0, OTHER_INCARNATION).await;
     must_have(&cluster, &[1, 2], &["kept", "second"]).await;
 }
 
@@ -157,14 +157,14 @@ async fn a_pod_that_took_itself_for_a_founder_joins_at_its_next_start() {
     cluster.initial_cluster = cluster.peers();
     as_pod(&mut cluster, new, new);
     cluster.start(new);
-    must_end(&mut cluster, new, "already belongs to a cluster").await;
+    must_exit(&mut cluster, new, "already belongs to a cluster").await;
     as_pod(&mut cluster, new, 0);
     cluster.start(new);
     must_have(&cluster, &[0, new], &["kept"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_without_data_found_nothing_while_a_founder_is_absent() {
+async fn empty_pods_do_not_bootstrap_while_an_initial_member_is_down() {
     let mut cluster = Cluster::prepare(3, &QUICK);
     (0..3).for_each(|member| as_pod(&mut cluster, member, member));
     cluster.start_all();
@@ -183,5 +183,5 @@ async fn pods_without_data_found_nothing_while_a_founder_is_absent() {
     }
     cluster.start(0);
     let survivor = cluster.client(0);
-    assert_eq!(insist("a serializable read", || survivor.read("kept", true)).await.as_deref(), Some(&b"here"[..]));
+    assert_eq!(retry("a serializable read", || survivor.read("kept", true)).await.as_deref(), Some(&b"here"[..]));
 }

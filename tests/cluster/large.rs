@@ -2,7 +2,7 @@
 
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use rusd::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
 const REQUEST_BYTES_MAX: usize = 32 << 20;
@@ -20,7 +20,7 @@ async fn the_largest_request_is_taken_everywhere() {
     // write this on three members.
     let mut cluster = Cluster::running(3, &["--election-timeout=25000", &format!("--max-request-bytes={REQUEST_BYTES_MAX}")]).await;
     let follower = follower(&cluster).await;
-    let client = Client::over(channel(&cluster.members[follower].client_url(), PATIENCE));
+    let client = Client::over(channel(&cluster.members[follower].client_url(), TEST_TIMEOUT));
     let part = |number: u8, bytes: usize| {
         let put = PutRequest { key: format!("part/{number}").into(), value: vec![b'0' + number; bytes].into(), ..Default::default() };
         RequestOp { request: Some(request_op::Request::RequestPut(put)) }
@@ -36,7 +36,7 @@ async fn the_largest_request_is_taken_everywhere() {
     cluster.start_all();
     cluster.wait_all().await;
     for member in 0..3 {
-        let client = Client::over(channel(&cluster.members[member].client_url(), PATIENCE));
+        let client = Client::over(channel(&cluster.members[member].client_url(), TEST_TIMEOUT));
         let value = eventually("a read", || async { client.get("part/7").await.ok() }).await.expect("it is there");
         assert!(value.len() == bytes && value.iter().all(|byte| *byte == b'7'), "member {member} has {} bytes", value.len());
     }

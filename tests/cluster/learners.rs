@@ -5,7 +5,7 @@ use crate::cluster::operator::{QUICK, add, members, newcomer, promote, start_joi
 use crate::cluster::writer::Writer;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, eventually, rusd};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd};
 use std::process::Command;
 
 /// How many entries a dead learner lags behind: nearly the whole log of a new cluster.
@@ -27,7 +27,7 @@ async fn new_and_restored() -> [Cluster; 2] {
         .arg(format!("--data-dir={}", member.data_dir.display()))
         .arg(format!("--initial-cluster={}", restored.initial_cluster))
         .arg(format!("--initial-advertise-peer-urls={}", member.peer_url()));
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{ended:?}");
     restored.start_all();
     restored.wait_all().await;

@@ -1,14 +1,14 @@
 //! Member removal: it is permanent, and the others don't wait for the removed member.
 
 use crate::cluster::operator::{
-    self, CALM, QUICK, add, grow, id_of, insist, insist_added, insist_removed, members, newcomer, remove, start_joining, wait_equal,
+    self, CALM, QUICK, add, grow, id_of, retry, add_with_retry, remove_with_retry, members, newcomer, remove, start_joining, wait_equal,
 };
 use crate::cluster::writer::Writer;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::time::{Duration, Instant};
 
-const SENTENCE: &str = "the member has been permanently removed from the cluster";
+const REMOVED_MESSAGE: &str = "the member has been permanently removed from the cluster";
 
 /// Waits for a removed member to exit, and checks its log and exit code.
 async fn must_leave(cluster: &mut Cluster, member: usize) -> Duration {
@@ -16,7 +16,7 @@ async fn must_leave(cluster: &mut Cluster, member: usize) -> Duration {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
     assert_eq!(status.code(), Some(0), "{log}");
-    assert!(log.contains(SENTENCE) && log.contains("data-dir used by this member must be removed"), "{log}");
+    assert!(log.contains(REMOVED_MESSAGE) && log.contains("data-dir used by this member must be removed"), "{log}");
     cluster.kill(member);
     begin.elapsed()
 }
@@ -32,16 +32,16 @@ async fn a_removed_member_goes_and_never_returns() {
     println!("left after {:?}", must_leave(&mut cluster, victim).await);
     let rest: Vec<usize> = (0..3).filter(|member| *member != victim).collect();
     for member in &rest {
-        insist("a write", || async { cluster.client(*member).put("k", "v").await }).await;
+        retry("a write", || async { cluster.client(*member).put("k", "v").await }).await;
         assert_eq!(members(&cluster.client(*member)).await.expect("it lists").len(), 2);
     }
     cluster.start(victim);
     assert_eq!(cluster.members[victim].process().wait().await.code(), Some(1));
-    assert!(cluster.log(victim).contains(SENTENCE));
+    assert!(cluster.log(victim).contains(REMOVED_MESSAGE));
     cluster.kill(victim);
 
     // A new member at the same address gets another id, and needs an empty data dir.
-    let new = insist_added(&cluster, rest[0], victim, false).await;
+    let new = add_with_retry(&cluster, rest[0], victim, false).await;
     assert_ne!(new, id);
     cluster.start(victim);
     assert_eq!(cluster.members[victim].process().wait().await.code(), Some(1), "its old data dir doesn't become the new member's");
@@ -54,13 +54,13 @@ async fn a_removed_member_goes_and_never_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_away_learns_of_its_removal() {
+async fn an_offline_member_learns_of_its_removal() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let leader = cluster.wait_leader().await;
     let (killed, stopped) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = id_of(&cluster, leader, killed).await;
     cluster.kill(killed);
-    insist_removed(&cluster, leader, id).await;
+    remove_with_retry(&cluster, leader, id).await;
     cluster.start(killed);
     must_leave(&mut cluster, killed).await;
 
@@ -69,7 +69,7 @@ async fn who_was_away_learns_of_its_removal() {
     let third = grow(&mut cluster, leader, &QUICK, &[leader, stopped]).await;
     let id = id_of(&cluster, leader, stopped).await;
     cluster.stop(stopped);
-    insist_removed(&cluster, leader, id).await;
+    remove_with_retry(&cluster, leader, id).await;
     cluster.resume(stopped);
     must_leave(&mut cluster, stopped).await;
     wait_equal(&cluster, &[leader, third]).await;
@@ -77,14 +77,14 @@ async fn who_was_away_learns_of_its_removal() {
 
 /// A member was down while another was replaced. It rejoins the current membership.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_away_finds_the_new_members() {
+async fn an_offline_member_finds_the_new_members() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let leader = cluster.wait_leader().await;
     let (away, goes) = ((leader + 1) % 3, (leader + 2) % 3);
     let going = id_of(&cluster, leader, goes).await;
     cluster.kill(away);
     let new = grow(&mut cluster, leader, &QUICK, &[leader, away, goes]).await;
-    insist_removed(&cluster, leader, going).await;
+    remove_with_retry(&cluster, leader, going).await;
     must_leave(&mut cluster, goes).await;
     cluster.start(away);
     cluster.wait_ready(away).await;
@@ -92,7 +92,7 @@ async fn who_was_away_finds_the_new_members() {
     // Its vote counts in the new cluster of three: without the old leader, it and the new
     // member are a quorum.
     cluster.kill(leader);
-    insist("a write without the old leader", || async { cluster.client(away).put("k", "v").await }).await;
+    retry("a write without the old leader", || async { cluster.client(away).put("k", "v").await }).await;
     assert_eq!(cluster.client(new).get("k").await.expect("it reads"), Some(b"v".to_vec()));
 }
 

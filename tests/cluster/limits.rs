@@ -1,27 +1,27 @@
 //! `rusd limit`: a limit set through one member is replicated and persistent.
 
-use crate::cluster::operator::{QUICK, grow, insist, wait_equal};
-use crate::cluster::undo::{command, told};
+use crate::cluster::operator::{QUICK, grow, retry, wait_equal};
+use crate::cluster::undo::{command, json_lines};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, eventually, rusd};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd};
 use serde_json::json;
 use std::process::Command;
 
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
 
-fn limit(cluster: &Cluster, words: &str) -> Ended {
-    run(command(cluster, &["limit"].into_iter().chain(words.split(' ')).collect::<Vec<_>>()), PATIENCE)
+fn limit(cluster: &Cluster, words: &str) -> RunOutput {
+    run(command(cluster, &["limit"].into_iter().chain(words.split(' ')).collect::<Vec<_>>()), TEST_TIMEOUT)
 }
 
-fn done(ended: &Ended) {
+fn done(ended: &RunOutput) {
     assert_eq!((ended.code, &ended.stdout[..]), (Some(0), "OK\n"), "{ended:?}");
 }
 
 /// Asserts that a member rejects a put that grows the prefix, and accepts one that doesn't.
 async fn must_be_full(client: &Client) {
-    let refused = insist("an answer", || async {
+    let refused = retry("an answer", || async {
         match client.put("/a/more", "x").await {
             Err(status) if status.message() == FULL => Ok(status),
             Err(status) => Err(status),
@@ -30,7 +30,7 @@ async fn must_be_full(client: &Client) {
     })
     .await;
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-    insist("a put of the same size", || async { client.put("/a/1", "x".repeat(96)).await }).await;
+    retry("a put of the same size", || async { client.put("/a/1", "x".repeat(96)).await }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,7 +44,7 @@ async fn all_members_keep_a_limit_through_restarts() {
     }
     let row = |kind: &str, name: &str, limit: u64| json!({ "kind": kind, "name": name, "limit": limit });
     let rows = |cluster: &Cluster| {
-        let mut rows = told(&limit(cluster, "list -wjson")).remove(0)["limits"].as_array().expect("a list").clone();
+        let mut rows = json_lines(&limit(cluster, "list -wjson")).remove(0)["limits"].as_array().expect("a list").clone();
         rows.iter_mut()
             .filter_map(|row| row.as_object_mut())
             .for_each(|row| row.retain(|name, _| !["used", "refused"].contains(&&name[..])));
@@ -53,7 +53,7 @@ async fn all_members_keep_a_limit_through_restarts() {
     let expected = [row("size", "/a/", 100), row("writes", "/a/", 1000), row("client", "127.0.0.9", 7)];
     assert_eq!(rows(&cluster), expected);
     // Each member has rejected a put, and their counts are summed.
-    let first = &told(&limit(&cluster, "list -wjson"))[0]["limits"][0];
+    let first = &json_lines(&limit(&cluster, "list -wjson"))[0]["limits"][0];
     assert!(first["used"] == 100 && first["refused"].as_u64().is_some_and(|refused| refused >= 3), "{first}");
     let text = limit(&cluster, "list").stdout;
     assert!(text.starts_with("size /a/: 100 B of 100 B, "), "{text}");
@@ -81,7 +81,7 @@ async fn all_members_keep_a_limit_through_restarts() {
         let words = ["limit"].into_iter().chain(words.split(' ')).collect::<Vec<_>>();
         let mut command = Command::new(rusd());
         command.args(words).arg(format!("--endpoints={url}"));
-        run(command, PATIENCE)
+        run(command, TEST_TIMEOUT)
     };
     done(&alone("remove /a/ --size"));
     cluster.client(0).put("/a/more", "x").await.expect("there is no limit any more");
@@ -119,7 +119,7 @@ async fn no_limit_is_set_before_all_members_know_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_words_are_explained() {
+async fn invalid_arguments_are_explained() {
     let cluster = Cluster::running(1, &[]).await;
     for (words, why) in [
         ("set /a/", "--size or --writes is missing"),

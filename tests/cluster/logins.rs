@@ -33,7 +33,7 @@ async fn a_login_outlives_a_leader() {
     for is_silent in [true, false] {
         let leader = leader(&cluster).await;
         let others = (0..3).filter(|member| *member != leader);
-        let clients: Vec<Client> = others.map(|member| Client::patient(&cluster.members[member].client_url())).collect();
+        let clients: Vec<Client> = others.map(|member| Client::long_timeout(&cluster.members[member].client_url())).collect();
         if is_silent {
             cluster.stop(leader);
         } else {

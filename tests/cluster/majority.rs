@@ -1,7 +1,7 @@
 //! Quorum loss logging: leaders and followers report the loss, the missing members, and the
 //! recovery.
 
-use crate::cluster::operator::{QUICK, insist};
+use crate::cluster::operator::{QUICK, retry};
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 
@@ -13,7 +13,7 @@ fn returned(cluster: &Cluster, member: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_left_names_the_others_and_tells_when_they_are_back() {
+async fn the_survivor_logs_missing_members_and_recovery() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     for survivor_leads in [true, false] {
         let leader = cluster.wait_leader().await;
@@ -33,7 +33,7 @@ async fn who_is_left_names_the_others_and_tells_when_they_are_back() {
         }
         others.iter().for_each(|member| cluster.start(*member));
         eventually("recovery is logged", || async { (returned(&cluster, survivor) > before).then_some(()) }).await;
-        insist("a put", || async { cluster.client(survivor).put("k", "v").await }).await;
+        retry("a put", || async { cluster.client(survivor).put("k", "v").await }).await;
         for member in others {
             cluster.wait_ready(member).await;
         }
@@ -54,7 +54,7 @@ async fn members_that_hang_are_missed_too() {
 
 /// Losing one of three members keeps the quorum.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minority_is_not_called_a_majority() {
+async fn losing_a_minority_is_not_quorum_loss() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let leader = cluster.wait_leader().await;
     cluster.kill((leader + 1) % 3);

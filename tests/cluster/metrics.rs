@@ -1,6 +1,6 @@
 //! Metrics for peers, for clients, and for linearizable reads that no quorum confirmed.
 
-use crate::cluster::operator::{QUICK, id_of, insist, leadership, wait_equal};
+use crate::cluster::operator::{QUICK, id_of, retry, leadership, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -23,8 +23,8 @@ async fn peers_and_failed_reads_are_counted() {
     // The leader must not change, so that it is the one that sends the value to both followers.
     let leader = loop {
         let before = leadership(cluster).await;
-        let client = Client::patient(&cluster.members[before.0].client_url());
-        insist("a put", || async { client.put("k", "v".repeat(10_000)).await }).await;
+        let client = Client::long_timeout(&cluster.members[before.0].client_url());
+        retry("a put", || async { client.put("k", "v".repeat(10_000)).await }).await;
         wait_equal(cluster, &[0, 1, 2]).await;
         if leadership(cluster).await == before {
             break before.0;
@@ -53,7 +53,7 @@ async fn peers_and_failed_reads_are_counted() {
     })
     .await;
     let leader = cluster.wait_leader().await;
-    let client = Client::patient(&cluster.members[leader].client_url());
+    let client = Client::long_timeout(&cluster.members[leader].client_url());
     for other in (0..3).filter(|member| *member != leader) {
         cluster.stop(other);
     }
@@ -70,7 +70,7 @@ async fn peers_and_failed_reads_are_counted() {
         let follower = (leader + 1) % 3;
         cluster.stop(leader);
         // etcd would let it fail.
-        let read = Client::patient(&cluster.members[follower].client_url()).kv.clone().range(get("k")).await;
+        let read = Client::long_timeout(&cluster.members[follower].client_url()).kv.clone().range(get("k")).await;
         cluster.resume(leader);
         read.expect("the next leader confirms it");
         // The leader may have been replaced before the read began.
@@ -81,7 +81,7 @@ async fn peers_and_failed_reads_are_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_is_told_who_writes_and_who_is_slow() {
+async fn client_metrics_show_writers_and_slow_watchers() {
     let cluster = &mut Cluster::running(1, &[]).await;
     let client = cluster.client(0);
     for _ in 0..7 {

@@ -1,6 +1,6 @@
 //! Peer URL updates and leader transfer.
 
-use crate::cluster::operator::{CALM, QUICK, id_of, insist, insist_added_at, members, wait_equal};
+use crate::cluster::operator::{CALM, QUICK, id_of, retry, add_url_with_retry, members, wait_equal};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -15,7 +15,7 @@ async fn update(cluster: &Cluster, asked: usize, id: u64, url: &str) -> Result<(
 }
 
 async fn move_leader(cluster: &Cluster, asked: usize, target_id: u64) -> Result<(), Status> {
-    let client = Client::patient(&cluster.members[asked].client_url());
+    let client = Client::long_timeout(&cluster.members[asked].client_url());
     client.maintenance.clone().move_leader(pb::MoveLeaderRequest { target_id }).await.map(drop)
 }
 
@@ -41,8 +41,8 @@ async fn a_new_peer_url_takes_effect_on_live_connections() {
     cluster.wait_all().await;
     for target in [0, 1, 0, 1] {
         let id = id_of(&cluster, 0, target).await;
-        insist("leadership there", || async { move_leader(&cluster, cluster.wait_leader().await, id).await }).await;
-        insist("a write of its term", || async { cluster.client(target).put("k", "v").await }).await;
+        retry("leadership there", || async { move_leader(&cluster, cluster.wait_leader().await, id).await }).await;
+        retry("a write of its term", || async { cluster.client(target).put("k", "v").await }).await;
     }
     assert!(connections_to(first) > 0 && connections_to(second) == 0);
     let id = id_of(&cluster, 0, 2).await;
@@ -72,7 +72,7 @@ async fn a_member_that_has_not_moved_yet_is_not_lost() {
     let other = ports::free();
     update(&cluster, 0, id, &format!("http://127.0.0.1:{other}")).await.expect("updated");
     cluster.kill(1);
-    insist("a write that needs the member", || async { cluster.client(0).put("k", "v").await }).await;
+    retry("a write that needs the member", || async { cluster.client(0).put("k", "v").await }).await;
     cluster.start(1);
     cluster.wait_ready(1).await;
     let status = cluster.terminate(2).await;
@@ -117,7 +117,7 @@ async fn leadership_moves_on_request() {
 
 /// On SIGTERM the leader transfers leadership, and no client request fails.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_told_to_stop_hands_over() {
+async fn a_stopping_leader_transfers_leadership() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let writer = Writer::start(&cluster);
     for _ in 0..3 {
@@ -143,7 +143,7 @@ async fn a_leader_that_is_told_to_stop_hands_over() {
 
 /// Over Unix sockets, members bootstrap a cluster, survive a leader failure, and add a member.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_may_live_at_socket_files() {
+async fn peers_can_use_unix_sockets() {
     let mut cluster = Cluster::prepare(3, &CALM);
     let url = |cluster: &Cluster, member: usize| format!("unix://{}", cluster.root().join(format!("peer{member}")).display());
     let settle = |cluster: &mut Cluster, member: usize| {
@@ -160,7 +160,7 @@ async fn members_may_live_at_socket_files() {
     cluster.kill(dead);
     let leader = eventually("another leader", || async { cluster.leader().await.filter(|leader| *leader != dead) }).await;
     let follower = (0..3).find(|member| ![dead, leader].contains(member)).expect("the third");
-    Client::patient(&cluster.members[follower].client_url()).put("k", "v").await.expect("a put by way of the new leader");
+    Client::long_timeout(&cluster.members[follower].client_url()).put("k", "v").await.expect("a put by way of the new leader");
     assert!(
         cluster.log(leader).contains("leader is down (peer port closed)") || cluster.log(follower).contains("leader is down (peer port closed)")
     );
@@ -171,7 +171,7 @@ async fn members_may_live_at_socket_files() {
     settle(&mut cluster, fourth);
     cluster.members[fourth].flags.push("--initial-cluster-state=existing".into());
     let peer = url(&cluster, fourth);
-    insist_added_at(&cluster, leader, &peer, false).await;
+    add_url_with_retry(&cluster, leader, &peer, false).await;
     cluster.initial_cluster = all(&cluster);
     cluster.start(fourth);
     cluster.wait_ready(fourth).await;
@@ -180,7 +180,7 @@ async fn members_may_live_at_socket_files() {
 
 /// When all members stop in turn, the last ones have no transferee and must not wait for one.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_successor_stops_at_once() {
+async fn a_leader_without_a_transferee_stops_at_once() {
     let mut cluster = Cluster::running(3, &[]).await;
     let leader = cluster.wait_leader().await;
     for member in (0..3).filter(|member| *member != leader) {

@@ -2,18 +2,18 @@
 
 use crate::cluster::operator::{CALM, members};
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, eventually, rusd};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd};
 use std::process::Command;
 
-fn ctl(cluster: &Cluster, words: &[&str]) -> Ended {
+fn ctl(cluster: &Cluster, words: &[&str]) -> RunOutput {
     let mut command = Command::new(rusd());
     command.arg("ctl").arg(format!("--endpoints={}", cluster.endpoints().join(","))).args(words);
-    run(command, PATIENCE)
+    run(command, TEST_TIMEOUT)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_meant_by_their_names_and_urls() {
+async fn members_can_be_given_by_name_or_url() {
     let cluster = &Cluster::running(3, &CALM).await;
     let leader = cluster.wait_leader().await;
     let (next, last) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -2,8 +2,8 @@
 
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;
-use crate::harness::process::Ended;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::process::RunOutput;
+use crate::harness::{TEST_TIMEOUT, eventually};
 use rusd::pb::etcdserverpb as pb;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -49,20 +49,20 @@ pub async fn add(cluster: &Cluster, asked: usize, member: usize, learner: bool) 
 
 async fn add_at(cluster: &Cluster, asked: usize, url: &str, learner: bool) -> Result<u64, Status> {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![url.to_string()], is_learner: learner };
-    let client = Client::patient(&cluster.members[asked].client_url());
+    let client = Client::long_timeout(&cluster.members[asked].client_url());
     let answer = client.cluster.clone().member_add(request).await?.into_inner();
     Ok(answer.member.expect("the added member").id)
 }
 
 /// Asks one member to remove another one.
 pub async fn remove(cluster: &Cluster, asked: usize, id: u64) -> Result<(), Status> {
-    let client = Client::patient(&cluster.members[asked].client_url());
+    let client = Client::long_timeout(&cluster.members[asked].client_url());
     client.cluster.clone().member_remove(pb::MemberRemoveRequest { id }).await.map(drop)
 }
 
 /// Promotes a learner.
 pub async fn promote(cluster: &Cluster, asked: usize, id: u64) -> Result<(), Status> {
-    let client = Client::patient(&cluster.members[asked].client_url());
+    let client = Client::long_timeout(&cluster.members[asked].client_url());
     client.cluster.clone().member_promote(pb::MemberPromoteRequest { id }).await.map(drop)
 }
 
@@ -117,19 +117,19 @@ pub async fn http(url: &str, path: &str) -> Option<serde_json::Value> {
 }
 
 /// Runs `etcdctl` with the endpoints of some members only.
-pub fn ctl(cluster: &Cluster, members: &[usize], arguments: &[&str]) -> Ended {
+pub fn ctl(cluster: &Cluster, members: &[usize], arguments: &[&str]) -> RunOutput {
     let endpoints: Vec<String> = members.iter().map(|member| cluster.members[*member].client_url()).collect();
     etcdctl(&endpoints, arguments)
 }
 
 /// The error message of an etcdctl that failed.
-pub fn error_of(ended: &Ended) -> String {
+pub fn error_of(ended: &RunOutput) -> String {
     ended.stderr.lines().filter_map(|line| line.strip_prefix("Error: ")).next_back().unwrap_or_default().to_string()
 }
 
 /// Retries an RPC until it succeeds.
-pub async fn insist<T, F: Future<Output = Result<T, Status>>>(what: &str, mut call: impl FnMut() -> F) -> T {
-    let deadline = std::time::Instant::now() + PATIENCE;
+pub async fn retry<T, F: Future<Output = Result<T, Status>>>(what: &str, mut call: impl FnMut() -> F) -> T {
+    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
     loop {
         match call().await {
             Ok(answer) => return answer,
@@ -140,15 +140,15 @@ pub async fn insist<T, F: Future<Output = Result<T, Status>>>(what: &str, mut ca
 }
 
 /// Adds a member, with retries, and returns its id.
-pub async fn insist_added(cluster: &Cluster, asked: usize, member: usize, learner: bool) -> u64 {
-    insist_added_at(cluster, asked, &cluster.members[member].peer_url(), learner).await
+pub async fn add_with_retry(cluster: &Cluster, asked: usize, member: usize, learner: bool) -> u64 {
+    add_url_with_retry(cluster, asked, &cluster.members[member].peer_url(), learner).await
 }
 
 /// Adds a member by URL, with retries. A failed attempt may still have been applied; the retry is
 /// then rejected, and the id is read from the member list.
-pub async fn insist_added_at(cluster: &Cluster, asked: usize, url: &str, learner: bool) -> u64 {
+pub async fn add_url_with_retry(cluster: &Cluster, asked: usize, url: &str, learner: bool) -> u64 {
     let unsure = AtomicBool::new(false);
-    insist("added", || async {
+    retry("added", || async {
         let status = match add_at(cluster, asked, url, learner).await {
             Err(status) => status,
             added => return added,
@@ -168,9 +168,9 @@ pub async fn insist_added_at(cluster: &Cluster, asked: usize, url: &str, learner
 
 /// Removes a member, with retries. A failed attempt may still have been applied; the retry then
 /// gets NotFound.
-pub async fn insist_removed(cluster: &Cluster, asked: usize, id: u64) {
+pub async fn remove_with_retry(cluster: &Cluster, asked: usize, id: u64) {
     let unsure = AtomicBool::new(false);
-    insist("removed", || async {
+    retry("removed", || async {
         match remove(cluster, asked, id).await {
             Err(status) if status.code() != Code::NotFound => {
                 unsure.store(true, Ordering::Relaxed);

@@ -2,20 +2,20 @@
 
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use rusd::pb::etcdserverpb::AlarmRequest;
 use rusd::pb::inspect::inspect_client::InspectClient;
 use rusd::pb::inspect::{MemberState, OverviewRequest, OverviewResponse};
 use std::time::{Duration, Instant};
 
 /// An unresponsive member may add a second. The rest is margin for a busy machine.
-const SOON: Duration = Duration::from_secs(5);
+const MAX_LATENCY: Duration = Duration::from_secs(5);
 
 async fn overview(cluster: &Cluster, member: usize) -> OverviewResponse {
-    let mut client = InspectClient::new(channel(&cluster.members[member].client_url(), PATIENCE));
+    let mut client = InspectClient::new(channel(&cluster.members[member].client_url(), TEST_TIMEOUT));
     let begin = Instant::now();
     let answer = client.overview(OverviewRequest {}).await.expect("an answer").into_inner();
-    assert!(begin.elapsed() < SOON, "it took {:?}", begin.elapsed());
+    assert!(begin.elapsed() < MAX_LATENCY, "it took {:?}", begin.elapsed());
     answer
 }
 
@@ -24,7 +24,7 @@ fn of<'a>(overview: &'a OverviewResponse, name: &str) -> &'a MemberState {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_member_knows_how_the_others_are() {
+async fn each_member_reports_the_state_of_all() {
     let mut cluster = Cluster::running(3, &["--quota-backend-bytes=1000000000"]).await;
     let names: Vec<String> = cluster.members.iter().map(|member| member.name.clone()).collect();
     let client = cluster.client(0);
@@ -58,7 +58,7 @@ async fn each_member_knows_how_the_others_are() {
     cluster.resume(1);
     cluster.start(2);
     cluster.wait_all().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let full = overview(&cluster, 0).await.members.into_iter().find(|member| member.name == names[1]).expect("it is there").id;
     // Action 1 raises the alarm 1, which is NOSPACE.
     let alarm = AlarmRequest { action: 1, member_id: full, alarm: 1 };

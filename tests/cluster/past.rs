@@ -1,21 +1,21 @@
 //! `rusd history` and `rusd diff`, against both a real etcd and rusd.
 
-use crate::cluster::undo::{both, command, delete, put_on, told};
-use crate::harness::PATIENCE;
+use crate::cluster::undo::{both, command, delete, put_on, json_lines};
+use crate::harness::TEST_TIMEOUT;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
-use crate::harness::process::{Ended, run};
+use crate::harness::process::{RunOutput, run};
 use rusd::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest, request_op};
 use serde_json::{Value, json};
 
-fn ask(cluster: &Cluster, words: &[&str]) -> Ended {
-    run(command(cluster, words), PATIENCE)
+fn run_rusd(cluster: &Cluster, words: &[&str]) -> RunOutput {
+    run(command(cluster, words), TEST_TIMEOUT)
 }
 
 /// The one object that a command prints.
 fn object(cluster: &Cluster, words: &[&str]) -> Value {
-    let mut objects = told(&ask(cluster, &[words, &["-wjson"]].concat()));
+    let mut objects = json_lines(&run_rusd(cluster, &[words, &["-wjson"]].concat()));
     assert_eq!(objects.len(), 1, "{objects:?}");
     objects.remove(0)
 }
@@ -31,11 +31,11 @@ async fn compact(client: &Client, revision: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_tells_what_has_become_of_it() {
+async fn history_lists_the_changes_of_a_key() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         client.lease.clone().lease_grant(LeaseGrantRequest { id: 77, ttl: 50_000 }).await.expect("a lease");
-        let ended = ask(&cluster, &["history", "/k"]);
+        let ended = run_rusd(&cluster, &["history", "/k"]);
         assert_eq!((ended.code, &ended.stdout[..]), (Some(0), "No changes to the key \"/k\".\n"), "{name}");
         let first = client.put("/k", "a: 1\nb: 2").await.expect("a put");
         client.put("/k2", "a neighbour").await.expect("a put");
@@ -59,7 +59,7 @@ async fn a_key_tells_what_has_become_of_it() {
         assert_eq!((fields(&newest["changes"], &["revision"]), &newest["left_out"]), (vec![json!([last])], &json!(3)), "{name}");
         // The compacted change is gone; only the resulting value remains.
         compact(&client, second).await;
-        let ended = ask(&cluster, &["history", "/k"]);
+        let ended = run_rusd(&cluster, &["history", "/k"]);
         let expected = format!("History before revision {second} is compacted; only backups have it.\nrevision {second}");
         assert!(ended.code == Some(0) && ended.stdout.starts_with(&expected), "{name}: {ended:?}");
         assert!(ended.stdout.contains("version 2, 9 B\n  + a: 1\n  + b: 3\nrevision") && ended.stdout.contains(": deleted\n"), "{ended:?}");
@@ -78,7 +78,7 @@ async fn a_key_tells_what_has_become_of_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_revisions_are_compared() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for (key, value) in [("/c/gone", "x"), ("/c/same", "x"), ("/c/set", "{\"replicas\":2}"), ("/d", "x")] {
             client.put(key, value).await.expect("a put");
         }
@@ -93,7 +93,7 @@ async fn two_revisions_are_compared() {
         client.put("/c/later", "x").await.expect("a put");
         let revisions = [format!("--from={from}"), format!("--to={to}")];
         let words = ["diff", &revisions[0], &revisions[1], "/c/"];
-        let ended = ask(&cluster, &words);
+        let ended = run_rusd(&cluster, &words);
         for part in [
             "created \"/c/\\x1b[31mred\", 6 B (binary), revision",
             "  + 00000000  1b 5b 32 4a 00 ff ",
@@ -117,20 +117,20 @@ async fn two_revisions_are_compared() {
             (&["diff", "/c/", "--from=9000"], 1, "revision 9000 is in the future"),
             (&["diff", "/c/", &revisions[0], "--to=1"], 2, "--to=1 is older than --from="),
         ] {
-            let ended = ask(&cluster, words);
+            let ended = run_rusd(&cluster, words);
             assert!(ended.code == Some(code) && ended.stderr.contains(part), "{name}, {words:?}: {ended:?}");
         }
         compact(&client, to).await;
-        let ended = ask(&cluster, &words);
+        let ended = run_rusd(&cluster, &words);
         assert!(ended.code == Some(1) && ended.stderr.contains(&format!("revision {from} was compacted: the oldest")), "{name}: {ended:?}");
     }
 }
 
 /// More keys than one page, and more changes than one watch response.
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_of_changes_are_told() {
+async fn thousands_of_changes_are_listed() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         let from = client.put("/often", "0").await.expect("a put");
         for round in 0..25 {
             let put = |key: String| PutRequest { key: key.into(), value: round.to_string().into(), ..Default::default() };
@@ -149,9 +149,9 @@ async fn thousands_of_changes_are_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_see_the_past_of_what_they_may_read() {
+async fn history_and_diff_respect_permissions() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         let from = client.put("/app/a", "1").await.expect("a put");
         client.put("/other", "secret").await.expect("a put");
         client.put("/app/a", "2").await.expect("a put");
@@ -174,7 +174,7 @@ async fn users_see_the_past_of_what_they_may_read() {
             (&["diff", "/app/", &revision], 0),
             (&["diff", "/", &revision], 1),
         ] {
-            let ended = ask(&cluster, &[words, &["--user=ann:pw"]].concat());
+            let ended = run_rusd(&cluster, &[words, &["--user=ann:pw"]].concat());
             assert_eq!(ended.code, Some(code), "{name}, {words:?}: {ended:?}");
             assert!(code == 0 || ended.stderr.contains("permission denied") && !ended.stdout.contains("secret"), "{name}: {ended:?}");
         }
@@ -182,9 +182,9 @@ async fn users_see_the_past_of_what_they_may_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_tell_when_it_was() {
+async fn history_shows_timestamps() {
     let [_, (cluster, _)] = both().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     // The first timestamp sample doesn't show when its revision was created.
     eventually("a time of a change", || async {
         client.put("a", "1").await.expect("a put");

@@ -1,10 +1,10 @@
 //! Peer protocol validation: messages from non-members and faulty peers are rejected and logged,
 //! and the member is unaffected.
 
-use crate::cluster::operator::{QUICK, id_of, insist, insist_added, insist_removed, leadership, newcomer, wait_equal};
+use crate::cluster::operator::{QUICK, id_of, retry, add_with_retry, remove_with_retry, leadership, newcomer, wait_equal};
 use crate::harness::client::channel;
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use prost::Message as _;
@@ -25,12 +25,12 @@ use tonic::{Code, Request, Status};
 const VICTIM: usize = 0;
 
 /// Sends single peer messages with the identity `caller`, and returns the responses.
-pub struct Mouth {
+pub struct FakePeer {
     client: RaftInternalClient<Channel>,
     pub caller: Caller,
 }
 
-impl Mouth {
+impl FakePeer {
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.metadata_mut().insert(caller::KEY, self.caller.to_value());
@@ -78,17 +78,17 @@ impl Mouth {
 }
 
 /// Forwards a put that is valid only in `term` to the leader. Returns the reason if it is rejected.
-async fn forward(mouth: &Mouth, term: u64) -> Option<Refusal> {
+async fn forward(mouth: &FakePeer, term: u64) -> Option<Refusal> {
     let put = Put { key: "forwarded".into(), value: "v".into(), ..Put::default() };
     forward_command(mouth, term, Some(proposal::Command::Put(put))).await
 }
 
-async fn forward_command(mouth: &Mouth, term: u64, command: Option<proposal::Command>) -> Option<Refusal> {
+async fn forward_command(mouth: &FakePeer, term: u64, command: Option<proposal::Command>) -> Option<Refusal> {
     let proposal = Proposal { origin: 1, sequence: 1, term, command, ..Proposal::default() };
     forward_bytes(mouth, term, proposal.encode_to_vec().into()).await
 }
 
-async fn forward_bytes(mouth: &Mouth, term: u64, proposal: Bytes) -> Option<Refusal> {
+async fn forward_bytes(mouth: &FakePeer, term: u64, proposal: Bytes) -> Option<Refusal> {
     let proposals = vec![ForwardedProposal { sequence: 1, proposal, term }];
     let request = mouth.request(stream::iter([ForwardRequest { proposals }]));
     let mut answers = mouth.client.clone().forward(request).await.expect("a stream").into_inner();
@@ -100,11 +100,11 @@ async fn forward_bytes(mouth: &Mouth, term: u64, proposal: Bytes) -> Option<Refu
 /// entry would have no effect, and its proposer would wait in vain. A rejected write can be
 /// retried.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forwarded_write_of_another_term_goes_back() {
+async fn a_forwarded_write_of_another_term_is_rejected() {
     let (mut cluster, revision, before) = running().await;
     let mouth_to = |cluster: &Cluster, leader: usize| {
-        let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), PATIENCE));
-        Mouth { client, caller: identity(cluster, (leader + 1) % 3) }
+        let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
+        FakePeer { client, caller: identity(cluster, (leader + 1) % 3) }
     };
     let (leader, term) = leadership(&cluster).await;
     for other in [0, term - 1, term + 1] {
@@ -125,11 +125,11 @@ async fn a_forwarded_write_of_another_term_goes_back() {
 
 /// In the log such an entry would crash every member, and again at each restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_no_member_could_apply_is_not_taken_from_a_peer() {
+async fn invalid_forwarded_proposals_are_rejected() {
     let (mut cluster, revision, before) = running().await;
     let (leader, term) = leadership(&cluster).await;
-    let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), PATIENCE));
-    let mouth = Mouth { client, caller: identity(&cluster, (leader + 1) % 3) };
+    let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
+    let mouth = FakePeer { client, caller: identity(&cluster, (leader + 1) % 3) };
     let nothing = Txn { success: vec![Operation { operation: None }], ..Txn::default() };
     // This command would change the member record but not the voters.
     let alone = ChangeMember { change: Some(change_member::Change::Remove(mouth.caller.member_id)) };
@@ -152,9 +152,9 @@ fn identity(cluster: &Cluster, member: usize) -> Caller {
     Caller::new(number("cluster_id"), number("member_id"), number("data_dir_id"))
 }
 
-pub fn peer(cluster: &Cluster) -> Mouth {
-    let client = RaftInternalClient::new(channel(&cluster.members[VICTIM].peer_url(), PATIENCE));
-    Mouth { client, caller: identity(cluster, 1) }
+pub fn peer(cluster: &Cluster) -> FakePeer {
+    let client = RaftInternalClient::new(channel(&cluster.members[VICTIM].peer_url(), TEST_TIMEOUT));
+    FakePeer { client, caller: identity(cluster, 1) }
 }
 
 /// The HashKV of every member at one revision, once the member has reached it.
@@ -163,7 +163,7 @@ async fn hashes(cluster: &Cluster, revision: i64) -> Vec<u32> {
     for member in 0..cluster.len().min(3) {
         let client = cluster.client(member);
         let hash = || async { client.maintenance.clone().hash_kv(HashKvRequest { revision }).await };
-        hashes.push(insist("a hash", hash).await.into_inner().hash);
+        hashes.push(retry("a hash", hash).await.into_inner().hash);
     }
     hashes
 }
@@ -174,7 +174,7 @@ pub async fn running() -> (Cluster, i64, Vec<u32>) {
     let mut revision = 0;
     for number in 0..20 {
         let client = cluster.client(VICTIM);
-        revision = insist("a put", || async { client.put(format!("k{number}"), "v").await }).await;
+        revision = retry("a put", || async { client.put(format!("k{number}"), "v").await }).await;
     }
     wait_equal(&cluster, &[0, 1, 2]).await;
     let before = hashes(&cluster, revision).await;
@@ -189,10 +189,10 @@ pub async fn unharmed(cluster: &mut Cluster, revision: i64, before: &[u32]) {
     let status = client.status().await.expect("a status");
     assert_eq!(status.header.expect("a header").revision, revision, "nothing was applied");
     assert!(status.raft_term < FALSE_TERM, "term {}", status.raft_term);
-    insist("a put", || async { client.put("after", "v").await }).await;
+    retry("a put", || async { client.put("after", "v").await }).await;
     wait_equal(cluster, &[0, 1, 2]).await;
     let process = cluster.members[VICTIM].process();
-    assert_eq!(process.ended(), None);
+    assert_eq!(process.exit_status(), None);
     assert!(!process.log().contains("panicked at"), "{}", process.log());
 }
 
@@ -200,11 +200,11 @@ pub async fn unharmed(cluster: &mut Cluster, revision: i64, before: &[u32]) {
 pub const FALSE_TERM: u64 = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_are_refused() {
+async fn non_members_are_rejected() {
     let (mut cluster, revision, before) = running().await;
     let joining = newcomer(&mut cluster, &QUICK);
-    let removed = insist_added(&cluster, VICTIM, joining, true).await;
-    insist_removed(&cluster, VICTIM, removed).await;
+    let removed = add_with_retry(&cluster, VICTIM, joining, true).await;
+    remove_with_retry(&cluster, VICTIM, removed).await;
     let honest = peer(&cluster);
     honest.ping().await.expect("a member is welcome");
     let me = honest.caller;

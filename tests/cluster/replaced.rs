@@ -3,8 +3,8 @@
 
 use crate::cluster::operator::{members, newcomer};
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, Process, run};
-use crate::harness::{PATIENCE, eventually, ports, rusd, tool};
+use crate::harness::process::{RunOutput, Process, run};
+use crate::harness::{TEST_TIMEOUT, eventually, ports, rusd, tool};
 use std::fs;
 use std::process::Command;
 
@@ -16,7 +16,7 @@ async fn both() -> [(Cluster, &'static str); 2] {
     let mut clusters = [(Cluster::prepare(3, &[]), "rusd"), (Cluster::prepare(3, &[]), "etcd")];
     for (cluster, program) in &mut clusters {
         if *program == "etcd" {
-            cluster.members.iter_mut().for_each(|member| member.program = tool("etcd"));
+            cluster.members.iter_mut().for_each(|member| member.binary = tool("etcd"));
         }
         cluster.start_all();
         cluster.wait_all().await;
@@ -32,8 +32,8 @@ fn command(cluster: &Cluster, words: &[&str]) -> Command {
     command
 }
 
-fn ended(cluster: &Cluster, words: &[&str]) -> Ended {
-    run(command(cluster, words), PATIENCE)
+fn ended(cluster: &Cluster, words: &[&str]) -> RunOutput {
+    run(command(cluster, words), TEST_TIMEOUT)
 }
 
 /// Spawns a waiting command, and returns it once it has printed `MAY_START`.
@@ -98,7 +98,7 @@ async fn a_dead_member_comes_back_by_one_command() {
 async fn a_new_member_comes_by_one_command() {
     for (mut cluster, name) in both().await {
         let member = newcomer(&mut cluster, &[]);
-        cluster.members[member].program = cluster.members[0].program.clone();
+        cluster.members[member].binary = cluster.members[0].binary.clone();
         let url = format!("--peer-urls={}", cluster.members[member].peer_url());
         let added = ended(&cluster, &["add", "m3", &url, "--wait=false"]);
         assert!(added.code == Some(0) && added.stdout.contains(MAY_START), "{name}: {added:?}");
@@ -115,7 +115,7 @@ async fn a_new_member_comes_by_one_command() {
 
 /// Without a quorum no member can be replaced, and the error gives the remedy.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_can_not_be_replaced_is_left_alone() {
+async fn an_impossible_replacement_changes_nothing() {
     let mut cluster = Cluster::running(3, &[]).await;
     let refused = ended(&cluster, &["replace", "m7"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("the members are m0, m1, m2"), "{refused:?}");
@@ -140,7 +140,7 @@ async fn who_can_not_be_replaced_is_left_alone() {
 /// gRPC-only client ports don't expose which peers are connected, so the operator must confirm that
 /// the member is down.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_metrics_a_member_is_replaced_only_if_one_says_that_it_is_down() {
+async fn without_metrics_replace_requires_is_down() {
     let mut cluster = Cluster::prepare(3, &[]);
     for member in &mut cluster.members {
         member.flags.push(format!("--listen-client-http-urls=http://127.0.0.1:{}", ports::free()));

@@ -1,31 +1,31 @@
 //! Disaster recovery with `rusd restore`: one command on each host restores a lost cluster.
 
 use crate::cluster::histories::{STEADY, disaster, must_have, put, save};
-use crate::cluster::operator::{insist, wait_equal};
+use crate::cluster::operator::{retry, wait_equal};
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, rusd};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, rusd};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, ResponseHeader};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 /// Runs the member's start command with `restore BACKUP` inserted.
-fn restore(cluster: &Cluster, member: usize, backup: &Path, more: &[&str]) -> Ended {
+fn restore(cluster: &Cluster, member: usize, backup: &Path, more: &[&str]) -> RunOutput {
     restore_with(cluster, member, &["--bump-revision=1000"], backup, more)
 }
 
 /// The same, with flags for `restore` itself.
-fn restore_with(cluster: &Cluster, member: usize, own: &[&str], backup: &Path, more: &[&str]) -> Ended {
+fn restore_with(cluster: &Cluster, member: usize, own: &[&str], backup: &Path, more: &[&str]) -> RunOutput {
     let start = cluster.command(member);
     let mut command = Command::new(rusd());
     command.arg("restore").args(own).arg(backup).args(start.get_args()).args(more);
-    run(command, PATIENCE)
+    run(command, TEST_TIMEOUT)
 }
 
 /// The output by which operators check that all members were restored from the same file into the
 /// same cluster.
-fn history(ended: &Ended) -> String {
+fn incarnation(ended: &RunOutput) -> String {
     assert_eq!(ended.code, Some(0), "{ended:?}");
     ended.stdout.split("history ").nth(1).and_then(|rest| rest.split('.').next()).unwrap_or_else(|| panic!("{ended:?}")).to_owned()
 }
@@ -36,7 +36,7 @@ async fn a_lost_cluster_comes_back_and_stays() {
     let backup = disaster(&mut cluster).await;
     // One member has lost its disk; the others have obsolete data.
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
-    let histories: Vec<String> = (0..3).map(|member| history(&restore(&cluster, member, &backup, &[]))).collect();
+    let histories: Vec<String> = (0..3).map(|member| incarnation(&restore(&cluster, member, &backup, &[]))).collect();
     assert!(histories.windows(2).all(|pair| pair[0] == pair[1]), "{histories:?}");
     for member in [0, 1] {
         let aside = cluster.members[member].data_dir.join("member.before-restore/identity.json");
@@ -45,7 +45,7 @@ async fn a_lost_cluster_comes_back_and_stays() {
     cluster.start_all();
     cluster.wait_all().await;
     must_have(&cluster, &[0, 1, 2], &["kept"]).await;
-    let lost = insist("a read", || async { cluster.client(0).get("lost").await }).await;
+    let lost = retry("a read", || async { cluster.client(0).get("lost").await }).await;
     assert_eq!(lost, None, "it was written after the backup");
     // New writes survive restarts, since the restore isn't repeated.
     put(&cluster, 0, "since").await;
@@ -58,7 +58,7 @@ async fn a_lost_cluster_comes_back_and_stays() {
 
 /// Restarts ignore `--initial-cluster`, so a host's copy may be stale.
 #[tokio::test(flavor = "multi_thread")]
-async fn old_lists_of_members_found_no_second_cluster() {
+async fn stale_member_lists_create_no_second_cluster() {
     let mut cluster = Cluster::running(1, &[]).await;
     put(&cluster, 0, "kept").await;
     let backup = save(&cluster, "backup.db");
@@ -70,8 +70,8 @@ async fn old_lists_of_members_found_no_second_cluster() {
     let forced = restore_with(&cluster, 0, &["--other-members"], &backup, &[&old, "--force-new-cluster"]);
     assert!(forced.code == Some(2) && forced.stderr.contains("would remove the others"), "{forced:?}");
     assert!(!cluster.members[0].data_dir.join("member.before-restore").exists(), "nothing was changed");
-    let meant = history(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&old]));
-    let differs = history(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&other]));
+    let meant = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&old]));
+    let differs = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&other]));
     let parts = |said: &str| said.split_once(", cluster ").map(|(history, id)| (history.to_owned(), id.to_owned())).expect("both are said");
     let (meant, differs) = (parts(&meant), parts(&differs));
     assert!(meant.0 == differs.0 && meant.1 != differs.1, "{meant:?} {differs:?}");
@@ -80,7 +80,7 @@ async fn old_lists_of_members_found_no_second_cluster() {
 /// A lease grant creates no revision, but a put with that lease fails on members that lack it and
 /// succeeds on the others.
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_of_one_revision_are_told_apart_by_their_leases() {
+async fn backups_of_one_revision_differ_by_their_leases() {
     let mut cluster = Cluster::running(1, &[]).await;
     put(&cluster, 0, "kept").await;
     let first = save(&cluster, "first.db");
@@ -89,7 +89,7 @@ async fn backups_of_one_revision_are_told_apart_by_their_leases() {
     cluster.kill(0);
     let more = ["--other-members"];
     let list = format!("--initial-cluster={},x=http://127.0.0.1:1", cluster.peers());
-    let told = |backup: &Path| history(&restore_with(&cluster, 0, &more, backup, &[&list]));
+    let told = |backup: &Path| incarnation(&restore_with(&cluster, 0, &more, backup, &[&list]));
     let (one, other) = (told(&first), told(&second));
     assert_ne!(one, other);
     assert_eq!(told(&first), one);
@@ -140,7 +140,7 @@ async fn serve(cluster: &mut Cluster) -> ResponseHeader {
     cluster.start(0);
     cluster.wait_ready(0).await;
     put(cluster, 0, "since").await;
-    let status = insist("a status", || async { cluster.client(0).status().await }).await;
+    let status = retry("a status", || async { cluster.client(0).status().await }).await;
     cluster.kill(0);
     status.header.expect("a header")
 }
@@ -152,7 +152,7 @@ async fn a_second_restore_reuses_neither_revisions_nor_terms() {
     cluster.kill(0);
     let member = cluster.members[0].data_dir.join("member");
     let restore = |cluster: &Cluster, own: &[&str]| restore_with(cluster, 0, own, &backup, &[]);
-    let advice = |ended: Ended| {
+    let advice = |ended: RunOutput| {
         assert!(ended.code == Some(1) && ended.stderr.contains("Nothing was changed"), "{ended:?}");
         ended.stderr.split(' ').find(|word| word.starts_with("--bump-revision=")).expect("advice").to_owned()
     };
@@ -211,7 +211,7 @@ async fn without_a_data_dir_only_an_existing_member_is_restored() {
         let mut command = Command::new(rusd());
         command.current_dir(cluster.root()).arg("restore").arg(&backup);
         command.args(start.get_args().filter(|flag| !flag.to_string_lossy().starts_with("--data-dir")));
-        run(command, PATIENCE)
+        run(command, TEST_TIMEOUT)
     };
     let (refused, default) = (restore(), cluster.root().join("m0.etcd"));
     assert!(refused.code == Some(2) && refused.stderr.contains("neither --data-dir nor ETCD_DATA_DIR"), "{refused:?}");

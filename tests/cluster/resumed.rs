@@ -3,7 +3,7 @@
 
 use crate::cluster::bridge::Bridge;
 use crate::cluster::metrics::value as value_of;
-use crate::cluster::operator::{QUICK, add, id_of, insist, newcomer, start_joining, wait_equal, wait_votes};
+use crate::cluster::operator::{QUICK, add, id_of, retry, newcomer, start_joining, wait_equal, wait_votes};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -30,7 +30,7 @@ fn value(number: usize) -> Vec<u8> {
 /// Writes a state so large that its transfer takes several connections, with a lease
 /// and deleted keys.
 async fn fill(cluster: &Cluster) {
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let grant = pb::LeaseGrantRequest { ttl: 3600, id: 7 };
     client.lease.clone().lease_grant(grant).await.expect("a lease");
     for from in (0..KEYS).step_by(16) {
@@ -71,14 +71,14 @@ async fn wait_resumed(cluster: &Cluster, member: usize, times: usize) {
 
 async fn has_leased_key(cluster: &Cluster, member: usize) {
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
-    let answer = insist("the lease", || async { cluster.client(member).lease.lease_time_to_live(request).await }).await.into_inner();
+    let answer = retry("the lease", || async { cluster.client(member).lease.lease_time_to_live(request).await }).await.into_inner();
     assert_eq!(answer.keys, ["leased"]);
 }
 
 /// Clients write, compact and delete between the breaks. The leader keeps the log after the
 /// snapshot meanwhile, although a purge is due all the time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joiner_whose_connection_breaks_goes_on() {
+async fn a_joiner_resumes_after_broken_connections() {
     let mut cluster = Cluster::running(1, &FLAGS).await;
     fill(&cluster).await;
     let writer = Writer::start(&cluster);
@@ -87,7 +87,7 @@ async fn a_joiner_whose_connection_breaks_goes_on() {
     let id = add(&cluster, 0, member, false).await.expect("added");
     start_joining(&mut cluster, member, &[0]);
     wait_resumed(&cluster, member, 1).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     client.put("big/00001", "overwritten").await.expect("a put");
     let deletion = pb::DeleteRangeRequest { key: "big/00002".into(), ..Default::default() };
     let revision = client.kv.clone().delete_range(deletion).await.expect("a delete").into_inner().header.expect("a header").revision;
@@ -148,7 +148,7 @@ async fn a_member_killed_in_a_resumed_transfer_starts_again() {
 
 /// The new leader sends the rest of a snapshot that the dead one has sent half of.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_leader_goes_on_with_what_a_dead_one_sent() {
+async fn the_next_leader_resumes_a_dead_leaders_transfer() {
     let mut cluster = Cluster::running(3, &FLAGS).await;
     fill(&cluster).await;
     wait_equal(&cluster, &[0, 1, 2]).await;

@@ -1,10 +1,10 @@
 //! `rusd top` finds the prefix and the client that fill a store.
 
-use crate::cluster::undo::{both, command, told};
+use crate::cluster::undo::{both, command, json_lines};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, eventually, rusd, skipped};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
@@ -15,12 +15,12 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 use tokio_stream::StreamExt;
 
-fn ask(cluster: &Cluster, words: &[&str]) -> Ended {
-    run(command(cluster, &[&["top", "--once", "--interval=300ms"], words].concat()), PATIENCE)
+fn run_top(cluster: &Cluster, words: &[&str]) -> RunOutput {
+    run(command(cluster, &[&["top", "--once", "--interval=300ms"], words].concat()), TEST_TIMEOUT)
 }
 
 fn top(cluster: &Cluster, words: &[&str]) -> Value {
-    let mut objects = told(&ask(cluster, &[words, &["-wjson"]].concat()));
+    let mut objects = json_lines(&run_top(cluster, &[words, &["-wjson"]].concat()));
     assert_eq!(objects.len(), 1, "{objects:?}");
     objects.remove(0)
 }
@@ -45,7 +45,7 @@ fn row<'a>(top: &'a Value, list: &str, field: &str, name: &str) -> &'a Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_prefix_that_fills_the_store_comes_first() {
     let cluster = Cluster::running(3, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, "/registry/pods/default/", 3000, 500).await;
     fill(&client, "/registry/events/default/", 500, 100).await;
     fill(&client, "/registry/nodes/", 20, 100).await;
@@ -59,7 +59,7 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     for member in &cluster.members {
         let requests = tokio_stream::once(request.clone()).chain(tokio_stream::pending());
-        let client = Client::patient(&member.client_url());
+        let client = Client::long_timeout(&member.client_url());
         let mut watch = client.watch.clone().watch(requests).await.expect("a watch").into_inner();
         watch.message().await.expect("an answer").expect("it is created");
         watches.push(watch);
@@ -95,14 +95,14 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     let deeper = top(&cluster, &["/registry/pods/default/"]);
     let keys = deeper["prefixes"].as_array().expect("a list").iter().map(|row| row["keys"].as_u64().expect("a number"));
     assert_eq!((keys.sum::<u64>(), &deeper["keys"]["keys"]), (3000, &3000.into()), "{deeper:#}");
-    let text = ask(&cluster, &["--sort=writes"]).stdout;
+    let text = run_top(&cluster, &["--sort=writes"]).stdout;
     assert!(text.contains("WITH HISTORY") && text.contains("/registry/nodes/*") && text.contains("127.0.0.1"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_and_their_client_are_seen() {
     let cluster = Cluster::running(1, &["--warning-unary-request-duration=1us"]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let writes = tokio::spawn(async move {
         for number in 0.. {
             client.put(format!("/busy/{}", number % 10), "x").await.expect("a put");
@@ -129,7 +129,7 @@ async fn writes_and_their_client_are_seen() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_deletion_hides_no_writes() {
     let cluster = Cluster::running(1, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, "/big/", 5000, 1).await;
     let long = format!("/big/{}", "k".repeat(2000));
     fill(&client, &long, 3000, 1).await;
@@ -154,7 +154,7 @@ async fn a_large_deletion_hides_no_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn users_see_what_they_may_read() {
     let cluster = Cluster::running(1, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, "/app/", 10, 10).await;
     fill(&client, "/secret/", 10, 10).await;
     for words in [
@@ -179,20 +179,20 @@ async fn users_see_what_they_may_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_an_etcd_its_members_are_seen() {
+async fn top_shows_the_members_of_an_etcd() {
     let [(cluster, _), _] = both().await;
     let seen = top(&cluster, &[]);
     let member = &seen["members"][0];
     assert_eq!((&member["role"], &member["behind_entries"]), (&"leader".into(), &0.into()), "{seen:#}");
     assert!(member["answer_millis"].is_f64() && member["calls_per_second"].is_f64(), "{seen:#}");
     assert!(seen["notes"].to_string().contains("not supported by etcd members"), "{seen:#}");
-    let ended = ask(&cluster, &["--sort=name"]);
+    let ended = run_top(&cluster, &["--sort=name"]);
     assert!(ended.code == Some(2) && ended.stderr.contains("size, growth, writes"), "{ended:?}");
 }
 
 /// On a terminal it runs until a key is pressed, then restores the terminal.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_terminal_is_given_back() {
+async fn the_terminal_is_restored() {
     let cluster = Cluster::running(1, &[]).await;
     cluster.client(0).put("/config/\x1b[2J", "x").await.expect("a put");
     let words = format!("stty rows 30 cols 120; {} top --interval=200ms --endpoints={}", rusd().display(), cluster.endpoints().join(","));
@@ -211,7 +211,7 @@ async fn a_terminal_is_given_back() {
         }
         String::from_utf8_lossy(&all).into_owned()
     });
-    let ended = tokio::time::timeout(PATIENCE, watching).await;
+    let ended = tokio::time::timeout(TEST_TIMEOUT, watching).await;
     if ended.is_err() {
         let _ = child.kill();
     }

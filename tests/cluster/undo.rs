@@ -3,8 +3,8 @@
 use crate::cluster::operator::http;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, eventually, rusd, tool};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd, tool};
 use rusd::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     request_op,
@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 /// One etcd, and one rusd.
 pub async fn both() -> [(Cluster, &'static str); 2] {
     let mut etcd = Cluster::prepare(1, &[]);
-    etcd.members[0].program = tool("etcd");
+    etcd.members[0].binary = tool("etcd");
     etcd.start_all();
     etcd.wait_all().await;
     [(etcd, "etcd"), (Cluster::running(1, &[]).await, "rusd")]
@@ -29,12 +29,12 @@ pub fn command(cluster: &Cluster, words: &[&str]) -> Command {
     command
 }
 
-fn undo(cluster: &Cluster, words: &[&str]) -> Ended {
-    run(command(cluster, &[&["undo"], words].concat()), PATIENCE)
+fn undo(cluster: &Cluster, words: &[&str]) -> RunOutput {
+    run(command(cluster, &[&["undo"], words].concat()), TEST_TIMEOUT)
 }
 
 /// Parses the output as JSON, one object per line.
-pub fn told(ended: &Ended) -> Vec<Value> {
+pub fn json_lines(ended: &RunOutput) -> Vec<Value> {
     assert_eq!(ended.code, Some(0), "{ended:?}");
     ended.stdout.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
@@ -67,7 +67,7 @@ pub async fn put_on(client: &Client, key: &str, lease: i64) -> i64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_deleted_or_changed_comes_back() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for id in [77, 78] {
             client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: 50_000 }).await.expect("a lease");
         }
@@ -84,7 +84,7 @@ async fn what_was_deleted_or_changed_comes_back() {
         client.put("/config/new", "new").await.expect("a put");
         client.put("/elsewhere", "x").await.expect("a put");
         let revision = format!("--to-revision={then}");
-        let shown = told(&undo(&cluster, &["--prefix=/config/", &revision, "--dry-run", "-wjson"]));
+        let shown = json_lines(&undo(&cluster, &["--prefix=/config/", &revision, "--dry-run", "-wjson"]));
         let [plan] = &shown[..] else { panic!("{name}: {shown:?}") };
         assert_eq!(
             (&plan["deleted"]["keys"], &plan["changed"]["keys"], &plan["created"]["keys"]),
@@ -102,14 +102,14 @@ async fn what_was_deleted_or_changed_comes_back() {
         assert!(ended.code == Some(1) && ended.stderr.contains("nothing was changed"), "{name}: {ended:?}");
         assert!(ended.stdout.contains("4 deleted since: will be restored") && ended.stdout.contains("deleted \"/config/a\", 10 B"), "{ended:?}");
         // One key by its name, and then the others.
-        assert_eq!(told(&undo(&cluster, &["/config/c", &revision, "--yes", "-wjson"]))[1]["written"], 1, "{name}");
-        assert_eq!(told(&undo(&cluster, &["--prefix=/config/", &revision, "--yes", "-wjson"]))[1]["written"], 4, "{name}");
+        assert_eq!(json_lines(&undo(&cluster, &["/config/c", &revision, "--yes", "-wjson"]))[1]["written"], 1, "{name}");
+        assert_eq!(json_lines(&undo(&cluster, &["--prefix=/config/", &revision, "--yes", "-wjson"]))[1]["written"], 4, "{name}");
         // Without its lease a key would never expire, so restoring it is opt-in.
         assert_eq!(client.get("/config/over").await.expect("a read"), None, "{name}");
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--skip-expired"]);
         assert!(ended.code == Some(0) && ended.stdout.contains("their leases have expired: 1."), "{name}: {ended:?}");
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--with-expired", "-wjson"]);
-        assert_eq!(told(&ended)[1]["written"], 1, "{name}");
+        assert_eq!(json_lines(&ended)[1]["written"], 1, "{name}");
         let mut expected = before.clone();
         expected.push("/config/new=new".into());
         expected.sort();
@@ -129,7 +129,7 @@ async fn what_was_deleted_or_changed_comes_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_stay_with_the_lease_that_has_them_now() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for id in [80, 81] {
             client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: 50_000 }).await.expect("a lease");
         }
@@ -138,7 +138,7 @@ async fn keys_stay_with_the_lease_that_has_them_now() {
         put_on(&client, "/lead/er", 81).await;
         put_on(&client, "/lead/new", 81).await;
         let revision = format!("--to-revision={then}");
-        let told = told(&undo(&cluster, &["--prefix=/lead/", &revision, "--yes", "--with-expired", "--delete-new", "-wjson"]));
+        let told = json_lines(&undo(&cluster, &["--prefix=/lead/", &revision, "--yes", "--with-expired", "--delete-new", "-wjson"]));
         assert_eq!((told.len(), &told[0]["held_by_other_leases"]), (1, &2.into()), "{name}: {told:?}");
         assert_eq!(all(&client, "/lead/").await.iter().map(|kv| kv.lease).collect::<Vec<_>>(), [81, 81], "{name}");
     }
@@ -147,7 +147,7 @@ async fn keys_stay_with_the_lease_that_has_them_now() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_keys_and_large_ones_take_several_transactions() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         let mut then = 0;
         let puts: Vec<PutRequest> = (0..2500)
             .map(|number| PutRequest { key: format!("/many/{number:05}").into(), value: number.to_string().into(), ..Default::default() })
@@ -162,7 +162,7 @@ async fn thousands_of_keys_and_large_ones_take_several_transactions() {
         let before: Vec<_> = all(&client, "/many/").await.into_iter().map(|kv| (kv.key, kv.value)).collect();
         delete(&client, "/many/").await;
         let ended = undo(&cluster, &["--from-key=/many/", &format!("--to-revision={then}"), "--yes", "-wjson"]);
-        let told = told(&ended);
+        let told = json_lines(&ended);
         // 20 of up to 128 keys, and one for each large value, of which two don't fit together.
         assert!(told[0]["transactions"].as_u64() >= Some(23), "{name}: {told:?}");
         assert_eq!((&told[1]["written"], &told[1]["left_alone"]), (&2504.into(), &0.into()), "{name}");
@@ -175,7 +175,7 @@ async fn thousands_of_keys_and_large_ones_take_several_transactions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_is_changed_meanwhile_is_left_alone() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         client.put("k/a", "then").await.expect("a put");
         client.put("k/b", "then").await.expect("a put");
         let then = client.put("k/c", "then").await.expect("a put");
@@ -199,7 +199,7 @@ async fn a_key_that_is_changed_meanwhile_is_left_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_compaction_a_backup_has_them() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         client.put("/config/a", "1").await.expect("a put");
         let then = client.put("/config/b", "2").await.expect("a put");
         let backup = cluster.root().join("backup.db").display().to_string();
@@ -218,9 +218,9 @@ async fn after_a_compaction_a_backup_has_them() {
         assert!(ended.code == Some(1) && ended.stderr.contains(&sentence) && ended.stderr.contains("snapshot get"), "{name}: {ended:?}");
         let ended = undo(&cluster, &["x", &format!("--to-revision={}", newest + 5)]);
         assert!(ended.code == Some(1) && ended.stderr.contains("is in the future"), "{name}: {ended:?}");
-        let get = |more: &[&str]| run(command(&cluster, &[&["snapshot", "get", &backup, "--prefix=/config/"], more].concat()), PATIENCE);
+        let get = |more: &[&str]| run(command(&cluster, &[&["snapshot", "get", &backup, "--prefix=/config/"], more].concat()), TEST_TIMEOUT);
         assert_eq!(get(&[]).stdout, "/config/a\n1\n/config/b\n2\n", "{name}");
-        assert_eq!(told(&get(&["--put", "--yes", "-wjson"]))[1]["written"], 2, "{name}");
+        assert_eq!(json_lines(&get(&["--put", "--yes", "-wjson"]))[1]["written"], 2, "{name}");
         assert_eq!(texts(&client, "/config/").await, ["/config/a=1", "/config/b=2"], "{name}");
         assert!(get(&["--put", "--yes"]).stdout.contains("Nothing to do"), "{name}");
     }
@@ -229,7 +229,7 @@ async fn after_a_compaction_a_backup_has_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn users_bring_back_what_they_may_write() {
     for (cluster, name) in both().await {
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         let then = client.put("/app/a", "1").await.expect("a put");
         delete(&client, "/app/").await;
         for words in [
@@ -260,13 +260,13 @@ async fn users_bring_back_what_they_may_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_know_which_revision_they_had_when() {
+async fn members_map_times_to_revisions() {
     let [(etcd, _), (cluster, _)] = both().await;
     let ended = undo(&etcd, &["--prefix=", "--before=1s"]);
     assert!(ended.code == Some(1) && ended.stderr.contains("etcd does not record them"), "{ended:?}");
     let ended = undo(&cluster, &["--prefix=", "--before=1000h"]);
     assert!(ended.code == Some(1) && ended.stderr.contains("only since they started"), "{ended:?}");
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let then = client.put("a", "1").await.expect("a put");
     let url = cluster.members[0].client_url();
     let noted = async |revision: i64| {
@@ -281,13 +281,13 @@ async fn members_know_which_revision_they_had_when() {
     eventually("the revision of that time", || async {
         let ago = noted(then).await?;
         let ended = undo(&cluster, &["a", &format!("--before={ago}s"), "--dry-run", "-wjson"]);
-        (told(&ended)[0]["from"] == format!("revision {then}")).then_some(())
+        (json_lines(&ended)[0]["from"] == format!("revision {then}")).then_some(())
     })
     .await;
 }
 
 #[test]
-fn wrong_spellings_are_answered_with_right_ones() {
+fn invalid_values_get_a_suggestion() {
     for (words, spelling) in [
         (&["undo", "--prefix=/a", "--before=1day"][..], "5m or 24h"),
         (&["status", "--command-timeout=5"], "5m or 24h"),
@@ -295,7 +295,7 @@ fn wrong_spellings_are_answered_with_right_ones() {
     ] {
         let mut command = Command::new(rusd());
         command.args(words);
-        let ended = run(command, PATIENCE);
+        let ended = run(command, TEST_TIMEOUT);
         assert!(ended.code != Some(0) && ended.stderr.contains(spelling), "{words:?}: {ended:?}");
     }
 }

@@ -2,7 +2,7 @@
 //! they support.
 
 use crate::cluster::corruption::alter;
-use crate::cluster::operator::{QUICK, grow, insist, newcomer, start_joining, wait_equal};
+use crate::cluster::operator::{QUICK, grow, retry, newcomer, start_joining, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -24,7 +24,7 @@ async fn a_rolling_upgrade_mixes_two_protocol_versions() {
         cluster.wait_ready(member).await;
         for asked in 0..3 {
             let client = cluster.client(asked);
-            insist("a write", || async { client.put(format!("k{member}"), asked.to_string()).await }).await;
+            retry("a write", || async { client.put(format!("k{member}"), asked.to_string()).await }).await;
         }
         wait_equal(&cluster, &[0, 1, 2]).await;
     }
@@ -34,19 +34,19 @@ async fn a_rolling_upgrade_mixes_two_protocol_versions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_common_version_nothing_is_said() {
+async fn peers_without_a_common_version_are_rejected() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     cluster.kill(2);
     announce(&mut cluster, 2, "5-6");
     cluster.start(2);
     let client = cluster.client(0);
     eventually("a refusal", || async { cluster.log(0).contains("verdict\":\"OtherVersion").then_some(()) }).await;
-    insist("a write of the other two", || async { client.put("k", "v").await }).await;
+    retry("a write of the other two", || async { client.put("k", "v").await }).await;
     assert!(cluster.client(2).status().await.is_err(), "it must not serve");
     cluster.kill(2);
 
     let joining = newcomer(&mut cluster, &QUICK);
-    insist("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
+    retry("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
     announce(&mut cluster, joining, "5-6");
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     let status = cluster.members[joining].process().wait().await;
@@ -67,7 +67,7 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     announce(&mut cluster, 2, "1-1");
     cluster.start_all();
     cluster.wait_all().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     eventually("a version", || async { (!client.status().await.ok()?.storage_version.is_empty()).then_some(()) }).await;
     assert_eq!(ask(&client, Validate).await.expect("it could begin"), "3.7");
     let refused = ask(&client, Enable).await.expect_err("a member couldn't read it");
@@ -77,14 +77,14 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     announce(&mut cluster, 2, "1-2");
     cluster.start(2);
     cluster.wait_ready(2).await;
-    insist("enabled", || ask(&client, Enable)).await;
-    insist("cancelled", || ask(&client, Cancel)).await;
+    retry("enabled", || ask(&client, Enable)).await;
+    retry("cancelled", || ask(&client, Cancel)).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
 
     // The entry stays in the log, so a member that can't read it is rejected, whether new or
     // existing.
     let joining = newcomer(&mut cluster, &QUICK);
-    insist("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
+    retry("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
     announce(&mut cluster, joining, "1-1");
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     assert_eq!(cluster.members[joining].process().wait().await.code(), Some(1));
@@ -93,7 +93,7 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     announce(&mut cluster, 2, "1-1");
     cluster.start(2);
     eventually("a refusal", || async { cluster.log(0).contains("verdict\":\"OtherVersion").then_some(()) }).await;
-    insist("a write of the other two", || async { client.put("k", "v").await }).await;
+    retry("a write of the other two", || async { client.put("k", "v").await }).await;
 }
 
 /// Earlier releases apply some permission grants differently. While one is in the cluster, all
@@ -138,7 +138,7 @@ async fn members_of_two_releases_agree_on_roles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_kind_of_entry_stops_the_member() {
     let mut cluster = Cluster::running(3, &QUICK).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     for number in 0..5 {
         client.put(format!("k{number}"), "v").await.expect("a put");
     }
@@ -151,5 +151,5 @@ async fn an_unknown_kind_of_entry_stops_the_member() {
     let log = cluster.log(1);
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains("holds a command unknown to this version"), "{log}");
-    insist("a write of the other two", || async { client.put("k", "v").await }).await;
+    retry("a write of the other two", || async { client.put("k", "v").await }).await;
 }

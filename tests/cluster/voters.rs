@@ -2,7 +2,7 @@
 
 use crate::cluster::bridge::Bridge;
 use crate::cluster::histories::{STEADY, must_have, put};
-use crate::cluster::operator::{QUICK, id_of, insist_added, insist_removed, newcomer, start_joining, wait_equal};
+use crate::cluster::operator::{QUICK, id_of, add_with_retry, remove_with_retry, newcomer, start_joining, wait_equal};
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, ports};
 use std::time::Duration;
@@ -13,8 +13,8 @@ async fn prepare_replacement(cluster: &mut Cluster) {
     let old = id_of(cluster, 0, 2).await;
     cluster.kill(2);
     std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
-    insist_removed(cluster, 0, old).await;
-    insist_added(cluster, 0, 2, false).await;
+    remove_with_retry(cluster, 0, old).await;
+    add_with_retry(cluster, 0, 2, false).await;
     cluster.members[2].flags.push("--initial-cluster-state=existing".into());
 }
 
@@ -39,10 +39,10 @@ async fn a_replacement_that_starts_after_a_second_failure_restores_the_quorum() 
 async fn a_removal_leaves_no_voter_pending_that_a_majority_needs() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let new = newcomer(&mut cluster, &QUICK);
-    insist_added(&cluster, 0, new, false).await;
+    add_with_retry(&cluster, 0, new, false).await;
     let removed = id_of(&cluster, 0, 2).await;
     cluster.kill(2);
-    insist_removed(&cluster, cluster.wait_leader().await, removed).await;
+    remove_with_retry(&cluster, cluster.wait_leader().await, removed).await;
     // The promotion is an entry of its own, which follows the removal.
     let is_promoted = || (0..2).any(|member| cluster.log(member).contains("promoted a pending voter early"));
     eventually("the promotion", || async { is_promoted().then_some(()) }).await;

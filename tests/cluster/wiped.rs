@@ -1,13 +1,13 @@
 //! Fencing of wiped members: a member that lost its data dir has lost its votes and log, so it must
 //! not rejoin under its old id.
 
-use crate::cluster::operator::{QUICK, id_of, insist, insist_added, insist_removed, start_joining, wait_equal};
+use crate::cluster::operator::{QUICK, id_of, retry, add_with_retry, remove_with_retry, start_joining, wait_equal};
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::fs;
 
 const ADVICE: &str = "replace it (rusd replace ";
-const FOUND_OUT: &str = "has been started with another data dir before";
+const WIPE_DETECTED: &str = "has been started with another data dir before";
 
 fn wipe(cluster: &mut Cluster, member: usize) {
     cluster.kill(member);
@@ -24,7 +24,7 @@ async fn must_be_refused(cluster: &mut Cluster, member: usize, reasons: &[&str])
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_member_is_refused_and_told_what_to_do() {
+async fn a_wiped_member_is_rejected_with_a_remedy() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     cluster.client(0).put("k", "v").await.expect("a put");
     let id = id_of(&cluster, 0, 2).await;
@@ -35,19 +35,19 @@ async fn a_wiped_member_is_refused_and_told_what_to_do() {
         let told = |cluster: &Cluster| cluster.log(2).matches(&bootstrapped).count();
         let before = told(&cluster);
         cluster.start(2);
-        must_be_refused(&mut cluster, 2, &[&bootstrapped, FOUND_OUT]).await;
+        must_be_refused(&mut cluster, 2, &[&bootstrapped, WIPE_DETECTED]).await;
         while told(&cluster) == before {
             // A bootstrapping member probes its peers for only a second. If none responds, the wipe
             // is detected at its first peer RPC, by when it has a data dir.
-            assert!(state == "new" && cluster.log(2).contains(FOUND_OUT), "{}", cluster.log(2));
+            assert!(state == "new" && cluster.log(2).contains(WIPE_DETECTED), "{}", cluster.log(2));
             fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
             cluster.start(2);
-            must_be_refused(&mut cluster, 2, &[&bootstrapped, FOUND_OUT]).await;
+            must_be_refused(&mut cluster, 2, &[&bootstrapped, WIPE_DETECTED]).await;
         }
     }
     // The two documented commands repair it.
-    insist_removed(&cluster, 0, id).await;
-    insist_added(&cluster, 0, 2, false).await;
+    remove_with_retry(&cluster, 0, id).await;
+    add_with_retry(&cluster, 0, 2, false).await;
     start_joining(&mut cluster, 2, &[0, 1]);
     cluster.wait_ready(2).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
@@ -56,7 +56,7 @@ async fn a_wiped_member_is_refused_and_told_what_to_do() {
 /// Its peers don't respond when the wiped member starts, so it bootstraps. The wipe is detected at
 /// the first RPC in either direction.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_member_that_could_ask_nobody_is_found_out() {
+async fn a_wiped_member_is_detected_once_its_peers_respond() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     cluster.client(0).put("k", "v").await.expect("a put");
     wipe(&mut cluster, 2);
@@ -68,8 +68,8 @@ async fn a_wiped_member_that_could_ask_nobody_is_found_out() {
     eventually("a bootstrapped member", || async { crate::cluster::operator::http(&url, "/members").await }).await;
     cluster.resume(0);
     cluster.resume(1);
-    must_be_refused(&mut cluster, 2, &[FOUND_OUT]).await;
-    insist("a write of the other two", || async { cluster.client(0).put("k", "w").await }).await;
+    must_be_refused(&mut cluster, 2, &[WIPE_DETECTED]).await;
+    retry("a write of the other two", || async { cluster.client(0).put("k", "w").await }).await;
 }
 
 /// A unit file or StatefulSet keeps `--initial-cluster-state=new` forever. A replaced member joins
@@ -80,13 +80,13 @@ async fn a_replaced_member_joins_with_the_flags_that_it_always_had() {
     cluster.client(0).put("k", "v").await.expect("a put");
     let id = id_of(&cluster, 0, 2).await;
     wipe(&mut cluster, 2);
-    insist_removed(&cluster, 0, id).await;
+    remove_with_retry(&cluster, 0, id).await;
     // It starts before being re-added. The cluster doesn't expect it yet, and it must not be marked
     // as permanently removed.
     cluster.start(2);
     assert_eq!(cluster.members[2].process().wait().await.code(), Some(0), "{}", cluster.log(2));
     cluster.kill(2);
-    let new = insist_added(&cluster, 0, 2, false).await;
+    let new = add_with_retry(&cluster, 0, 2, false).await;
     cluster.start(2);
     cluster.wait_ready(2).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
@@ -102,8 +102,8 @@ async fn a_replaced_member_that_could_ask_nobody_joins_later() {
     cluster.client(0).put("k", "v").await.expect("a put");
     let id = id_of(&cluster, 0, 2).await;
     wipe(&mut cluster, 2);
-    insist_removed(&cluster, 0, id).await;
-    let new = insist_added(&cluster, 0, 2, false).await;
+    remove_with_retry(&cluster, 0, id).await;
+    let new = add_with_retry(&cluster, 0, 2, false).await;
     [0, 1].iter().for_each(|member| cluster.kill(*member));
     cluster.start(2);
     eventually("it waits", || async { cluster.log(2).contains("waiting for a quorum").then_some(()) }).await;
@@ -137,8 +137,8 @@ async fn a_damaged_member_is_told_the_same() {
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains("Replace this member (rusd replace NAME) and start it with an empty data dir"), "{log}");
     wipe(&mut cluster, 2);
-    insist_removed(&cluster, 0, id).await;
-    insist_added(&cluster, 0, 2, false).await;
+    remove_with_retry(&cluster, 0, id).await;
+    add_with_retry(&cluster, 0, 2, false).await;
     cluster.members[2].flags.push("--initial-cluster-state=existing".into());
     start_joining(&mut cluster, 2, &[0, 1]);
     cluster.wait_ready(2).await;

@@ -61,7 +61,7 @@ impl Outcome {
 }
 
 /// Normalizes a response: removes what legitimately differs between servers.
-pub trait Normal: std::fmt::Debug + Sized {
+pub trait Normalize: std::fmt::Debug + Sized {
     fn normal(&mut self);
 
     fn shown(mut self) -> String {
@@ -71,7 +71,7 @@ pub trait Normal: std::fmt::Debug + Sized {
 }
 
 /// Ids and term differ between servers, but they must be there.
-pub fn normal_header(header: &mut Option<ResponseHeader>) {
+pub fn normalize_header(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         for id in [&mut header.cluster_id, &mut header.member_id, &mut header.raft_term] {
             *id = u64::from(*id != 0);
@@ -81,9 +81,9 @@ pub fn normal_header(header: &mut Option<ResponseHeader>) {
 
 macro_rules! normal {
     ($($response:ident),* $(,)?) => { $(
-        impl Normal for $response {
+        impl Normalize for $response {
             fn normal(&mut self) {
-                normal_header(&mut self.header);
+                normalize_header(&mut self.header);
             }
         }
     )* };
@@ -107,25 +107,25 @@ normal!(
     AuthenticateResponse,
 );
 
-impl Normal for LeaseTimeToLiveResponse {
+impl Normalize for LeaseTimeToLiveResponse {
     /// The order of the keys isn't specified.
     fn normal(&mut self) {
-        normal_header(&mut self.header);
+        normalize_header(&mut self.header);
         self.keys.sort();
     }
 }
 
-impl Normal for HashResponse {
+impl Normalize for HashResponse {
     /// This hash covers the whole backend file, which differs between servers.
     fn normal(&mut self) {
-        normal_header(&mut self.header);
+        normalize_header(&mut self.header);
         self.hash = u32::from(self.hash != 0);
     }
 }
 
-impl Normal for MemberListResponse {
+impl Normalize for MemberListResponse {
     fn normal(&mut self) {
-        normal_header(&mut self.header);
+        normalize_header(&mut self.header);
         for member in &mut self.members {
             member.id = u64::from(member.id != 0);
             for url in member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls) {
@@ -136,10 +136,10 @@ impl Normal for MemberListResponse {
     }
 }
 
-impl Normal for StatusResponse {
+impl Normalize for StatusResponse {
     /// Sizes and log positions differ between servers, but must be plausible.
     fn normal(&mut self) {
-        normal_header(&mut self.header);
+        normalize_header(&mut self.header);
         assert!(self.raft_index >= self.raft_applied_index && self.db_size >= self.db_size_in_use, "{self:?}");
         for number in [&mut self.leader, &mut self.raft_index, &mut self.raft_applied_index, &mut self.raft_term] {
             *number = u64::from(*number != 0);
@@ -151,7 +151,7 @@ impl Normal for StatusResponse {
 }
 
 /// Turns the result of a call into an outcome.
-pub fn outcome<T: Normal>(result: Result<Response<T>, Status>) -> Outcome {
+pub fn outcome<T: Normalize>(result: Result<Response<T>, Status>) -> Outcome {
     match result {
         Ok(response) => Outcome::Answer(response.into_inner().shown()),
         Err(status) => Outcome::Refusal(status.code(), status.message().to_string()),

@@ -1,7 +1,7 @@
 //! Downgrade to the previous version, as far as it goes without replacing the binaries.
 
 use crate::conformance::call::{Call, Outcome};
-use crate::conformance::http::ask;
+use crate::conformance::http::fetch;
 use crate::conformance::pair::Pair;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -17,16 +17,16 @@ fn downgrade(action: DowngradeAction, version: &str) -> DowngradeRequest {
 }
 
 /// Waits until both have this version: the leader checks every four seconds.
-async fn become_of(pair: &Pair, version: &str) {
+async fn wait_for_version(pair: &Pair, version: &str) {
     let expected = format!(r#""etcdcluster":"{version}","storage":"{version}""#);
     for cluster in [&pair.etcd, &pair.rusd] {
         let port = cluster.members[0].client_port;
-        eventually("the version", || async { ask(port, "GET", "/version").await.body.contains(&expected).then_some(()) }).await;
+        eventually("the version", || async { fetch(port, "GET", "/version").await.body.contains(&expected).then_some(()) }).await;
     }
 }
 
 /// The versions recorded in a snapshot file.
-fn in_a_snapshot(cluster: &Cluster) -> Vec<(String, String)> {
+fn snapshot_versions(cluster: &Cluster) -> Vec<(String, String)> {
     let path = cluster.root().join("snapshot.db");
     let saved = cluster.etcdctl(&["snapshot", "save", &path.display().to_string()]);
     assert_eq!(saved.code, Some(0), "{}", saved.stderr);
@@ -40,22 +40,22 @@ fn in_a_snapshot(cluster: &Cluster) -> Vec<(String, String)> {
 }
 
 /// Compares all version information that an operator can see.
-async fn look_the_same(pair: &Pair) {
+async fn assert_same_versions(pair: &Pair) {
     pair.accepted(Call::Status).await;
     let (etcd, rusd) = (&pair.etcd.members[0], &pair.rusd.members[0]);
     for (method, path) in
         [("GET", "/version"), ("GET", "/downgrade/enabled"), ("POST", "/downgrade/enabled"), ("HEAD", "/downgrade/enabled")]
     {
-        assert_eq!(ask(etcd.peer_port, method, path).await, ask(rusd.peer_port, method, path).await, "{method} {path}");
+        assert_eq!(fetch(etcd.peer_port, method, path).await, fetch(rusd.peer_port, method, path).await, "{method} {path}");
     }
-    assert_eq!(in_a_snapshot(&pair.etcd), in_a_snapshot(&pair.rusd));
+    assert_eq!(snapshot_versions(&pair.etcd), snapshot_versions(&pair.rusd));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn there_and_back() {
+async fn a_downgrade_is_enabled_and_cancelled() {
     let mut pair = Pair::start(&["--downgrade-check-time=100ms"]).await;
-    become_of(&pair, "3.7.0").await;
-    look_the_same(&pair).await;
+    wait_for_version(&pair, "3.7.0").await;
+    assert_same_versions(&pair).await;
     for version in TARGETS {
         pair.same(downgrade(Validate, version)).await;
     }
@@ -65,8 +65,8 @@ async fn there_and_back() {
     // The response has the old version, unless the leader checks at this very moment.
     let begun = pair.send(&downgrade(Enable, "3.6.4").into()).await;
     assert!(begun.iter().all(|outcome| matches!(outcome, Outcome::Answer(_))), "{begun:?}");
-    become_of(&pair, "3.6.0").await;
-    look_the_same(&pair).await;
+    wait_for_version(&pair, "3.6.0").await;
+    assert_same_versions(&pair).await;
     for version in TARGETS {
         pair.same(downgrade(Validate, version)).await;
         pair.same(downgrade(Enable, version)).await;
@@ -80,14 +80,14 @@ async fn there_and_back() {
         cluster.wait_ready(0).await;
         eventually("the log says so", || async { cluster.log(0).contains("cluster is downgrading to target version").then_some(()) }).await;
     }
-    become_of(&pair, "3.6.0").await;
-    look_the_same(&pair).await;
+    wait_for_version(&pair, "3.6.0").await;
+    assert_same_versions(&pair).await;
 
     for _ in 0..2 {
         let ended = pair.send(&downgrade(Cancel, "").into()).await;
         assert!(ended.iter().all(|outcome| matches!(outcome, Outcome::Answer(_))), "{ended:?}");
     }
-    become_of(&pair, "3.7.0").await;
-    look_the_same(&pair).await;
+    wait_for_version(&pair, "3.7.0").await;
+    assert_same_versions(&pair).await;
     pair.accepted(downgrade(Validate, "3.6")).await;
 }

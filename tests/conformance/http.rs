@@ -2,7 +2,7 @@
 
 use crate::conformance::build::put;
 use crate::conformance::pair::Pair;
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::harness::cluster::Cluster;
 use rusd::pb::etcdserverpb::AlarmRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,17 +16,17 @@ pub struct Page {
 }
 
 /// Sends an HTTP/1.1 request on a connection of its own.
-pub async fn ask(port: u16, method: &str, path: &str) -> Page {
+pub async fn fetch(port: u16, method: &str, path: &str) -> Page {
     let talk = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
         let request = format!("{method} {path} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
         stream.write_all(request.as_bytes()).await.expect("it reads");
         let mut bytes = Vec::new();
         // On its peer port etcd closes the connection seconds after the response.
-        while !is_whole(&bytes, method) && stream.read_buf(&mut bytes).await.expect("it answers") > 0 {}
+        while !is_complete(&bytes, method) && stream.read_buf(&mut bytes).await.expect("it answers") > 0 {}
         String::from_utf8(bytes).expect("text")
     };
-    let text = tokio::time::timeout(PATIENCE, talk).await.expect("it answers");
+    let text = tokio::time::timeout(TEST_TIMEOUT, talk).await.expect("it answers");
     let (head, body) = text.split_once("\r\n\r\n").expect("a head");
     let field = |name: &str| head.lines().filter_map(|line| line.split_once(": ")).find(|(field, _)| field.eq_ignore_ascii_case(name));
     let chunked = field("transfer-encoding").is_some_and(|(_, value)| value == "chunked");
@@ -38,7 +38,7 @@ pub async fn ask(port: u16, method: &str, path: &str) -> Page {
 }
 
 /// Whether a response is complete; unknown without a length.
-fn is_whole(answer: &[u8], method: &str) -> bool {
+fn is_complete(answer: &[u8], method: &str) -> bool {
     let text = String::from_utf8_lossy(answer).to_ascii_lowercase();
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
     let length = head.split_once("\r\ncontent-length: ").and_then(|(_, rest)| rest.lines().next()?.parse().ok());
@@ -69,7 +69,7 @@ async fn same_pages(pair: &Pair, requests: &[(&str, &str)]) {
     for (method, path) in requests {
         let mut pages = Vec::new();
         for cluster in [&pair.etcd, &pair.rusd] {
-            pages.push(sorted(ask(cluster.members[0].client_port, method, path).await));
+            pages.push(sorted(fetch(cluster.members[0].client_port, method, path).await));
         }
         if pages[0] != pages[1] {
             wrong.push(format!("{method} {path}\n  etcd: {:?}\n  rusd: {:?}", pages[0], pages[1]));
@@ -111,7 +111,7 @@ const HEALTH: &[(&str, &str)] = &[
 /// Waits until the versions are decided, which happens shortly after the start.
 pub async fn versions_decided(cluster: &Cluster) {
     crate::harness::eventually("the versions are decided", || async {
-        ask(cluster.members[0].client_port, "GET", "/version").await.body.contains(r#""storage":"3.7.0""#).then_some(())
+        fetch(cluster.members[0].client_port, "GET", "/version").await.body.contains(r#""storage":"3.7.0""#).then_some(())
     })
     .await;
 }

@@ -108,7 +108,7 @@ async fn watchers_get_the_previous_values_of_mass_deletes() {
     let mut streams = Streams::open(&pair);
     let mut seen = Seen::both();
     let create = WatchCreateRequest { start_revision, prev_kv: true, ..span("key", "kez") };
-    streams.ask(RequestUnion::CreateRequest(create)).await;
+    streams.send(RequestUnion::CreateRequest(create)).await;
     for (stream, seen) in streams.0.iter_mut().zip(&mut seen) {
         seen.take(stream).await;
         seen.catch_up(stream, start_revision).await;

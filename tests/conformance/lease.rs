@@ -5,7 +5,7 @@ use crate::conformance::call::Call;
 use crate::conformance::pair::Pair;
 use rusd::pb::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest};
 
-fn ask(id: i64) -> LeaseTimeToLiveRequest {
+fn time_to_live(id: i64) -> LeaseTimeToLiveRequest {
     LeaseTimeToLiveRequest { id, keys: true }
 }
 
@@ -25,7 +25,7 @@ async fn what_is_granted() {
         (5, 6),
     ] {
         pair.same(grant(id, ttl)).await;
-        pair.same(ask(id)).await;
+        pair.same(time_to_live(id)).await;
         pair.same(Call::KeepAlive(id)).await;
     }
     // These leases expire soon, so only the response to the grant is deterministic.
@@ -35,7 +35,7 @@ async fn what_is_granted() {
     pair.same(LeaseRevokeRequest { id: 4 }).await;
     for id in [4, 99, 0] {
         pair.same(LeaseRevokeRequest { id }).await;
-        pair.same(ask(id)).await;
+        pair.same(time_to_live(id)).await;
         pair.same(Call::KeepAlive(id)).await;
     }
 }
@@ -61,8 +61,8 @@ async fn keys_of_leases() {
     ];
     for call in calls {
         pair.same(call).await;
-        pair.same(ask(1)).await;
-        pair.same(ask(2)).await;
+        pair.same(time_to_live(1)).await;
+        pair.same(time_to_live(2)).await;
         pair.same(LeaseTimeToLiveRequest { id: 1, keys: false }).await;
     }
     pair.same(range("\0", "\0")).await;

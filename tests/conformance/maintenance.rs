@@ -8,7 +8,7 @@ use rusd::pb::etcdserverpb::{
 };
 
 #[tokio::test]
-async fn what_a_member_says_of_itself() {
+async fn member_status() {
     let pair = Pair::start(&["--quota-backend-bytes=123456789"]).await;
     wait_for_version(&pair).await;
     for _ in 0..2 {
@@ -28,7 +28,7 @@ async fn what_a_member_says_of_itself() {
 /// etcd reports the leader id from 3.8 on. Earlier versions have tests that compare headers byte by
 /// byte.
 #[tokio::test]
-async fn clients_of_later_etcds_hear_who_leads() {
+async fn newer_clients_get_the_leader_id() {
     fn from<T>(version: &str, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert("client-api-version", version.parse().expect("it is ASCII"));

@@ -2,7 +2,7 @@
 
 use crate::conformance::build::{Op, compact, compare, delete, get, grant, put, range, then, txn};
 use crate::conformance::call::Call;
-use crate::conformance::http::{ask, versions_decided};
+use crate::conformance::http::{fetch, versions_decided};
 use crate::conformance::pair::Pair;
 use crate::conformance::watching::{Streams, key, span};
 use crate::harness::cluster::Cluster;
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 type Values = BTreeMap<String, f64>;
 
 async fn page(cluster: &Cluster) -> String {
-    let page = ask(cluster.members[0].client_port, "GET", "/metrics").await;
+    let page = fetch(cluster.members[0].client_port, "GET", "/metrics").await;
     assert_eq!(page.status, 200);
     let series = |line: &str| line.rsplit_once(' ').map(|(series, _)| series.to_owned());
     let mut all: Vec<String> = page.body.lines().filter(|line| !line.starts_with('#')).filter_map(series).collect();
@@ -47,18 +47,18 @@ async fn families_of_metrics() {
     pair.accepted(put("k", "v")).await;
     // Some families are only there once something has happened.
     let mut streams = Streams::open(&pair);
-    streams.ask(RequestUnion::CreateRequest(WatchCreateRequest { key: vec![b'k'; 3 << 20].into(), ..Default::default() })).await;
+    streams.send(RequestUnion::CreateRequest(WatchCreateRequest { key: vec![b'k'; 3 << 20].into(), ..Default::default() })).await;
     for stream in &mut streams.0 {
         stream.next().await.expect("a status").expect_err("no key is so long");
     }
     for cluster in [&pair.etcd, &pair.rusd] {
-        assert_eq!(ask(cluster.members[0].client_port, "GET", "/readyz").await.status, 200);
+        assert_eq!(fetch(cluster.members[0].client_port, "GET", "/readyz").await.status, 200);
     }
     pair.accepted(AlarmRequest { action: AlarmAction::Activate as i32, alarm: AlarmType::Nospace as i32, member_id: 0 }).await;
     let mut families = Vec::new();
     for cluster in [&pair.etcd, &pair.rusd] {
         versions_decided(cluster).await;
-        let page = ask(cluster.members[0].client_port, "GET", "/metrics").await;
+        let page = fetch(cluster.members[0].client_port, "GET", "/metrics").await;
         assert_eq!(page.status, 200);
         assert!(page.body.contains("etcd_cluster_version{cluster_version=\"3.7\"} 1\n"), "{}", page.body);
         families.push(parse(&page.body));
@@ -326,7 +326,7 @@ async fn outcomes_of_health_checks() {
     let look = async || {
         for path in ["/health", "/livez", "/readyz", "/readyz?exclude=linearizable_read", "/readyz/non_learner", "/readyz/nonsense"] {
             for cluster in [&pair.etcd, &pair.rusd] {
-                ask(cluster.members[0].client_port, "GET", path).await;
+                fetch(cluster.members[0].client_port, "GET", path).await;
             }
         }
         let families =
@@ -361,10 +361,10 @@ async fn versions_of_clients() {
 }
 
 /// The families of all members together.
-async fn told_by_all(cluster: &Cluster) -> BTreeMap<String, Family> {
+async fn families_of_all(cluster: &Cluster) -> BTreeMap<String, Family> {
     let mut families: BTreeMap<String, Family> = BTreeMap::new();
     for member in &cluster.members {
-        for (name, family) in parse(&ask(member.client_port, "GET", "/metrics").await.body) {
+        for (name, family) in parse(&fetch(member.client_port, "GET", "/metrics").await.body) {
             let known = families.entry(name).or_default();
             known.kind = family.kind;
             known.labels.extend(family.labels);
@@ -383,7 +383,7 @@ async fn families_of_peers() {
         let away = (1..3).find(|member| *member != leader).expect("two of three");
         let client = cluster.client(0);
         // The member is restarted until it was away for so long that it needs a snapshot.
-        while !told_by_all(cluster).await.contains_key("etcd_network_snapshot_receive_success") {
+        while !families_of_all(cluster).await.contains_key("etcd_network_snapshot_receive_success") {
             cluster.kill(away);
             for _ in 0..100 {
                 eventually("a put", || async { client.put("k", "v").await.ok() }).await;
@@ -401,7 +401,7 @@ async fn families_of_peers() {
     ];
     for cluster in [&pair.etcd, &pair.rusd] {
         eventually("all peer metrics", || async {
-            let told = told_by_all(cluster).await;
+            let told = families_of_all(cluster).await;
             wanted.iter().all(|name| told.contains_key(*name)).then_some(())
         })
         .await;
@@ -414,12 +414,12 @@ async fn families_of_peers() {
         ] {
             let mut count = 0.0;
             for member in &cluster.members {
-                count += values_of(&ask(member.client_port, "GET", "/metrics").await.body, family);
+                count += values_of(&fetch(member.client_port, "GET", "/metrics").await.body, family);
             }
             assert!(count >= 1.0, "{family}");
         }
     }
-    let (etcd, rusd) = (told_by_all(&pair.etcd).await, told_by_all(&pair.rusd).await);
+    let (etcd, rusd) = (families_of_all(&pair.etcd).await, families_of_all(&pair.rusd).await);
     // It is random whether a snapshot was being sent to a member when that was killed.
     let chance = |name: &str| name.starts_with("etcd_network_snapshot_") && name.ends_with("_failures");
     for name in etcd.keys().filter(|name| !chance(name)) {

@@ -3,18 +3,18 @@
 use crate::conformance::call::{Call, Outcome};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, rusd, tool};
+use crate::harness::{TEST_TIMEOUT, rusd, tool};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// The remaining times of a lease may differ by this much, also on a slow machine.
-const APART_MAX_SECS: i64 = 30;
+const MAX_TTL_DIFF_SECS: i64 = 30;
 /// A server that has restarted gives each lease an election timeout more than was granted. The
 /// longest one in these tests is 3 seconds.
 const EXTENSION_MAX_SECS: i64 = 4;
 /// The same after a restart. etcd then starts with the full TTL, and rusd goes on from the
 /// remaining time that it has stored.
-pub const APART_RESTARTED_MAX_SECS: i64 = 50_000;
+pub const MAX_RESTARTED_TTL_DIFF_SECS: i64 = 50_000;
 
 /// Both clusters, which get the same requests.
 pub struct Pair {
@@ -38,13 +38,13 @@ impl Pair {
     pub async fn with_flags_each(count: usize, [etcd, ours]: [&[&str]; 2]) -> Self {
         let cluster = |program: std::path::PathBuf, flags: &[&str]| {
             let mut cluster = Cluster::prepare(count, flags);
-            cluster.members.iter_mut().for_each(|member| member.program = program.clone());
+            cluster.members.iter_mut().for_each(|member| member.binary = program.clone());
             cluster.start_all();
             cluster
         };
         let (mut etcd, mut rusd) = (cluster(tool("etcd"), etcd), cluster(rusd(), ours));
         tokio::join!(etcd.wait_all(), rusd.wait_all());
-        let clients = [&etcd, &rusd].map(|cluster| Client::patient(&cluster.members[0].client_url()));
+        let clients = [&etcd, &rusd].map(|cluster| Client::long_timeout(&cluster.members[0].client_url()));
         Self { etcd, rusd, clients }
     }
 
@@ -57,7 +57,7 @@ impl Pair {
     pub async fn send(&self, call: &Call) -> [Outcome; 2] {
         let [etcd, rusd] = self.clients();
         let (etcd, rusd) = tokio::join!(call.send(etcd), call.send(rusd));
-        let rusd = if matches!(call, Call::TimeToLive(_)) { with_time_of(&etcd, rusd, APART_MAX_SECS) } else { rusd };
+        let rusd = if matches!(call, Call::TimeToLive(_)) { with_time_of(&etcd, rusd, MAX_TTL_DIFF_SECS) } else { rusd };
         [etcd, rusd]
     }
 
@@ -71,9 +71,9 @@ impl Pair {
 
     /// Whether this transaction crashed etcd. Some nested transactions that rusd rejects make etcd
     /// panic when it applies them.
-    pub async fn died_of(&self, call: &Call, answer: &Outcome) -> bool {
+    pub async fn crashed_by(&self, call: &Call, answer: &Outcome) -> bool {
         let broken = matches!(answer, Outcome::Refusal(Code::Unknown | Code::Unavailable, text) if text.contains("transport error"));
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         // A process's connections close shortly before its last log lines are written.
         while broken && matches!(call, Call::Txn(_)) && Instant::now() < deadline {
             if self.etcd.log(0).contains("\"job\":\"server_applyAll\",\"panic\"") {

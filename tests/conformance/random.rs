@@ -22,7 +22,7 @@ fn seed() -> u64 {
 
 /// The requests sent to both servers so far.
 #[derive(Default)]
-struct Told {
+struct SentRequests {
     calls: Vec<Call>,
     recreated: Recreated,
 }
@@ -30,12 +30,12 @@ struct Told {
 /// Sends one random request to both servers, and panics with the previous requests if the responses
 /// differ. Returns false if the request crashed etcd: some nested transactions that rusd rejects
 /// make etcd panic when it applies them. Requests that etcd is known to get wrong are skipped.
-async fn step(pair: &Pair, generator: &mut Generator, told: &mut Told, call: Call) -> bool {
+async fn step(pair: &Pair, generator: &mut Generator, told: &mut SentRequests, call: Call) -> bool {
     if told.recreated.misleads(pair, &call, generator.revision).await {
         return true;
     }
     let [etcd, rusd] = pair.send(&call).await;
-    if pair.died_of(&call, &etcd).await {
+    if pair.crashed_by(&call, &etcd).await {
         eprintln!("after {} calls etcd has died of a txn", told.calls.len());
         return false;
     }
@@ -53,7 +53,7 @@ async fn step(pair: &Pair, generator: &mut Generator, told: &mut Told, call: Cal
 async fn any_request_after_any_other() {
     let mut generator = Generator::new(seed());
     let pair = Pair::start(&[]).await;
-    let mut told = Told::default();
+    let mut told = SentRequests::default();
     for _ in 0..number("CONFORM_STEPS", 3000) {
         let call = generator.call();
         if !step(&pair, &mut generator, &mut told, call).await {
@@ -70,7 +70,7 @@ async fn any_request_after_any_other() {
 async fn what_watchers_see() {
     let mut generator = Generator::new(seed());
     let pair = Pair::start(&[]).await;
-    let mut told = Told::default();
+    let mut told = SentRequests::default();
     let mut streams = Streams::open(&pair);
     let mut watches = 0;
     let mut seen = Seen::both();
@@ -80,7 +80,7 @@ async fn what_watchers_see() {
         // notifications until that revision comes.
         if at % 25 == 0 && at < steps - 100 {
             let create = generator.watch(1);
-            streams.ask(RequestUnion::CreateRequest(create)).await;
+            streams.send(RequestUnion::CreateRequest(create)).await;
             watches += 1;
             // The watch must exist on both servers before anything else happens, so that "now" is
             // the same revision for both.

@@ -33,7 +33,7 @@ async fn every_order_target_limit_and_shape() {
 }
 
 #[tokio::test]
-async fn revisions_filters_and_their_company() {
+async fn revisions_and_filters_combined() {
     let pair = Pair::start(&[]).await;
     fill(&pair).await;
     for revision in -2..=16 {

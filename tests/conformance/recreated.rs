@@ -81,9 +81,9 @@ async fn a_compaction_at_its_revision_keeps_the_key() {
     let key = pair.same(get("b")).await;
     pair.accepted(compact(3)).await;
     let url = pair.rusd.members[0].client_url();
-    assert_eq!(Call::from(get("b")).send(&Client::patient(&url)).await, key);
+    assert_eq!(Call::from(get("b")).send(&Client::long_timeout(&url)).await, key);
     pair.rusd.kill(0);
     pair.rusd.start(0);
     pair.rusd.wait_ready(0).await;
-    assert_eq!(Call::from(get("b")).send(&Client::patient(&url)).await, key, "after a restart");
+    assert_eq!(Call::from(get("b")).send(&Client::long_timeout(&url)).await, key, "after a restart");
 }

@@ -54,7 +54,7 @@ async fn creating_and_cancelling() {
     streams.create(with(2)).await;
     streams.create(with(0)).await;
     for stream in &streams.0 {
-        stream.ask(RequestUnion::ProgressRequest(Default::default())).await;
+        stream.send(RequestUnion::ProgressRequest(Default::default())).await;
     }
     // One watch begins in the future, so there is no progress notification for the whole stream.
     streams.silent("progress of a stream with a watch of the future").await;
@@ -112,7 +112,7 @@ async fn pair_revision(pair: &Pair) -> i64 {
 }
 
 #[tokio::test]
-async fn the_past_is_told_first() {
+async fn past_events_come_first() {
     let pair = Pair::start(&[]).await;
     for value in 0..5 {
         pair.accepted(put("a", &value.to_string())).await;
@@ -194,10 +194,10 @@ async fn compaction_right_after_a_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_compaction_overtakes_a_watcher() {
     let cluster = Cluster::running(1, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let mut streams: Vec<Stream> = (0..8).map(|_| Stream::open(&client)).collect();
     for stream in &mut streams {
-        stream.ask(RequestUnion::CreateRequest(span("a", "c"))).await;
+        stream.send(RequestUnion::CreateRequest(span("a", "c"))).await;
         assert!(stream.answer().await.created);
     }
     let last = 2 * ROUNDS + 1;
@@ -264,7 +264,7 @@ async fn fragments() {
 }
 
 #[tokio::test]
-async fn progress_is_told_from_time_to_time() {
+async fn progress_is_notified_periodically() {
     let pair = Pair::start(&["--watch-progress-notify-interval=100ms"]).await;
     pair.accepted(put("a", "1")).await;
     let mut streams = Streams::open(&pair);
@@ -283,7 +283,7 @@ async fn the_end_of_a_stream() {
     let mut streams = Streams::open(&pair);
     streams.create(key("a")).await;
     for stream in &streams.0 {
-        stream.ask(RequestUnion::ProgressRequest(Default::default())).await;
+        stream.send(RequestUnion::ProgressRequest(Default::default())).await;
     }
     streams.same("progress").await;
     streams.0.iter_mut().for_each(crate::conformance::watching::Stream::close);

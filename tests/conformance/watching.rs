@@ -1,8 +1,8 @@
 //! Watch streams to both servers.
 
-use crate::conformance::call::{Normal, normal_header};
+use crate::conformance::call::{Normalize, normalize_header};
 use crate::conformance::pair::Pair;
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::harness::client::Client;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::*;
@@ -42,7 +42,7 @@ impl Stream {
     }
 
     /// Sends a request.
-    pub async fn ask(&self, request: RequestUnion) {
+    pub async fn send(&self, request: RequestUnion) {
         self.raw(WatchRequest { request_union: Some(request) }).await;
     }
 
@@ -58,7 +58,7 @@ impl Stream {
 
     /// The next response; `None` if the stream has ended without an error.
     pub async fn next(&mut self) -> Option<Result<WatchResponse, Status>> {
-        tokio::time::timeout(PATIENCE, self.answers.recv()).await.expect("the stream is silent")
+        tokio::time::timeout(TEST_TIMEOUT, self.answers.recv()).await.expect("the stream is silent")
     }
 
     /// The next response of a stream that must not end.
@@ -67,9 +67,9 @@ impl Stream {
     }
 }
 
-impl Normal for WatchResponse {
+impl Normalize for WatchResponse {
     fn normal(&mut self) {
-        normal_header(&mut self.header);
+        normalize_header(&mut self.header);
     }
 }
 
@@ -82,24 +82,24 @@ impl Streams {
         Self([Stream::open(etcd), Stream::open(rusd)])
     }
 
-    pub async fn ask(&self, request: RequestUnion) {
+    pub async fn send(&self, request: RequestUnion) {
         for stream in &self.0 {
-            stream.ask(request.clone()).await;
+            stream.send(request.clone()).await;
         }
     }
 
     /// Creates a watch, and compares the responses.
     pub async fn create(&mut self, create: WatchCreateRequest) -> WatchResponse {
-        self.ask(RequestUnion::CreateRequest(create.clone())).await;
+        self.send(RequestUnion::CreateRequest(create.clone())).await;
         self.same(&format!("{create:?}")).await
     }
 
     pub async fn cancel(&self, watch_id: i64) {
-        self.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })).await;
+        self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })).await;
     }
 
     pub async fn progress(&self) {
-        self.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+        self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
     }
 
     /// Compares the next response of both servers, and returns it.
@@ -210,12 +210,12 @@ impl Seen {
 
     /// Like [`Self::catch_up`]; the error names the watch that has stalled.
     pub async fn try_to_catch_up(&mut self, stream: &mut Stream, revision: i64) -> Result<(), String> {
-        let mut deadline = Instant::now() + PATIENCE;
+        let mut deadline = Instant::now() + TEST_TIMEOUT;
         while let Some((id, complete)) = self.complete.iter().find(|(_, complete)| **complete < revision) {
             let (id, complete) = (*id, *complete);
-            stream.ask(RequestUnion::ProgressRequest(Default::default())).await;
+            stream.send(RequestUnion::ProgressRequest(Default::default())).await;
             while let Ok(news) = tokio::time::timeout(Duration::from_millis(50), self.take(stream)).await {
-                deadline = if news { Instant::now() + PATIENCE } else { deadline };
+                deadline = if news { Instant::now() + TEST_TIMEOUT } else { deadline };
             }
             if Instant::now() >= deadline {
                 return Err(format!("watch {id} is complete up to {complete} only, of {revision}"));

@@ -1,7 +1,7 @@
 //! Periodic backups (`--rusd-backup-dir`).
 
 use crate::etcd_files::round::{Kind, restored};
-use crate::etcd_files::shop::{fill, rng, stock};
+use crate::etcd_files::shop::{fill, rng, read_contents};
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ async fn the_leader_keeps_some_and_each_can_be_restored() {
     let flag = format!("--rusd-backup-dir={}", directory.path().display());
     let cluster = Cluster::running(3, &[&flag, "--rusd-backup-interval=1s", "--rusd-backup-keep=2"]).await;
     fill(&cluster.client(0), 200, &mut rng()).await;
-    let expected = stock(&cluster.client(0)).await;
+    let expected = read_contents(&cluster.client(0)).await;
     let ours = || backups(directory.path()).into_iter().filter(|path| *path != foreign).collect::<Vec<_>>();
     // Wait for two backups that started after the last write.
     let old = ours();
@@ -43,22 +43,22 @@ async fn the_leader_keeps_some_and_each_can_be_restored() {
     std::fs::copy(backups(directory.path()).pop().expect("one is left"), &copy).expect("it copies");
     assert!(!newest.is_empty());
     let again = restored(Kind::Rusd, &copy, &[]).await;
-    assert_eq!(stock(&again.client(0)).await, expected);
+    assert_eq!(read_contents(&again.client(0)).await, expected);
 }
 
 fn run_curl(url: &str) -> String {
     let mut command = std::process::Command::new("curl");
     command.args(["-s", "--max-time", "10", url]);
-    crate::harness::process::run(command, crate::harness::PATIENCE).stdout
+    crate::harness::process::run(command, crate::harness::TEST_TIMEOUT).stdout
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_cant_be_written_hurts_nobody() {
+async fn an_unwritable_directory_does_not_affect_clients() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("a file");
     std::fs::write(&file, "x").expect("it writes");
     let mut cluster = Cluster::running(1, &[&format!("--rusd-backup-dir={}/below", file.display()), "--rusd-backup-interval=1s"]).await;
-    assert_eq!(cluster.members[0].program, rusd());
+    assert_eq!(cluster.members[0].binary, rusd());
     cluster.members[0].process().wait_line("backup failed").await;
     cluster.client(0).put("a", "b").await.expect("it goes on");
 }

@@ -1,12 +1,12 @@
 //! Restores with `--bump-revision`, by etcdutl and by rusd. Clients get the same responses from
 //! either server.
 
-use crate::etcd_files::round::{Kind, restored, restored_by, save, tell};
-use crate::etcd_files::shop::{etcds, fill, rng};
+use crate::etcd_files::round::{Kind, restored, restored_by, save, run_tool};
+use crate::etcd_files::shop::{etcd_cluster, fill, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, rusd, tool};
+use crate::harness::{TEST_TIMEOUT, rusd, tool};
 use futures::future::join_all;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::*;
@@ -18,7 +18,7 @@ use tonic::Status;
 
 const BUMP: [&str; 2] = ["--bump-revision=1000", "--mark-compacted"];
 
-fn refusal(status: &Status) -> String {
+fn error_text(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
@@ -28,7 +28,7 @@ async fn hash(client: &Client, revision: i64) -> String {
             let HashKvResponse { hash, compact_revision, hash_revision, .. } = found.into_inner();
             format!("{hash:08x} at {hash_revision}, compacted at {compact_revision}")
         }
-        Err(status) => refusal(&status),
+        Err(status) => error_text(&status),
     }
 }
 
@@ -40,7 +40,7 @@ async fn keys(client: &Client, revision: i64) -> String {
             let kvs = kvs.iter().map(|kv| (kv.key.clone(), kv.create_revision, kv.mod_revision, kv.version));
             format!("{count}: {:?}", kvs.collect::<Vec<_>>())
         }
-        Err(status) => refusal(&status),
+        Err(status) => error_text(&status),
     }
 }
 
@@ -97,14 +97,14 @@ fn file(from: &Cluster) -> Vec<String> {
     let path = from.root().join("saved.db");
     save(from, &path);
     let path = path.display().to_string();
-    let status = |program| tell(program, &["snapshot", "status", &path, "--write-out=json"]).stdout;
+    let status = |program| run_tool(program, &["snapshot", "status", &path, "--write-out=json"]).stdout;
     assert_eq!(status(tool("etcdutl")).trim(), status(rusd()).trim());
-    vec![tell(tool("etcdutl"), &["hashkv", &path]).stdout]
+    vec![run_tool(tool("etcdutl"), &["hashkv", &path]).stdout]
 }
 
 /// Writes, compacts and restarts, and records what clients see after each step.
-async fn life(cluster: &mut Cluster) -> Vec<Vec<String>> {
-    let client = Client::patient(&cluster.members[0].client_url());
+async fn run_scenario(cluster: &mut Cluster) -> Vec<Vec<String>> {
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let mut told = Vec::new();
     let begun = client.status().await.expect("a status").header.expect("a header").revision;
     told.push(vec![format!("revision {begun}"), hash(&client, 0).await, hash(&client, begun).await]);
@@ -137,10 +137,10 @@ async fn compare(snapshot: &Path) {
     let mut etcd = restored(Kind::Etcd, snapshot, &BUMP).await;
     // etcd keeps no hash of a compaction that starts before this one has finished.
     etcd.members[0].process().wait_line("finished scheduled compaction").await;
-    let expected = life(&mut etcd).await;
+    let expected = run_scenario(&mut etcd).await;
     for tool in [Kind::Rusd, Kind::Etcd] {
         let mut ours = restored_by(tool, Kind::Rusd, snapshot, &BUMP).await;
-        for (step, (ours, etcds)) in life(&mut ours).await.iter().zip(&expected).enumerate() {
+        for (step, (ours, etcds)) in run_scenario(&mut ours).await.iter().zip(&expected).enumerate() {
             for (ours, etcds) in ours.iter().zip(etcds) {
                 assert_eq!(ours, etcds, "restored by {tool:?}, after step {step}");
             }
@@ -150,17 +150,17 @@ async fn compare(snapshot: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_jump_ahead_looks_as_with_etcd() {
+async fn a_revision_bump_behaves_as_in_etcd() {
     let files = tempfile::tempdir().expect("a directory");
     let path = files.path().join("snapshot.db");
-    let mut source = etcds(1, &[]);
+    let mut source = etcd_cluster(1, &[]);
     source.start_all();
     source.wait_all().await;
     save(&source, &path);
     compare(&path).await;
 
     std::fs::remove_file(&path).expect("removed");
-    let client = Client::patient(&source.members[0].client_url());
+    let client = Client::long_timeout(&source.members[0].client_url());
     fill(&client, 50, &mut rng()).await;
     // The newest record has a sub revision and is a tombstone.
     let both = DeleteRangeRequest { key: "empty".into(), range_end: "half0".into(), ..Default::default() };
@@ -171,15 +171,15 @@ async fn a_jump_ahead_looks_as_with_etcd() {
 
 /// A snapshot of an etcd with one key, at revision 2.
 async fn one_key(path: &Path) {
-    let mut source = etcds(1, &[]);
+    let mut source = etcd_cluster(1, &[]);
     source.start_all();
     source.wait_all().await;
-    assert_eq!(Client::patient(&source.members[0].client_url()).put("old", "").await.expect("a put"), 2);
+    assert_eq!(Client::long_timeout(&source.members[0].client_url()).put("old", "").await.expect("a put"), 2);
     save(&source, path);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_jump_that_leaves_too_little_is_refused() {
+async fn a_bump_that_leaves_too_few_revisions_is_rejected() {
     let files = tempfile::tempdir().expect("a directory");
     let (path, data_dir) = (files.path().join("snapshot.db"), files.path().join("data"));
     one_key(&path).await;
@@ -193,7 +193,7 @@ async fn a_jump_that_leaves_too_little_is_refused() {
     ] {
         let mut command = std::process::Command::new(rusd());
         command.args(["snapshot", "restore"]).arg(&path).arg("--data-dir").arg(&data_dir).arg(format!("--bump-revision={by}")).arg(more);
-        let ended = run(command, PATIENCE);
+        let ended = run(command, TEST_TIMEOUT);
         assert_eq!(ended.code, Some(code), "{by} {more}: {}", ended.stderr);
         assert!(ended.stderr.lines().any(|line| line.starts_with(sentence)), "{by} {more}: {}", ended.stderr);
         assert!(!data_dir.exists(), "{by} {more}: something was written");
@@ -210,11 +210,11 @@ async fn an_etcd_near_the_last_revision_is_taken_over() {
     let jump_to = |revision: i64| [format!("--bump-revision={}", revision - 2), "--mark-compacted".into()];
     let jump = jump_to(REVISION_MAX - 20);
     let mut cluster = restored(Kind::Etcd, &path, &jump.each_ref().map(String::as_str)).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     assert_eq!(client.put("of etcd", "").await.expect("a put"), REVISION_MAX - 19);
     cluster.terminate(0).await;
 
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     cluster.start_all();
     cluster.wait_all().await;
     for revision in REVISION_MAX - 18..=REVISION_MAX {
@@ -222,7 +222,7 @@ async fn an_etcd_near_the_last_revision_is_taken_over() {
     }
     for start in 0..2 {
         let refused = client.put("late", "").await.expect_err("nothing is left");
-        assert_eq!(refusal(&refused), "OutOfRange: etcdserver: mvcc: all revisions are used up", "start {start}");
+        assert_eq!(error_text(&refused), "OutOfRange: etcdserver: mvcc: all revisions are used up", "start {start}");
         let all = keys(&client, REVISION_MAX).await;
         assert!(all.starts_with("21: ") && all.contains("old") && all.contains("of etcd"), "{all}");
         assert_eq!(events(&client, REVISION_MAX - 19, REVISION_MAX).await.len(), 20);
@@ -236,11 +236,11 @@ async fn an_etcd_near_the_last_revision_is_taken_over() {
     let jump = jump_to(i64::MAX);
     let mut cluster = restored(Kind::Etcd, &path, &jump.each_ref().map(String::as_str)).await;
     cluster.terminate(0).await;
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     cluster.start_all();
     assert!(!cluster.members[0].process().wait().await.success());
     assert!(cluster.log(0).contains("revision space nearly exhausted in this database"), "{}", cluster.log(0));
-    cluster.members[0].program = tool("etcd");
+    cluster.members[0].binary = tool("etcd");
     cluster.start_all();
     cluster.wait_all().await;
 }

@@ -1,6 +1,6 @@
 //! Corrupt files are rejected with one error line and exit code 1, and leave nothing behind.
 
-use crate::etcd_files::shop::{etcds, fill, rng};
+use crate::etcd_files::shop::{etcd_cluster, fill, rng};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
 use crate::harness::{rusd, tool};
@@ -10,14 +10,14 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Nothing here is large.
-const LIMIT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `rusd snapshot` with these arguments, and returns its exit code and stderr.
 fn snapshot(words: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(rusd());
     // A file may claim a size of gigabytes, which must not be trusted.
     command.arg("snapshot").args(words);
-    let ended = run(command, LIMIT);
+    let ended = run(command, COMMAND_TIMEOUT);
     (ended.code, ended.stderr)
 }
 
@@ -79,7 +79,7 @@ async fn a_snapshot_that_was_cut_or_flipped_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
-    let mut cluster = etcds(1, &[]);
+    let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
     fill(&cluster.client(0), 50, &mut rng()).await;
@@ -90,7 +90,7 @@ async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
     let good = std::fs::read(&segment).expect("it reads");
     let mut flipped = good.clone();
     flipped[3000] ^= 4;
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     for (content, sentence) in [(Some(flipped), "is damaged at byte"), (None, "no etcd WAL in")] {
         match &content {
             Some(content) => std::fs::write(&segment, content).expect("it writes"),
@@ -102,7 +102,7 @@ async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
         assert!(member.join("snap/db").exists() && !member.with_extension("new").exists());
     }
     std::fs::write(&segment, &good).expect("it writes");
-    cluster.members[0].program = tool("etcd");
+    cluster.members[0].binary = tool("etcd");
     cluster.start(0);
     cluster.wait_ready(0).await;
 }
@@ -111,7 +111,7 @@ async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
 /// check.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_database_is_restored_as_it_says() {
-    let mut cluster = etcds(1, &[]);
+    let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
     cluster.client(0).put("kept", "here").await.expect("a put");
@@ -125,7 +125,7 @@ async fn a_copied_database_is_restored_as_it_says() {
     let (code, said) = snapshot(&words);
     assert!(code == Some(1) && said.contains("it can be restored with that flag"), "{said}");
     assert_eq!(snapshot(&[&words[..], &["--skip-hash-check"]].concat()).0, Some(0));
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     cluster.members[0].data_dir = data_dir;
     cluster.start(0);
     cluster.wait_ready(0).await;

@@ -2,7 +2,7 @@
 //! `tests/etcd_files/stores`. Each is the data dir of a killed member, as `COMMIT.tar.gz`, with its
 //! expected content beside it.
 
-use crate::etcd_files::shop::{fill, rng, stock};
+use crate::etcd_files::shop::{fill, rng, read_contents};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{rusd, skipped};
@@ -19,7 +19,7 @@ fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
 }
 
 async fn content(cluster: &Cluster) -> String {
-    format!("{:#?}\n", stock(&Client::patient(&cluster.members[0].client_url())).await)
+    format!("{:#?}\n", read_contents(&Client::long_timeout(&cluster.members[0].client_url())).await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,7 +47,7 @@ async fn keep_a_store() {
     std::fs::create_dir_all(stores()).expect("a directory");
     let path = stores().join(&commit[..7]);
     let mut cluster = Cluster::running(1, &["--snapshot-count=100"]).await;
-    fill(&Client::patient(&cluster.members[0].client_url()), 300, &mut rng()).await;
+    fill(&Client::long_timeout(&cluster.members[0].client_url()), 300, &mut rng()).await;
     std::fs::write(path.with_extension("txt"), content(&cluster).await).expect("written");
     cluster.kill(0);
     tar(&["-czf"], &path.with_extension("tar.gz"), cluster.root());

@@ -1,8 +1,8 @@
 //! `rusd snapshot get` prints the keys of a backup as `etcdctl get` prints them from the original
 //! server.
 
-use crate::etcd_files::round::{save, tell};
-use crate::etcd_files::shop::{etcds, fill, rng};
+use crate::etcd_files::round::{save, run_tool};
+use crate::etcd_files::shop::{etcd_cluster, fill, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::rusd;
@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Compares what both print of the same keys. The header of a backup has no ids.
 fn compare(cluster: &Cluster, expected: &[(Vec<&str>, String)], path: &str) {
     for (words, printed) in expected {
-        let ours = tell(rusd(), &[&["snapshot", "get", path], &words[..]].concat()).stdout;
+        let ours = run_tool(rusd(), &[&["snapshot", "get", path], &words[..]].concat()).stdout;
         let keys = |text: &str| match serde_json::from_str::<Value>(text) {
             Ok(Value::Object(mut answer)) => {
                 answer.remove("header");
@@ -22,7 +22,7 @@ fn compare(cluster: &Cluster, expected: &[(Vec<&str>, String)], path: &str) {
         assert!(
             keys(&ours) == keys(printed),
             "{:?}, {path}, {words:?}: {} and {} bytes",
-            cluster.members[0].program,
+            cluster.members[0].binary,
             ours.len(),
             printed.len()
         );
@@ -30,11 +30,11 @@ fn compare(cluster: &Cluster, expected: &[(Vec<&str>, String)], path: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_tells_the_keys_that_its_server_had() {
-    for mut cluster in [etcds(1, &[]), Cluster::prepare(1, &[])] {
+async fn a_backup_lists_the_keys_that_its_server_had() {
+    for mut cluster in [etcd_cluster(1, &[]), Cluster::prepare(1, &[])] {
         cluster.start_all();
         cluster.wait_all().await;
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         fill(&client, 300, &mut rng()).await;
         let then = client.put("/registry/pods/a", "old").await.expect("a put").to_string();
         client.put("/registry/pods/a", "new").await.expect("a put");
@@ -62,7 +62,7 @@ async fn a_backup_tells_the_keys_that_its_server_had() {
         // The same for the data dir, once the member has stopped.
         cluster.terminate(0).await;
         compare(&cluster, &expected, &cluster.members[0].data_dir.display().to_string());
-        let status = tell(rusd(), &["snapshot", "status", &file.display().to_string(), "--prefixes=1", "-wjson"]).stdout;
+        let status = run_tool(rusd(), &["snapshot", "status", &file.display().to_string(), "--prefixes=1", "-wjson"]).stdout;
         let status: Value = serde_json::from_str(&status).expect("JSON");
         let prefixes = status["prefixes"].as_array().expect("a list");
         let number = |prefix: &Value, name: &str| prefix[name].as_u64().expect("a number");

@@ -2,7 +2,7 @@
 //! clients write, watch and hold leases.
 
 use crate::etcd_files::load::Load;
-use crate::etcd_files::shop::{etcds, fill, rng};
+use crate::etcd_files::shop::{etcd_cluster, fill, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::Process;
@@ -22,25 +22,25 @@ async fn prepared(cluster: &Cluster, member: usize) -> Process {
 }
 
 /// With `with_kills`, every process is killed once in each step.
-async fn change(harshly: bool) {
-    let mut cluster = etcds(3, &[]);
+async fn migrate(harshly: bool) {
+    let mut cluster = etcd_cluster(3, &[]);
     cluster.start_all();
     cluster.wait_all().await;
     fill(&Client::new(&cluster.members[0].client_url()), 500, &mut rng()).await;
     let load = Load::start(&cluster).await;
     for member in 0..3 {
-        load.goes_on(50).await;
+        load.wait_for_writes(50).await;
         if harshly {
             // A rusd that exits while preparing leaves nothing that blocks a retry.
             drop(prepared(&cluster, member).await);
         }
         let process = prepared(&cluster, member).await;
-        load.goes_on(50).await;
+        load.wait_for_writes(50).await;
         match harshly {
             true => cluster.kill(member),
             false => drop(cluster.terminate(member).await),
         }
-        cluster.members[member].program = rusd();
+        cluster.members[member].binary = rusd();
         cluster.members[member].process = Some(process);
         if member > 0 {
             cluster.wait_ready(member).await;
@@ -57,31 +57,31 @@ async fn change(harshly: bool) {
         }
     }
     cluster.wait_all().await;
-    load.goes_on(50).await;
+    load.wait_for_writes(50).await;
     let pause = load.end().await;
     println!("the longest pause between two writes was {pause} ms, harshly: {harshly}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_under_load() {
-    change(false).await;
+    migrate(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_though_everything_is_killed() {
-    change(true).await;
+    migrate(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_have_their_usual_name_at_once() {
-    let mut cluster = etcds(1, &[]);
+    let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, 500, &mut rng()).await;
     let process = prepared(&cluster, 0).await;
     cluster.terminate(0).await;
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     cluster.members[0].process = Some(process);
     cluster.wait_ready(0).await;
     let data_dir = cluster.members[0].data_dir.clone();
@@ -113,7 +113,7 @@ async fn the_data_have_their_usual_name_at_once() {
 /// On such a port etcd only speaks HTTP/2 to clients that negotiate it in the TLS handshake.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_is_read_over_tls_while_it_runs() {
-    let mut cluster = etcds(1, &["--auto-tls"]);
+    let mut cluster = etcd_cluster(1, &["--auto-tls"]);
     let url = cluster.members[0].client_url().replace("http:", "https:");
     cluster.members[0].flags.extend([format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")]);
     cluster.start_all();

@@ -3,7 +3,7 @@
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::*;
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ struct Clients(Vec<Client>);
 
 /// The writes acknowledged so far.
 #[derive(Default)]
-struct Told {
+struct Acknowledgements {
     /// Each writer's last acknowledged write.
     acknowledged: [AtomicUsize; WRITERS],
     /// The longest time without any acknowledged write, in milliseconds.
@@ -36,7 +36,7 @@ type Event = (i64, Vec<u8>, Vec<u8>);
 pub struct Load {
     clients: Clients,
     patient: Client,
-    told: Arc<Told>,
+    acks: Arc<Acknowledgements>,
     stop: Arc<AtomicBool>,
     /// The revision at which the watchers end; 0 = not known yet.
     until: Arc<AtomicUsize>,
@@ -54,17 +54,17 @@ impl Load {
         let id = clients.0[0].lease.clone().lease_grant(LeaseGrantRequest { id: 99, ttl: 12 }).await.expect("a lease").into_inner().id;
         let put = PutRequest { key: "leased".into(), value: "1".into(), lease: id, ..Default::default() };
         let from = clients.0[0].kv.clone().put(put).await.expect("a put").into_inner().header.expect("a header").revision + 1;
-        let (told, stop, until) = (Arc::new(Told::default()), Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let (told, stop, until) = (Arc::new(Acknowledgements::default()), Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let mut tasks: Vec<_> = (0..WRITERS).map(|name| tokio::spawn(write(clients.clone(), name, told.clone(), stop.clone()))).collect();
         tasks.push(tokio::spawn(keep_alive(clients.clone(), id, stop.clone())));
         let watchers = (0..cluster.len()).map(|first| tokio::spawn(watch(clients.clone(), first, from, until.clone()))).collect();
-        let patient = Client::patient(&cluster.members[0].client_url());
-        Self { clients, patient, told, stop, until, from, lease: id, tasks, watchers }
+        let patient = Client::long_timeout(&cluster.members[0].client_url());
+        Self { clients, patient, acks: told, stop, until, from, lease: id, tasks, watchers }
     }
 
     /// Waits until a writer has had `more` further writes acknowledged.
-    pub async fn goes_on(&self, more: usize) {
-        let written = || self.told.acknowledged[0].load(Ordering::Relaxed);
+    pub async fn wait_for_writes(&self, more: usize) {
+        let written = || self.acks.acknowledged[0].load(Ordering::Relaxed);
         let before = written();
         eventually("more writes", || async { (written() > before + more).then_some(()) }).await;
     }
@@ -84,8 +84,8 @@ impl Load {
         let last = client.put("w/last", "").await.expect("a put");
         self.until.store(last as usize, Ordering::Relaxed);
         let history = watch(self.clients.clone(), 0, self.from, self.until.clone());
-        let history = tokio::time::timeout(PATIENCE, history).await.expect("in time");
-        for (name, acknowledged) in self.told.acknowledged.iter().enumerate() {
+        let history = tokio::time::timeout(TEST_TIMEOUT, history).await.expect("in time");
+        for (name, acknowledged) in self.acks.acknowledged.iter().enumerate() {
             let own = history.iter().filter(|(_, key, _)| *key == format!("w/{name}").into_bytes());
             // A writer that got no response has retried the same write.
             let numbers: BTreeSet<usize> = own.map(|(_, _, value)| String::from_utf8_lossy(value).parse().expect("a number")).collect();
@@ -93,15 +93,15 @@ impl Load {
             assert_eq!(lost, None, "writer {name} lost an acknowledged write");
         }
         for watcher in self.watchers {
-            let live = tokio::time::timeout(PATIENCE, watcher).await.expect("in time").expect("it ends");
+            let live = tokio::time::timeout(TEST_TIMEOUT, watcher).await.expect("in time").expect("it ends");
             let different = live.iter().zip(&history).find(|(live, history)| live != history);
             assert_eq!((live.len(), different), (history.len(), None));
         }
-        self.told.pause.load(Ordering::Relaxed)
+        self.acks.pause.load(Ordering::Relaxed)
     }
 }
 
-async fn write(clients: Clients, name: usize, told: Arc<Told>, stop: Arc<AtomicBool>) {
+async fn write(clients: Clients, name: usize, told: Arc<Acknowledgements>, stop: Arc<AtomicBool>) {
     let mut at = name;
     for number in 1.. {
         while clients.0[at % clients.0.len()].put(format!("w/{name}"), number.to_string()).await.is_err() {

@@ -2,7 +2,7 @@
 //! restore if it is missing. Every rusd data dir has it, however it was created.
 
 use crate::etcd_files::round::{Kind, restored, save};
-use crate::etcd_files::shop::etcds;
+use crate::etcd_files::shop::etcd_cluster;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{rusd, tool};
@@ -15,10 +15,10 @@ fn has_wal(cluster: &Cluster) -> bool {
 
 /// Starts the member as a rusd, which must have the key and `member/wal`.
 async fn must_serve(cluster: &mut Cluster) {
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(Client::patient(&cluster.members[0].client_url()).get("key").await.expect("a read"), Some(b"value".to_vec()));
+    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("key").await.expect("a read"), Some(b"value".to_vec()));
     assert!(has_wal(cluster));
 }
 
@@ -26,7 +26,7 @@ async fn must_serve(cluster: &mut Cluster) {
 async fn a_new_an_older_and_a_restored_data_dir_have_a_wal() {
     let mut cluster = Cluster::running(1, &[]).await;
     assert!(has_wal(&cluster));
-    Client::patient(&cluster.members[0].client_url()).put("key", "value").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("key", "value").await.expect("a put");
     cluster.kill(0);
     // Older releases didn't make it.
     fs::remove_dir_all(cluster.members[0].data_dir.join("member/wal")).expect("it was there");
@@ -38,14 +38,14 @@ async fn a_new_an_older_and_a_restored_data_dir_have_a_wal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_takeover_there_is_a_wal_on_which_no_etcd_starts() {
-    let mut cluster = etcds(1, &[]);
+    let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
-    Client::patient(&cluster.members[0].client_url()).put("key", "value").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("key", "value").await.expect("a put");
     cluster.terminate(0).await;
     must_serve(&mut cluster).await;
     cluster.kill(0);
-    cluster.members[0].program = tool("etcd");
+    cluster.members[0].binary = tool("etcd");
     cluster.start(0);
     assert!(!cluster.members[0].process().wait().await.success());
     must_serve(&mut cluster).await;

@@ -1,21 +1,21 @@
 //! Snapshot round trips: from etcd to rusd, back to etcd, and to rusd again.
 
-use crate::etcd_files::shop::{Stock, etcds, fill, rng, stock};
+use crate::etcd_files::shop::{Contents, etcd_cluster, fill, rng, read_contents};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
+use crate::harness::process::{RunOutput, run};
 use crate::harness::{rusd, tool};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Saving and restoring a gigabyte takes a while on a slow disk.
-const LIMIT: Duration = Duration::from_secs(900);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 
-pub fn tell(program: PathBuf, arguments: &[&str]) -> Ended {
+pub fn run_tool(program: PathBuf, arguments: &[&str]) -> RunOutput {
     let mut command = Command::new(&program);
     command.args(arguments);
-    let ended = run(command, LIMIT);
+    let ended = run(command, COMMAND_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{program:?} {arguments:?}: {}{}", ended.stdout, ended.stderr);
     ended
 }
@@ -30,7 +30,7 @@ pub enum Kind {
 }
 
 pub fn save(from: &Cluster, to: &Path) {
-    tell(tool("etcdctl"), &["--endpoints", &from.members[0].client_url(), "snapshot", "save", &to.display().to_string()]);
+    run_tool(tool("etcdctl"), &["--endpoints", &from.members[0].client_url(), "snapshot", "save", &to.display().to_string()]);
 }
 
 /// Restores a snapshot as the member of a new cluster, and starts it.
@@ -41,11 +41,11 @@ pub async fn restored(kind: Kind, snapshot: &Path, more: &[&str]) -> Cluster {
 /// Like `restored`, with the restore tool and the server chosen separately.
 pub async fn restored_by(tools: Kind, kind: Kind, snapshot: &Path, more: &[&str]) -> Cluster {
     let mut cluster = match kind {
-        Kind::Etcd => etcds(1, &[]),
+        Kind::Etcd => etcd_cluster(1, &[]),
         Kind::Former | Kind::Rusd => Cluster::prepare(1, &[]),
     };
     if kind == Kind::Former {
-        cluster.members[0].program = tool("former-etcd");
+        cluster.members[0].binary = tool("former-etcd");
     }
     let member = &cluster.members[0];
     let flags = [
@@ -62,64 +62,64 @@ pub async fn restored_by(tools: Kind, kind: Kind, snapshot: &Path, more: &[&str]
     let path = snapshot.display().to_string();
     let arguments: Vec<&str> =
         ["snapshot", "restore", &path].into_iter().chain(flags.iter().map(String::as_str)).chain(more.iter().copied()).collect();
-    tell(program, &arguments);
+    run_tool(program, &arguments);
     cluster.start_all();
     cluster.wait_all().await;
     cluster
 }
 
-fn with_revision(stock: Stock, revision: i64) -> Stock {
-    Stock { revision, ..stock }
+fn with_revision(stock: Contents, revision: i64) -> Contents {
+    Contents { revision, ..stock }
 }
 
-async fn round(keys: usize) {
+async fn round_trip(keys: usize) {
     let mut rng = rng();
     let files = tempfile::tempdir().expect("a directory");
-    let mut now = etcds(1, &["--quota-backend-bytes=8589934592"]);
+    let mut now = etcd_cluster(1, &["--quota-backend-bytes=8589934592"]);
     now.start_all();
     now.wait_all().await;
-    fill(&Client::patient(&now.members[0].client_url()), keys, &mut rng).await;
-    let expected = stock(&Client::patient(&now.members[0].client_url())).await;
+    fill(&Client::long_timeout(&now.members[0].client_url()), keys, &mut rng).await;
+    let expected = read_contents(&Client::long_timeout(&now.members[0].client_url())).await;
     for (turn, kind) in [Kind::Rusd, Kind::Etcd, Kind::Rusd].into_iter().enumerate() {
         let path = files.path().join(format!("{turn}.db"));
         let begun = Instant::now();
         save(&now, &path);
         let saved = begun.elapsed();
         // Both tools report the same for a file, whichever server wrote it.
-        let status = |program: PathBuf| tell(program, &["snapshot", "status", &path.display().to_string(), "--write-out=json"]).stdout;
+        let status = |program: PathBuf| run_tool(program, &["snapshot", "status", &path.display().to_string(), "--write-out=json"]).stdout;
         assert_eq!(status(tool("etcdutl")).trim(), status(rusd()).trim());
         drop(now);
         let begun = Instant::now();
         now = restored(kind, &path, &[]).await;
         println!("{keys} keys: saved in {saved:?}, serves as {kind:?} after {:?}", begun.elapsed());
-        assert_eq!(stock(&Client::patient(&now.members[0].client_url())).await, expected, "after turn {turn}");
+        assert_eq!(read_contents(&Client::long_timeout(&now.members[0].client_url())).await, expected, "after turn {turn}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_go_there_and_back_unchanged() {
-    round(3000).await;
+    round_trip(3000).await;
 }
 
 /// `DOOR_KEYS` sets the number of keys.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes"]
 async fn a_million_keys_go_there_and_back_unchanged() {
-    round(std::env::var("DOOR_KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000)).await;
+    round_trip(std::env::var("DOOR_KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000)).await;
 }
 
 /// Kubernetes needs monotonic revisions, and stale caches must be invalidated.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cluster_may_jump_ahead() {
+async fn a_restore_may_bump_the_revision() {
     let files = tempfile::tempdir().expect("a directory");
     let path = files.path().join("snapshot.db");
     let source = Cluster::running(1, &[]).await;
     fill(&source.client(0), 50, &mut rng()).await;
-    let before = stock(&source.client(0)).await;
+    let before = read_contents(&source.client(0)).await;
     save(&source, &path);
     let bump = ["--bump-revision=1000000000", "--mark-compacted"];
     let (etcd, ours) = (restored(Kind::Etcd, &path, &bump).await, restored(Kind::Rusd, &path, &bump).await);
-    let (etcd, ours) = (stock(&Client::patient(&etcd.members[0].client_url())).await, stock(&ours.client(0)).await);
+    let (etcd, ours) = (read_contents(&Client::long_timeout(&etcd.members[0].client_url())).await, read_contents(&ours.client(0)).await);
     assert_eq!((ours.revision, ours.compact_revision, ours.keys), (etcd.revision, etcd.compact_revision, before.keys));
     assert_eq!(ours.revision, before.revision + 1_000_000_000);
     assert_eq!(with_revision(ours, 0).leases, with_revision(etcd, 0).leases);

@@ -59,13 +59,13 @@ pub async fn fill(client: &Client, keys: usize, rng: &mut StdRng) {
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
     }
     put_all(client, puts(&numbers[keys / 8..keys / 4], rng, &mut value)).await;
-    if knows_users(client).await {
+    if supports_auth(client).await {
         add_users(client).await;
     }
 }
 
 /// The first releases of rusd had no auth.
-async fn knows_users(client: &Client) -> bool {
+async fn supports_auth(client: &Client) -> bool {
     let status = client.auth.clone().role_list(AuthRoleListRequest {}).await;
     !status.is_err_and(|status| status.code() == tonic::Code::Unimplemented)
 }
@@ -81,7 +81,7 @@ async fn add_users(client: &Client) {
 
 /// Everything that a migration must preserve. Comparing two of them names the first difference.
 #[derive(Debug, PartialEq)]
-pub struct Stock {
+pub struct Contents {
     pub revision: i64,
     pub compact_revision: i64,
     /// Hashes of the whole history at some revisions.
@@ -97,7 +97,7 @@ async fn hash(client: &Client, revision: i64) -> HashKvResponse {
 
 /// Reads a server's contents. Hashes start above the compact revision, where a server may return
 /// the hash that it cached at compaction.
-pub async fn stock(client: &Client) -> Stock {
+pub async fn read_contents(client: &Client) -> Contents {
     let now = hash(client, 0).await;
     let (revision, compact_revision) = (now.hash_revision, now.compact_revision);
     let mut hashes = Vec::new();
@@ -114,19 +114,19 @@ pub async fn stock(client: &Client) -> Stock {
         leases.push((lease.id, found.granted_ttl * 1_000_000 + found.keys.len() as i64));
     }
     leases.sort_unstable();
-    if !knows_users(client).await {
-        return Stock { revision, compact_revision, hashes, keys, leases, auth: (false, 1, Vec::new(), Vec::new()) };
+    if !supports_auth(client).await {
+        return Contents { revision, compact_revision, hashes, keys, leases, auth: (false, 1, Vec::new(), Vec::new()) };
     }
     let mut auth = client.auth.clone();
     let status = auth.auth_status(AuthStatusRequest {}).await.expect("a status").into_inner();
     let users = auth.user_list(AuthUserListRequest {}).await.expect("users").into_inner().users;
     let roles = auth.role_list(AuthRoleListRequest {}).await.expect("roles").into_inner().roles;
-    Stock { revision, compact_revision, hashes, keys, leases, auth: (status.enabled, status.auth_revision, users, roles) }
+    Contents { revision, compact_revision, hashes, keys, leases, auth: (status.enabled, status.auth_revision, users, roles) }
 }
 
 /// A cluster of the real etcd that isn't started yet.
-pub fn etcds(count: usize, flags: &[&str]) -> Cluster {
+pub fn etcd_cluster(count: usize, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(count, flags);
-    cluster.members.iter_mut().for_each(|member| member.program = crate::harness::tool("etcd"));
+    cluster.members.iter_mut().for_each(|member| member.binary = crate::harness::tool("etcd"));
     cluster
 }

@@ -1,6 +1,6 @@
 //! Offline takeover: rusd starts with etcd's flags on an etcd data dir.
 
-use crate::etcd_files::shop::{etcds, fill, rng, stock};
+use crate::etcd_files::shop::{etcd_cluster, fill, rng, read_contents};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd, tool};
@@ -8,8 +8,8 @@ use rusd::pb::etcdserverpb::{MemberAddRequest, MemberListRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-fn becomes(cluster: &mut Cluster, program: std::path::PathBuf) {
-    cluster.members.iter_mut().for_each(|member| member.program = program.clone());
+fn switch_binary(cluster: &mut Cluster, program: std::path::PathBuf) {
+    cluster.members.iter_mut().for_each(|member| member.binary = program.clone());
 }
 
 async fn ids(client: &Client) -> (u64, Vec<(u64, String, Vec<String>, bool)>) {
@@ -19,19 +19,19 @@ async fn ids(client: &Client) -> (u64, Vec<(u64, String, Vec<String>, bool)>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_goes_on_as_rusd_and_back() {
-    let mut cluster = etcds(1, &[]);
+async fn a_member_switches_to_rusd_and_back() {
+    let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, 2000, &mut rng()).await;
-    let (expected, members) = (stock(&client).await, ids(&client).await);
+    let (expected, members) = (read_contents(&client).await, ids(&client).await);
     cluster.terminate(0).await;
 
-    becomes(&mut cluster, rusd());
+    switch_binary(&mut cluster, rusd());
     cluster.start_all();
     cluster.wait_all().await;
-    assert_eq!(stock(&client).await, expected);
+    assert_eq!(read_contents(&client).await, expected);
     assert_eq!(ids(&client).await, members);
     let revision = client.put("after", "all").await.expect("it goes on");
     assert_eq!(revision, expected.revision + 1);
@@ -43,10 +43,10 @@ async fn a_member_goes_on_as_rusd_and_back() {
     cluster.terminate(0).await;
 
     // An etcd started by mistake exits without changing anything.
-    becomes(&mut cluster, tool("etcd"));
+    switch_binary(&mut cluster, tool("etcd"));
     cluster.start(0);
     assert!(!cluster.members[0].process().wait().await.success());
-    becomes(&mut cluster, rusd());
+    switch_binary(&mut cluster, rusd());
     cluster.start(0);
     cluster.wait_ready(0).await;
     assert_eq!(client.get("after").await.expect("an answer"), Some(b"all".to_vec()));
@@ -56,10 +56,10 @@ async fn a_member_goes_on_as_rusd_and_back() {
     let data_dir = cluster.members[0].data_dir.clone();
     std::fs::remove_dir_all(data_dir.join("member")).expect("removed");
     std::fs::rename(data_dir.join("member.etcd"), data_dir.join("member")).expect("renamed");
-    becomes(&mut cluster, tool("etcd"));
+    switch_binary(&mut cluster, tool("etcd"));
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(stock(&client).await, expected);
+    assert_eq!(read_contents(&client).await, expected);
 }
 
 /// Writes until it is stopped, and counts what was acknowledged.
@@ -75,7 +75,7 @@ async fn write(client: Client, name: usize, stop: Arc<AtomicBool>, acknowledged:
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_after_kill_9() {
     for count in [1, 3] {
-        let mut cluster = etcds(count, &[]);
+        let mut cluster = etcd_cluster(count, &[]);
         cluster.start_all();
         cluster.wait_all().await;
         let stop = Arc::new(AtomicBool::new(false));
@@ -94,10 +94,10 @@ async fn nothing_acknowledged_is_lost_after_kill_9() {
         for writer in writers {
             writer.await.expect("it ends");
         }
-        becomes(&mut cluster, rusd());
+        switch_binary(&mut cluster, rusd());
         cluster.start_all();
         cluster.wait_all().await;
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for (name, count) in acknowledged.iter().enumerate() {
             for number in 0..count.load(Ordering::Relaxed) {
                 let found = client.get(format!("w/{name}/{number:06}")).await.expect("an answer");
@@ -105,47 +105,47 @@ async fn nothing_acknowledged_is_lost_after_kill_9() {
             }
         }
         // Members agree although their databases had applied different entries.
-        let first = stock(&client).await;
+        let first = read_contents(&client).await;
         for member in 1..count {
-            let other = Client::patient(&cluster.members[member].client_url());
-            assert_eq!(stock(&other).await.hashes.last(), first.hashes.last(), "member {member}");
+            let other = Client::long_timeout(&cluster.members[member].client_url());
+            assert_eq!(read_contents(&other).await.hashes.last(), first.hashes.last(), "member {member}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_and_a_restored_dir_are_taken_over_too() {
-    let mut cluster = etcds(1, &[]);
+    let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
     let learner = cluster.add(&["--initial-cluster-state=existing"]);
-    cluster.members[learner].program = tool("etcd");
+    cluster.members[learner].binary = tool("etcd");
     let request = MemberAddRequest { peer_ur_ls: vec![cluster.members[learner].peer_url()], is_learner: true };
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     client.cluster.clone().member_add(request).await.expect("added");
     cluster.initial_cluster = cluster.peers();
     cluster.start(learner);
     cluster.wait_ready(learner).await;
     fill(&client, 100, &mut rng()).await;
-    let (expected, members) = (stock(&client).await, ids(&client).await);
+    let (expected, members) = (read_contents(&client).await, ids(&client).await);
     assert!(members.1.iter().any(|member| member.3), "one is a learner: {members:?}");
     for member in [learner, 0] {
         cluster.terminate(member).await;
     }
-    becomes(&mut cluster, rusd());
+    switch_binary(&mut cluster, rusd());
     cluster.start_all();
     cluster.wait_all().await;
-    assert_eq!((stock(&client).await, ids(&client).await), (expected, members));
+    assert_eq!((read_contents(&client).await, ids(&client).await), (expected, members));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone() {
-    let mut cluster = etcds(1, &[]);
+    let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, 3000, &mut rng()).await;
-    let expected = stock(&client).await;
+    let expected = read_contents(&client).await;
 
     // Another port, but the same directory.
     let mut second = Cluster::prepare(1, &[]);
@@ -153,10 +153,10 @@ async fn an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone() {
     second.start(0);
     assert!(!second.members[0].process().wait().await.success());
     assert!(second.log(0).contains("an etcd is running on this database"), "{}", second.log(0));
-    assert_eq!(stock(&client).await, expected);
+    assert_eq!(read_contents(&client).await, expected);
 
     cluster.terminate(0).await;
-    becomes(&mut cluster, rusd());
+    switch_binary(&mut cluster, rusd());
     // Kill it a little later each time, until one attempt completes.
     let aside = cluster.members[0].data_dir.join("member.etcd");
     for round in 0.. {
@@ -170,5 +170,5 @@ async fn an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone() {
     }
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(stock(&client).await, expected);
+    assert_eq!(read_contents(&client).await, expected);
 }

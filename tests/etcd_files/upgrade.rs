@@ -3,10 +3,10 @@
 
 use crate::etcd_files::load::Load;
 use crate::etcd_files::round::{Kind, restored, save};
-use crate::etcd_files::shop::{fill, rng, stock};
+use crate::etcd_files::shop::{fill, rng, read_contents};
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually, rusd, skipped};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
 use rusd::pb::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
 use rusd::pb::etcdserverpb::{DefragmentRequest, DowngradeRequest, MoveLeaderRequest};
 use rusd::pb::inspect::OverviewRequest;
@@ -32,7 +32,7 @@ fn release(commit: Option<&str>) -> Option<PathBuf> {
     }
 }
 
-async fn leads(cluster: &Cluster, member: usize) {
+async fn make_leader(cluster: &Cluster, member: usize) {
     eventually("the new leader", || async {
         let (asked, to) = (cluster.leader().await?, cluster.client(member).status().await.ok()?.header?.member_id);
         if asked != member {
@@ -51,14 +51,14 @@ async fn downgrade(client: &Client, enable: bool) -> Result<(), tonic::Status> {
 
 /// Stops or kills a member, and restarts it with another binary once it is far enough behind to
 /// need a snapshot.
-async fn becomes(cluster: &mut Cluster, load: &Load, member: usize, program: &PathBuf, harshly: bool) {
-    load.goes_on(10).await;
+async fn switch_binary(cluster: &mut Cluster, load: &Load, member: usize, program: &PathBuf, harshly: bool) {
+    load.wait_for_writes(10).await;
     match harshly {
         true => cluster.kill(member),
         false => drop(cluster.terminate(member).await),
     }
-    load.goes_on(30).await;
-    cluster.members[member].program.clone_from(program);
+    load.wait_for_writes(30).await;
+    cluster.members[member].binary.clone_from(program);
     cluster.start(member);
     cluster.wait_ready(member).await;
 }
@@ -72,7 +72,7 @@ async fn members_are_updated_one_by_one_under_load() {
     let mut cluster = updated(&old, true).await;
     // Rollback is possible until a new feature is used.
     cluster.terminate(2).await;
-    cluster.members[2].program.clone_from(&old);
+    cluster.members[2].binary.clone_from(&old);
     cluster.start(2);
     cluster.wait_ready(2).await;
     assert_eq!(cluster.client(2).get("w/last").await.expect("an answer"), Some(Vec::new()));
@@ -87,27 +87,27 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
     let mut cluster = Cluster::prepare(1, &["--snapshot-count=50"]);
     let url = cluster.members[0].client_url();
     for last in ["writes", "nothing", "a defragmentation", "a start after a kill"] {
-        cluster.members[0].program = rusd();
+        cluster.members[0].binary = rusd();
         cluster.start(0);
         cluster.wait_ready(0).await;
         match last {
-            "writes" => fill(&Client::patient(&url), 300, &mut rng()).await,
-            "a defragmentation" => drop(Client::patient(&url).maintenance.defragment(DefragmentRequest {}).await.expect("defragmented")),
+            "writes" => fill(&Client::long_timeout(&url), 300, &mut rng()).await,
+            "a defragmentation" => drop(Client::long_timeout(&url).maintenance.defragment(DefragmentRequest {}).await.expect("defragmented")),
             "a start after a kill" => {
-                Client::patient(&url).put("killed", "v").await.expect("a put");
+                Client::long_timeout(&url).put("killed", "v").await.expect("a put");
                 cluster.kill(0);
                 cluster.start(0);
                 cluster.wait_ready(0).await;
             }
             _ => {}
         }
-        let expected = stock(&Client::patient(&url)).await;
+        let expected = read_contents(&Client::long_timeout(&url)).await;
         assert!(cluster.terminate(0).await.success(), "after {last}");
-        cluster.members[0].program.clone_from(&old);
+        cluster.members[0].binary.clone_from(&old);
         cluster.start(0);
-        assert!(cluster.begins_or_ends(0).await, "after {last}: {}", cluster.log(0));
-        assert_eq!(stock(&Client::patient(&url)).await, expected, "after {last}");
-        Client::patient(&url).put(last, "by the old release").await.expect("a put");
+        assert!(cluster.wait_ready_or_exit(0).await, "after {last}: {}", cluster.log(0));
+        assert_eq!(read_contents(&Client::long_timeout(&url)).await, expected, "after {last}");
+        Client::long_timeout(&url).put(last, "by the old release").await.expect("a put");
         assert!(cluster.terminate(0).await.success(), "after {last}");
     }
 }
@@ -116,7 +116,7 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
 /// rollback.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds an older release: make upgrade"]
-async fn members_that_know_less_are_updated_first() {
+async fn older_members_are_upgraded_before_new_commands_are_used() {
     let Some(old) = release(Some(BEFORE_DOWNGRADES)) else { return };
     let mut cluster = updated(&old, false).await;
     downgrade(&cluster.client(2), true).await.expect("all can read it");
@@ -124,11 +124,11 @@ async fn members_that_know_less_are_updated_first() {
     // The old release can't read that store any more. It reports that and leaves the store
     // unchanged.
     cluster.terminate(2).await;
-    cluster.members[2].program.clone_from(&old);
+    cluster.members[2].binary.clone_from(&old);
     cluster.start(2);
     assert_eq!(cluster.members[2].process().wait().await.code(), Some(1));
     assert!(cluster.log(2).contains("unknown to this version"), "{}", cluster.log(2));
-    cluster.members[2].program = rusd();
+    cluster.members[2].binary = rusd();
     cluster.start(2);
     cluster.wait_ready(2).await;
     assert_eq!(cluster.client(2).get("w/last").await.expect("an answer"), Some(Vec::new()));
@@ -139,14 +139,14 @@ async fn members_that_know_less_are_updated_first() {
 async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     let new = rusd();
     let mut cluster = Cluster::prepare(3, &["--snapshot-count=50", "--snapshot-catchup-entries=10"]);
-    cluster.members.iter_mut().for_each(|member| member.program.clone_from(old));
+    cluster.members.iter_mut().for_each(|member| member.binary.clone_from(old));
     cluster.start_all();
     cluster.wait_all().await;
-    fill(&Client::patient(&cluster.members[0].client_url()), 2000, &mut rng()).await;
+    fill(&Client::long_timeout(&cluster.members[0].client_url()), 2000, &mut rng()).await;
     let load = Load::start(&cluster).await;
 
-    becomes(&mut cluster, &load, 0, &new, false).await;
-    leads(&cluster, 0).await;
+    switch_binary(&mut cluster, &load, 0, &new, false).await;
+    make_leader(&cluster, 0).await;
     let begun = downgrade(&cluster.client(0), true).await;
     if knows_downgrades {
         begun.expect("all can read it");
@@ -156,27 +156,27 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
         assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "etcdserver: not capable"));
         sees_older_ones(&cluster).await;
     }
-    becomes(&mut cluster, &load, 1, old, true).await;
-    becomes(&mut cluster, &load, 1, &new, true).await;
-    leads(&cluster, 2).await;
-    becomes(&mut cluster, &load, 1, old, false).await;
-    becomes(&mut cluster, &load, 1, &new, false).await;
-    becomes(&mut cluster, &load, 2, &new, false).await;
-    load.goes_on(10).await;
+    switch_binary(&mut cluster, &load, 1, old, true).await;
+    switch_binary(&mut cluster, &load, 1, &new, true).await;
+    make_leader(&cluster, 2).await;
+    switch_binary(&mut cluster, &load, 1, old, false).await;
+    switch_binary(&mut cluster, &load, 1, &new, false).await;
+    switch_binary(&mut cluster, &load, 2, &new, false).await;
+    load.wait_for_writes(10).await;
     println!("the longest pause between two writes was {} ms", load.end().await);
 
-    let expected = stock(&Client::patient(&cluster.members[0].client_url())).await;
+    let expected = read_contents(&Client::long_timeout(&cluster.members[0].client_url())).await;
     for member in 1..3 {
-        let client = Client::patient(&cluster.members[member].client_url());
+        let client = Client::long_timeout(&cluster.members[member].client_url());
         eventually("the last write", || async { client.get("w/last").await.ok()? }).await;
-        assert_eq!(stock(&client).await.hashes.last(), expected.hashes.last(), "member {member}");
+        assert_eq!(read_contents(&client).await.hashes.last(), expected.hashes.last(), "member {member}");
     }
     cluster
 }
 
 /// Members too old to report their progress are still listed as reachable.
 async fn sees_older_ones(cluster: &Cluster) {
-    let mut client = InspectClient::new(channel(&cluster.members[0].client_url(), PATIENCE));
+    let mut client = InspectClient::new(channel(&cluster.members[0].client_url(), TEST_TIMEOUT));
     let seen = client.overview(OverviewRequest {}).await.expect("an answer").into_inner();
     let told = seen.members.iter().map(|member| (member.answers, member.version.is_empty(), member.db_size == 0));
     let mut told: Vec<_> = told.collect();
@@ -190,19 +190,19 @@ async fn sees_older_ones(cluster: &Cluster) {
 async fn a_cluster_goes_to_the_etcd_before() {
     let files = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::running(3, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, 2000, &mut rng()).await;
     downgrade(&client, true).await.expect("all members can be reached");
     for member in 0..3 {
         eventually("it is ready", || async { cluster.log(member).contains("The server is ready to downgrade").then_some(()) }).await;
     }
-    let (expected, path) = (stock(&client).await, files.path().join("snapshot.db"));
+    let (expected, path) = (read_contents(&client).await, files.path().join("snapshot.db"));
     save(&cluster, &path);
     drop(cluster);
 
     let former = restored(Kind::Former, &path, &[]).await;
-    let client = Client::patient(&former.members[0].client_url());
-    assert_eq!(stock(&client).await, expected);
+    let client = Client::long_timeout(&former.members[0].client_url());
+    assert_eq!(read_contents(&client).await, expected);
     eventually("the end of the downgrade", || async {
         let status = client.status().await.ok()?;
         assert!(status.version.starts_with("3.6."), "{status:?}");

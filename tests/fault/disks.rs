@@ -107,12 +107,12 @@ pub fn end(fault: Fault, world: &mut World) {
             Kind::PowerCut | Kind::PowerCutAll | Kind::Clock => {}
             Kind::Full => {
                 world.disks[member].make_room();
-                forget(world, member);
+                reap(world, member);
             }
             Kind::Slow | Kind::Stall => world.shims[member].heal(),
             Kind::SyncError | Kind::NoSpace | Kind::DieAtCall => {
                 world.shims[member].heal();
-                forget(world, member);
+                reap(world, member);
             }
         }
     }
@@ -120,6 +120,6 @@ pub fn end(fault: Fault, world: &mut World) {
 
 /// Kills a member that may have exited because of the fault, so that the exit isn't counted as a
 /// violation.
-fn forget(world: &mut World, member: usize) {
+fn reap(world: &mut World, member: usize) {
     world.cluster.kill(member);
 }

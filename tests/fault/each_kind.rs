@@ -17,28 +17,28 @@ fn each(spec: Spec, possible: impl FnOnce(&World) -> bool + Send + Sync, kinds: 
         }
         let trial = Trial::begin(&world, LOAD);
         let tally = nemesis::each(&mut world, &trial.shared, kinds).await;
-        let report = trial.judge(&mut world, tally).await;
+        let report = trial.verify(&mut world, tally).await;
         println!("{report}\n  {:?}", report.tally.faults);
         report.assert_clean();
     });
 }
 
 #[test]
-fn processes_that_end_and_stop() {
+fn process_faults() {
     use processes::Kind::*;
-    let kinds = [Kill, Stop, KillWhileStarting, KillMajority, KillAll, StopAll, Blink, Terminate, MoveLeader];
+    let kinds = [Kill, Stop, KillWhileStarting, KillMajority, KillAll, StopAll, PauseFollowers, Terminate, MoveLeader];
     each(Spec::new(3, 11), |_| true, &kinds.map(Kind::Process));
 }
 
 #[test]
-fn networks_that_are_cut_and_sick() {
+fn network_faults() {
     use partitions::Kind::*;
     let kinds = [Isolate, Deaf, Mute, Pair, Split, Bridge, Scatter, Lossy, Slow, Doubled];
     each(Spec::new(3, 12).network(), |world| world.network.is_some(), &kinds.map(Kind::Network));
 }
 
 #[test]
-fn disks_that_are_sick_and_clocks_that_jump() {
+fn disk_and_clock_faults() {
     use disks::Kind::*;
     let kinds = [Slow, Stall, SyncError, NoSpace, DieAtCall, Clock];
     each(Spec::new(3, 13).flags(&SNAPSHOTS).shim(), |world| !world.shims.is_empty(), &kinds.map(Kind::Disk));
@@ -52,7 +52,7 @@ fn disks_that_lose_power_and_fill_up() {
 }
 
 #[test]
-fn members_that_come_and_go() {
+fn membership_changes() {
     use membership::Kind::*;
     let kinds = [Add, Remove, AddLearner, Promote, Replace];
     let spec = Spec::new(3, 15).spare(1).flags(&SNAPSHOTS).flags(&["--strict-reconfig-check=false"]);
@@ -60,7 +60,7 @@ fn members_that_come_and_go() {
 }
 
 #[test]
-fn clusters_that_begin_again() {
+fn cluster_restores() {
     let kinds: Vec<Kind> = restores::kinds().iter().cycle().take(4).copied().map(Kind::Restore).collect();
     each(Spec::new(3, 16), |_| true, &kinds);
 }

@@ -69,7 +69,7 @@ fn possible(world: &World) -> bool {
 
 /// Space is short from the start. The member receives nothing, and serves its old state meanwhile.
 #[test]
-fn a_snapshot_that_has_no_room_is_refused_and_taken_in_once_there_is() {
+fn a_snapshot_is_rejected_until_there_is_disk_space() {
     with_world(spec(21), |mut world| async move {
         if !possible(&world) {
             return;
@@ -88,7 +88,7 @@ fn a_snapshot_that_has_no_room_is_refused_and_taken_in_once_there_is() {
         eventually("a refusal", || async { world.cluster.log(follower).contains("a snapshot was refused: the state takes").then_some(()) })
             .await;
         eventually("the old values", || holds(&client, b'a')).await;
-        let ended = world.cluster.members[follower].process().ended();
+        let ended = world.cluster.members[follower].process().exit_status();
         assert!(ended.is_none(), "{ended:?}");
         world.disks[follower].make_room();
         agree(&world, leader, b'b').await;
@@ -99,7 +99,7 @@ fn a_snapshot_that_has_no_room_is_refused_and_taken_in_once_there_is() {
 /// The disk fills up during the snapshot transfer. The member may have to exit, since its log can't
 /// grow either.
 #[test]
-fn a_disk_that_fills_up_while_a_snapshot_is_received_costs_nothing() {
+fn a_full_disk_during_a_snapshot_transfer_loses_nothing() {
     with_world(spec(22), |mut world| async move {
         if !possible(&world) {
             return;
@@ -122,7 +122,7 @@ fn a_disk_that_fills_up_while_a_snapshot_is_received_costs_nothing() {
         assert!(!log().contains("snapshot installed"), "it was too late");
         world.shims[follower].heal();
         world.disks[follower].make_room();
-        if world.cluster.members[follower].process().ended().is_some() {
+        if world.cluster.members[follower].process().exit_status().is_some() {
             world.cluster.start(follower);
         }
         agree(&world, leader, b'b').await;

@@ -26,10 +26,10 @@ enum Start {
 async fn start_to_die(world: &mut World, member: usize, call: DieAt, after: i32) -> Start {
     world.shims[member].die_at(call, after);
     world.cluster.start(member);
-    let deadline = Instant::now() + crate::harness::PATIENCE;
+    let deadline = Instant::now() + crate::harness::TEST_TIMEOUT;
     loop {
         let process = world.cluster.members[member].process();
-        if process.ended().is_some() {
+        if process.exit_status().is_some() {
             world.shims[member].heal();
             return Start::Died;
         }
@@ -53,14 +53,14 @@ fn installs(world: &World, member: usize) -> usize {
 }
 
 /// How long a leader may still treat a dead member as slow, and retain the log for it.
-const MISSED_AFTER: Duration = Duration::from_secs(1);
+const FAILURE_DETECTION_TIME: Duration = Duration::from_secs(1);
 
 /// Writes through the others, until the log entries that `member` needs next are purged.
 async fn move_on(world: &World, member: usize) {
     let writer = world.client(world.other(member, 0), Duration::from_secs(4));
     let begin = Instant::now();
     for number in 0.. {
-        if number >= 60 && begin.elapsed() > MISSED_AFTER {
+        if number >= 60 && begin.elapsed() > FAILURE_DETECTION_TIME {
             break;
         }
         crate::harness::eventually("a write", || async { writer.put(format!("other/{number}"), vec![b'x'; 3000]).await.ok() }).await;
@@ -72,18 +72,18 @@ async fn move_on(world: &World, member: usize) {
 /// one.
 #[test]
 #[ignore = "takes a minute"]
-fn a_member_that_ends_while_it_takes_in_a_snapshot_comes_back() {
+fn a_member_recovers_from_a_crash_at_each_step_of_a_snapshot_install() {
     let steps = [(DieAt::Rename, 3), (DieAt::Unlink, 4), (DieAt::Sync, 5), (DieAt::Write, 5)];
-    end_while_taking_in(&steps.map(|(call, steps)| (0..steps).map(|step| (call, step)).collect::<Vec<_>>()).concat(), 8, 4);
+    crash_while_installing(&steps.map(|(call, steps)| (0..steps).map(|step| (call, step)).collect::<Vec<_>>()).concat(), 8, 4);
 }
 
 /// Tries one call of each kind.
 #[test]
-fn a_member_that_ends_in_the_middle_of_a_snapshot_comes_back() {
-    end_while_taking_in(&[(DieAt::Rename, 0), (DieAt::Unlink, 0), (DieAt::Sync, 2), (DieAt::Write, 3)], 3, 2);
+fn a_member_recovers_from_a_crash_during_a_snapshot_install() {
+    crash_while_installing(&[(DieAt::Rename, 0), (DieAt::Unlink, 0), (DieAt::Sync, 2), (DieAt::Write, 3)], 3, 2);
 }
 
-fn end_while_taking_in(ends: &[(DieAt, i32)], died_min: usize, installed_min: usize) {
+fn crash_while_installing(ends: &[(DieAt, i32)], died_min: usize, installed_min: usize) {
     with_world(Spec::new(3, 1).flags(&TINY).shim(), |mut world| async move {
         if world.shims.is_empty() {
             return;
@@ -107,14 +107,14 @@ fn end_while_taking_in(ends: &[(DieAt, i32)], died_min: usize, installed_min: us
         println!("{died} crashes, {installed} snapshots installed");
         let enough = died >= died_min && installed >= installed_min;
         assert!(enough, "{died} crashes, {installed} snapshots installed: this tests nothing");
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
 /// Members crash at random calls while clients write, and while members snapshot, purge and
 /// compact.
 #[test]
-fn members_that_end_while_they_purge_and_compact_come_back() {
+fn members_recover_from_crashes_during_purge_and_compaction() {
     with_world(Spec::new(3, 2).flags(&TINY).shim(), |mut world| async move {
         if world.shims.is_empty() {
             return;
@@ -133,7 +133,7 @@ fn members_that_end_while_they_purge_and_compact_come_back() {
             world.cluster.wait_ready(member).await;
         }
         compacting.abort();
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
@@ -146,7 +146,7 @@ fn compact_all_the_time(world: &World, trial: &Trial) -> tokio::task::JoinHandle
             let revision = shared.compactable.load(std::sync::atomic::Ordering::Relaxed);
             let member = number % clients.len();
             let compaction = Call::Compact { revision, physical: true };
-            shared.ask(usize::MAX, member, &mut clients[member].kv.clone(), compaction).await;
+            shared.execute(usize::MAX, member, &mut clients[member].kv.clone(), compaction).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })

@@ -22,7 +22,7 @@ async fn successor(world: &World, old: usize) -> usize {
 
 /// Starts many linearizable reads of one key on one member. Each returns the value, or `None` if it
 /// fails.
-fn ask(world: &World, member: usize, count: usize, limit: Duration) -> Vec<tokio::task::JoinHandle<Option<Vec<u8>>>> {
+fn spawn_reads(world: &World, member: usize, count: usize, limit: Duration) -> Vec<tokio::task::JoinHandle<Option<Vec<u8>>>> {
     (0..count)
         .map(|_| {
             let client = world.client(member, limit);
@@ -31,7 +31,7 @@ fn ask(world: &World, member: usize, count: usize, limit: Duration) -> Vec<tokio
         .collect()
 }
 
-async fn never_old(reads: Vec<tokio::task::JoinHandle<Option<Vec<u8>>>>, round: u32) {
+async fn assert_no_stale_read(reads: Vec<tokio::task::JoinHandle<Option<Vec<u8>>>>, round: u32) {
     for read in reads {
         let seen = read.await.expect("no panic");
         assert!(seen.as_deref().is_none_or(|seen| seen == b"new"), "round {round}: a replaced leader read {seen:?}");
@@ -39,7 +39,7 @@ async fn never_old(reads: Vec<tokio::task::JoinHandle<Option<Vec<u8>>>>, round: 
 }
 
 #[test]
-fn a_leader_that_slept_past_its_lease_reads_nothing_old() {
+fn a_leader_paused_past_its_lease_serves_no_stale_read() {
     with_world(Spec::new(3, 1), |mut world| async move {
         let trial = Trial::begin(&world, LOAD);
         for round in 0..3 {
@@ -55,19 +55,19 @@ fn a_leader_that_slept_past_its_lease_reads_nothing_old() {
             eventually("a write through the new leader", write).await;
             // The reads must not begin earlier, because a read that was sent before the write may
             // return the old value, and a process goes on for a moment after SIGSTOP.
-            let mut reads = ask(&world, old, 16, Duration::from_secs(20));
+            let mut reads = spawn_reads(&world, old, 16, Duration::from_secs(20));
             reads.push(tokio::spawn(async move { warm.get("other/key").await.ok().flatten() }));
             // During this write the reads arrive in the socket buffers of the stopped leader.
             eventually("another write", write).await;
             world.cluster.resume(old);
-            never_old(reads, round).await;
+            assert_no_stale_read(reads, round).await;
         }
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
 #[test]
-fn a_leader_that_is_cut_off_answers_nothing_old_and_says_that_it_has_no_leader() {
+fn an_isolated_leader_serves_no_stale_read_and_reports_no_leader() {
     with_world(Spec::new(3, 2).network(), |mut world| async move {
         if world.network.is_none() {
             return;
@@ -78,7 +78,7 @@ fn a_leader_that_is_cut_off_answers_nothing_old_and_says_that_it_has_no_leader()
         isolate(world.network.as_ref().expect("it was asked for"), old, &world.members());
         let new = successor(&world, old).await;
         eventually("a write through the new leader", || async { world.client(new, SHORT).put("other/key", "new").await.ok() }).await;
-        never_old(ask(&world, old, 16, SHORT), 0).await;
+        assert_no_stale_read(spawn_reads(&world, old, 16, SHORT), 0).await;
         eventually("the old leader knows that it has no quorum", || async {
             world.client(old, SHORT).status().await.ok().filter(|status| status.leader == 0)
         })
@@ -87,7 +87,7 @@ fn a_leader_that_is_cut_off_answers_nothing_old_and_says_that_it_has_no_leader()
         assert_eq!(stale.as_deref(), Some(b"old".as_slice()), "it can't have heard of the new value");
         world.network.as_ref().expect("it was asked for").heal();
         world.wait_writes(old).await;
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
@@ -100,7 +100,7 @@ fn a_leader_that_is_cut_off_answers_nothing_old_and_says_that_it_has_no_leader()
 /// leader -x- voter -- candidate     the voter restarts
 /// ```
 #[test]
-fn a_voter_that_restarts_makes_no_leader_read_anything_old() {
+fn a_voter_restart_causes_no_stale_read() {
     with_world(Spec::new(3, 6).flags(&["--heartbeat-interval=100", "--election-timeout=3000"]).network(), |mut world| async move {
         if world.network.is_none() {
             return;
@@ -124,13 +124,13 @@ fn a_voter_that_restarts_makes_no_leader_read_anything_old() {
         // lease waits until it times out.
         let mut reads = Vec::new();
         for _ in 0..30 {
-            reads.extend(ask(&world, old, 2, SHORT));
+            reads.extend(spawn_reads(&world, old, 2, SHORT));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        never_old(reads, 0).await;
+        assert_no_stale_read(reads, 0).await;
         world.network.as_ref().expect("it is there").heal();
         world.wait_writes(old).await;
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
@@ -153,7 +153,7 @@ fn a_leader_that_restarts_must_be_elected_again() {
         let leader = world.wait_leader().await;
         let after = term(&world, leader).await;
         assert!(after > before, "member {leader} leads term {after}, member {old} led term {before} before it was restarted");
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
@@ -166,7 +166,7 @@ fn a_leader_that_restarts_must_be_elected_again() {
 /// The leader has no quorum, but its heartbeats keep the shared member from voting for another
 /// candidate. So the leader must pause its heartbeats periodically.
 #[test]
-fn a_leader_without_a_quorum_makes_way() {
+fn a_leader_without_a_quorum_is_replaced() {
     with_world(Spec::new(5, 4).network(), |mut world| async move {
         let leader = world.wait_leader().await;
         let Some(network) = &world.network else { return };
@@ -185,14 +185,14 @@ fn a_leader_without_a_quorum_makes_way() {
         for member in 0..5 {
             world.wait_writes(member).await;
         }
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
 /// The link between two of three members is cut, and the third reaches both. The leader keeps its
 /// quorum, and the member that can't reach it must not depose it, during the partition or after.
 #[test]
-fn a_bridged_cut_deposes_nobody() {
+fn a_bridged_partition_keeps_the_leader() {
     let flags = ["--heartbeat-interval=100", "--election-timeout=2000", "--log-level=debug"];
     with_world(Spec::new(3, 5).flags(&flags).network(), |mut world| async move {
         let leader = world.wait_leader().await;
@@ -213,6 +213,6 @@ fn a_bridged_cut_deposes_nobody() {
         world.network.as_ref().expect("it is there").heal();
         world.wait_writes(deaf).await;
         assert_eq!((world.wait_leader().await, term(&world, deaf).await), (leader, before), "no election took place");
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }

@@ -2,7 +2,7 @@
 //! a lease.
 
 use crate::fault::partitions::isolate;
-use crate::fault::processes::blink;
+use crate::fault::processes::pause_followers;
 use crate::fault::world::{Spec, World, with_world};
 use crate::harness::client::Client;
 use crate::harness::eventually;
@@ -53,7 +53,7 @@ async fn successor(world: &World, old: usize) -> usize {
 /// has renewed it.
 #[test]
 #[ignore = "takes half a minute"]
-fn a_leader_that_slept_does_not_end_what_the_next_one_renewed() {
+fn a_paused_leader_does_not_expire_a_lease_that_its_successor_renewed() {
     with_world(Spec::new(3, 1), |mut world| async move {
         let trial = Trial::begin(&world, LOAD);
         for id in 1_000_001..1_000_003 {
@@ -66,7 +66,7 @@ fn a_leader_that_slept_does_not_end_what_the_next_one_renewed() {
             keep(&world, new, id, Duration::from_secs(2)).await;
             eventually("its end", || async { world.client(new, SHORT).get(KEY).await.ok()?.is_none().then_some(()) }).await;
         }
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
@@ -91,14 +91,14 @@ fn a_leader_that_is_cut_off_renews_nothing() {
         world.network.as_ref().expect("it is there").heal();
         world.wait_writes(old).await;
         assert_eq!(eventually("the truth", || renew(&cut_off, id)).await, 0);
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
 /// The leader trusts its quorum for 2.25 s after the last contact, and no follower campaigns before
 /// 3 s. The lease clock ticks once in between.
-const PATIENT: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=3000"];
-const MOMENT: Duration = Duration::from_millis(2650);
+const LONG_ELECTION_TIMEOUT: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=3000"];
+const PAUSE_DURATION: Duration = Duration::from_millis(2650);
 
 /// Renews a lease that is about to expire, or already has, until it is gone. It must not expire
 /// before the acknowledged TTL has passed.
@@ -127,10 +127,10 @@ async fn renew_late(client: Client, id: i64, first: Duration) -> usize {
 /// The followers are paused repeatedly, too briefly for an election. Meanwhile the leader can't
 /// know whether its proposed revokes will commit.
 #[test]
-fn a_leader_that_loses_its_quorum_for_moments_keeps_its_word_and_its_clock() {
+fn brief_quorum_loss_neither_shortens_leases_nor_prevents_expiry() {
     const LEASES: i64 = 200;
     const TTL_SECS: i64 = 5;
-    with_world(Spec::new(3, 3).flags(&PATIENT), |mut world| async move {
+    with_world(Spec::new(3, 3).flags(&LONG_ELECTION_TIMEOUT), |mut world| async move {
         let (leader, abandoned) = (world.wait_leader().await, 4_000_000);
         let client = world.client(leader, Duration::from_secs(7));
         let term = || async { client.status().await.ok().and_then(|status| status.header).map(|header| header.raft_term) };
@@ -151,7 +151,7 @@ fn a_leader_that_loses_its_quorum_for_moments_keeps_its_word_and_its_clock() {
         let late: Vec<_> = ids.map(|id| tokio::spawn(renew_late(client.clone(), id, first(id)))).collect();
         tokio::time::sleep(Duration::from_millis(4600)).await;
         for moment in 1.. {
-            blink(&mut world, leader, MOMENT).await;
+            pause_followers(&mut world, leader, PAUSE_DURATION).await;
             if eventually("an answer", || async { client.get(KEY).await.ok() }).await.is_none() {
                 println!("it expired after {moment} quorum losses");
                 break;

@@ -2,8 +2,8 @@
 //! index into the harness's member list; a new member may reuse it.
 
 use crate::fault::kinds::shuffled;
-use crate::fault::world::{World, disarm, in_time};
-use crate::harness::{PATIENCE, eventually};
+use crate::fault::world::{World, disarm, with_timeout};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rusd::pb::etcdserverpb::{Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest};
@@ -31,9 +31,9 @@ pub const KINDS: &[Kind] =
     &[Kind::Remove, Kind::Remove, Kind::Remove, Kind::Add, Kind::Add, Kind::AddLearner, Kind::Promote, Kind::Replace];
 
 /// Slightly longer than etcd's request timeout.
-const LIMIT: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const SHORT: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const EXISTING: &str = "--initial-cluster-state=existing";
 
 /// Changes the membership; `None` if that failed, or isn't known to have succeeded.
@@ -50,8 +50,8 @@ pub async fn change(kind: Kind, world: &mut World, random: &mut StdRng) -> Optio
 /// The member list, from any member that responds.
 async fn list(world: &World) -> Option<Vec<Member>> {
     for member in world.members() {
-        let (mut client, request) = (world.client(member, LIMIT).cluster, MemberListRequest { linearizable: true });
-        if let Some(response) = in_time(Duration::from_secs(2), client.member_list(request)).await {
+        let (mut client, request) = (world.client(member, REQUEST_TIMEOUT).cluster, MemberListRequest { linearizable: true });
+        if let Some(response) = with_timeout(Duration::from_secs(2), client.member_list(request)).await {
             return Some(response.into_inner().members);
         }
     }
@@ -76,7 +76,7 @@ async fn remove(world: &mut World, random: &mut StdRng) -> Option<&'static str> 
     let (id, was_learner) = (it.id, it.is_learner);
     let leads = world.leader().await == Some(victim);
     let asked = seats[random.random_range(0..seats.len())];
-    if !dismiss(world, asked, victim, id).await {
+    if !request_removal(world, asked, victim, id).await {
         return None;
     }
     world.joined.remove(&victim);
@@ -90,14 +90,14 @@ async fn remove(world: &mut World, random: &mut StdRng) -> Option<&'static str> 
 
 /// Requests the removal of a member, and returns whether it is gone. [`resolve`] settles an unknown
 /// outcome later.
-async fn dismiss(world: &mut World, asked: usize, victim: usize, id: u64) -> bool {
-    let answer = in_time(LIMIT, world.client(asked, LIMIT).cluster.member_remove(MemberRemoveRequest { id })).await;
+async fn request_removal(world: &mut World, asked: usize, victim: usize, id: u64) -> bool {
+    let answer = with_timeout(REQUEST_TIMEOUT, world.client(asked, REQUEST_TIMEOUT).cluster.member_remove(MemberRemoveRequest { id })).await;
     // Without a response the member may still have been removed.
     let gone = answer.is_some() || list(world).await.is_some_and(|members| members.iter().all(|member| member.id != id));
     if gone {
-        world.doubted.remove(&victim);
+        world.unconfirmed_removals.remove(&victim);
     } else {
-        world.doubted.insert(victim, id);
+        world.unconfirmed_removals.insert(victim, id);
     }
     gone
 }
@@ -110,7 +110,7 @@ async fn replace(world: &mut World, random: &mut StdRng) -> Option<&'static str>
     let leads = world.leader().await == Some(victim);
     world.cluster.kill(victim);
     let asked = shuffled(world, random).into_iter().find(|seat| *seat != victim)?;
-    if !dismiss(world, asked, victim, id).await {
+    if !request_removal(world, asked, victim, id).await {
         return None;
     }
     world.joined.remove(&victim);
@@ -121,7 +121,7 @@ async fn replace(world: &mut World, random: &mut StdRng) -> Option<&'static str>
 /// After healing, determines which changes of unknown outcome took effect. It writes first as a
 /// barrier: the log is ordered, so after the write no earlier change is still in flight.
 pub async fn resolve(world: &mut World) {
-    while let Some((seat, id)) = world.doubted.pop_first() {
+    while let Some((seat, id)) = world.unconfirmed_removals.pop_first() {
         write(world).await;
         let members = eventually("the list of members", || list(world)).await;
         if members.iter().all(|member| member.id != id) && world.joined.remove(&seat) {
@@ -167,7 +167,7 @@ async fn add_at(world: &mut World, random: &mut StdRng, seat: usize, is_learner:
     let url = world.cluster.members[seat].peer_url();
     let asked = shuffled(world, random)[0];
     let request = MemberAddRequest { peer_ur_ls: vec![url], is_learner };
-    let _ = in_time(LIMIT, world.client(asked, LIMIT).cluster.member_add(request)).await;
+    let _ = with_timeout(REQUEST_TIMEOUT, world.client(asked, REQUEST_TIMEOUT).cluster.member_add(request)).await;
     // Whatever the response, the member list shows whether the member was added, either now or in
     // [`resolve`].
     world.late.insert(seat);
@@ -201,7 +201,7 @@ fn urls(members: &[Member]) -> BTreeSet<String> {
 
 /// Whether a member was rejected because the membership has changed since it got its initial member
 /// list. etcd rejects it, too.
-pub async fn outgrown(world: &World, seat: usize) -> bool {
+pub async fn has_stale_member_list(world: &World, seat: usize) -> bool {
     let turned_away = world.cluster.log(seat).contains("member count is unequal");
     let Some(given) = world.given.get(&seat).filter(|_| turned_away) else { return false };
     list(world).await.is_some_and(|members| *given != urls(&members))
@@ -219,26 +219,26 @@ async fn promote(world: &mut World, random: &mut StdRng) -> Option<&'static str>
     let members = list(world).await?;
     let id = members.iter().find(|member| member.is_learner)?.id;
     let asked = shuffled(world, random)[0];
-    in_time(LIMIT, world.client(asked, LIMIT).cluster.member_promote(MemberPromoteRequest { id })).await?;
+    with_timeout(REQUEST_TIMEOUT, world.client(asked, REQUEST_TIMEOUT).cluster.member_promote(MemberPromoteRequest { id })).await?;
     Some("learner promoted")
 }
 
 /// Waits until the removed members have exited, which they must do once a peer can notify them.
 /// This frees their seats.
-pub async fn farewell(world: &mut World) -> Vec<String> {
+pub async fn wait_removed_exit(world: &mut World) -> Vec<String> {
     let mut violations = Vec::new();
     for seat in std::mem::take(&mut world.leaving) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         // A member that was down when it was removed learns of it after its next start.
         if world.cluster.members[seat].process.is_none() {
             world.cluster.start(seat);
         }
-        while world.cluster.members[seat].process().ended().is_none() {
+        while world.cluster.members[seat].process().exit_status().is_none() {
             if Instant::now() > deadline {
                 violations.push(format!("member {seat} was removed but is still running"));
                 break;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         world.cluster.kill(seat);
     }
@@ -247,7 +247,7 @@ pub async fn farewell(world: &mut World) -> Vec<String> {
 
 /// Makes every learner a voter, so that all members can be read at the end.
 pub async fn settle(world: &mut World) -> Vec<String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let members = list(world).await;
         let learner = members.as_ref().map(|members| members.iter().find(|member| member.is_learner).cloned());
@@ -257,13 +257,13 @@ pub async fn settle(world: &mut World) -> Vec<String> {
             None => 0,
         };
         for asked in world.members() {
-            if id != 0 && world.client(asked, LIMIT).cluster.member_promote(MemberPromoteRequest { id }).await.is_ok() {
+            if id != 0 && world.client(asked, REQUEST_TIMEOUT).cluster.member_promote(MemberPromoteRequest { id }).await.is_ok() {
                 break;
             }
         }
         if Instant::now() > deadline {
-            return vec![format!("a learner can't be promoted within {PATIENCE:?}: {members:?}")];
+            return vec![format!("a learner can't be promoted within {TEST_TIMEOUT:?}: {members:?}")];
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -4,7 +4,7 @@
 use crate::fault::kinds::{Fault, Kind};
 use crate::fault::membership;
 use crate::fault::world::World;
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::linearizability::clients::Shared;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 /// A healed cluster must acknowledge a write within this time. It is generous, because the machine
 /// may be busy.
-const RECOVERY_MAX: Duration = Duration::from_secs(45);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Statistics on the injected faults and the cluster's recovery.
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
+pub struct FaultStats {
     /// How often each fault was injected.
     pub faults: BTreeMap<&'static str, u32>,
     /// The longest recovery, and the faults before it. A recovery lasts from the end of the last
@@ -29,7 +29,7 @@ pub struct Tally {
     pub violations: Vec<String>,
 }
 
-impl Tally {
+impl FaultStats {
     /// Number of faults.
     pub fn count(&self) -> u32 {
         self.faults.values().sum()
@@ -46,9 +46,9 @@ impl Tally {
 }
 
 /// Injects faults until the run ends.
-pub async fn run(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Tally {
+pub async fn run(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> FaultStats {
     let mut random = StdRng::seed_from_u64(world.spec.seed ^ 0x0f);
-    let mut tally = Tally::default();
+    let mut tally = FaultStats::default();
     while !shared.stopped() {
         // The cluster gets time to work between two faults. This pause is part of the schedule, not
         // a wait for a condition.
@@ -67,11 +67,11 @@ pub async fn run(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Tal
 }
 
 /// Injects each kind of fault once, in sequence. Each lasts long enough for a leader change.
-pub async fn each(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Tally {
+pub async fn each(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> FaultStats {
     let mut random = StdRng::seed_from_u64(world.spec.seed);
-    let mut tally = Tally::default();
+    let mut tally = FaultStats::default();
     for kind in kinds {
-        let (before, deadline) = (tally.count(), Instant::now() + PATIENCE);
+        let (before, deadline) = (tally.count(), Instant::now() + TEST_TIMEOUT);
         while tally.count() == before {
             assert!(Instant::now() < deadline, "{kind:?} isn't possible");
             if !round(world, shared, &[*kind], 800..1200, &mut random, &mut tally).await {
@@ -91,7 +91,7 @@ async fn round(
     kinds: &[Kind],
     milliseconds: Range<u64>,
     random: &mut StdRng,
-    tally: &mut Tally,
+    tally: &mut FaultStats,
 ) -> bool {
     let mut active = Vec::new();
     for kind in kinds {
@@ -108,7 +108,7 @@ async fn round(
     revive(world, &mut tally.violations, &names).await;
     let healed = shared.now();
     let Some(time) = recovery(shared, healed).await else {
-        tally.violations.push(format!("no write was acknowledged within {RECOVERY_MAX:?} after {names:?} had been healed"));
+        tally.violations.push(format!("no write was acknowledged within {RECOVERY_TIMEOUT:?} after {names:?} had been healed"));
         return false;
     };
     let what = if names.is_empty() { format!("{kinds:?} in vain") } else { names.join(" + ") };
@@ -125,9 +125,9 @@ async fn pause(random: &mut StdRng, milliseconds: Range<u64>) {
 async fn revive(world: &mut World, violations: &mut Vec<String>, names: &[&str]) {
     let (mut ended, mut outgrown) = (Vec::new(), Vec::new());
     for member in world.members() {
-        let status = world.cluster.members[member].process.as_mut().map(|process| process.ended());
+        let status = world.cluster.members[member].process.as_mut().map(|process| process.exit_status());
         if let Some(Some(status)) = status {
-            if membership::outgrown(world, member).await {
+            if membership::has_stale_member_list(world, member).await {
                 outgrown.push(member);
                 continue;
             }
@@ -144,7 +144,7 @@ async fn revive(world: &mut World, violations: &mut Vec<String>, names: &[&str])
     for (member, status) in ended.into_iter().filter(|(member, _)| world.joined.contains(member)) {
         violations.push(format!("member {member} exited unexpectedly ({status}) during {names:?}"));
     }
-    violations.extend(membership::farewell(world).await);
+    violations.extend(membership::wait_removed_exit(world).await);
 }
 
 /// Waits until a write that began after `healed` is acknowledged, and returns how long that took.
@@ -158,7 +158,7 @@ async fn recovery(shared: &Shared, healed: u64) -> Option<Duration> {
             // The clients have stopped already. The end of the run checks that every member works.
             return Some(Duration::ZERO);
         }
-        if shared.now() > healed + u64::try_from(RECOVERY_MAX.as_micros()).expect("a short time") {
+        if shared.now() > healed + u64::try_from(RECOVERY_TIMEOUT.as_micros()).expect("a short time") {
             return None;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

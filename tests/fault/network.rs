@@ -62,7 +62,7 @@ impl Network {
             carried: AtomicU64::new(0),
             lost: AtomicU64::new(0),
         });
-        let carrier = Carrier { devices, shared: shared.clone(), random: StdRng::seed_from_u64(seed), late: BinaryHeap::new(), sent: 0 };
+        let carrier = PacketRelay { devices, shared: shared.clone(), random: StdRng::seed_from_u64(seed), late: BinaryHeap::new(), sent: 0 };
         let carrier = std::thread::Builder::new().name("network".into()).spawn(move || carrier.run())?;
         Ok(Self { spaces, shared, carrier: Some(carrier) })
     }
@@ -120,17 +120,17 @@ fn last_byte(place: usize) -> u8 {
 }
 
 /// A delayed packet: its due time, sequence number, destination and bytes.
-type Late = Reverse<(Instant, u64, usize, Vec<u8>)>;
+type DelayedPacket = Reverse<(Instant, u64, usize, Vec<u8>)>;
 
-struct Carrier {
+struct PacketRelay {
     devices: Vec<File>,
     shared: Arc<Shared>,
     random: StdRng,
-    late: BinaryHeap<Late>,
+    late: BinaryHeap<DelayedPacket>,
     sent: u64,
 }
 
-impl Carrier {
+impl PacketRelay {
     fn run(mut self) {
         let mut packet = vec![0; 65536];
         while !self.shared.stop.load(Ordering::Relaxed) {

@@ -1,7 +1,7 @@
 //! Process faults: kill, pause and restart.
 
 use crate::fault::kinds::{shuffled, victim};
-use crate::fault::world::{World, in_time};
+use crate::fault::world::{World, with_timeout};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub enum Kind {
     StopAll,
     /// Brief, repeated SIGSTOP of all followers. The leader loses its quorum, but stays leader in
     /// the same term.
-    Blink,
+    PauseFollowers,
     /// SIGTERM.
     Terminate,
     /// Leader transfer to another member.
@@ -42,8 +42,8 @@ pub const KINDS: &[Kind] = &[
     Kind::Stop,
     Kind::Stop,
     Kind::StopAll,
-    Kind::Blink,
-    Kind::Blink,
+    Kind::PauseFollowers,
+    Kind::PauseFollowers,
     Kind::Terminate,
     Kind::MoveLeader,
 ];
@@ -51,7 +51,7 @@ pub const KINDS: &[Kind] = &[
 const SHORT: Duration = Duration::from_secs(2);
 /// The election timeout is 500 ms. A leader trusts its quorum for three quarters of it, and no
 /// member campaigns before it expires, so this lies in between.
-const BLINK: Duration = Duration::from_millis(450);
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(450);
 
 /// An active fault.
 pub struct Fault {
@@ -97,10 +97,10 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
             stopped.iter().for_each(|member| world.cluster.stop(*member));
             "SIGSTOP of all"
         }
-        Kind::Blink => {
+        Kind::PauseFollowers => {
             let leader = world.leader().await?;
             for _ in 0..5 {
-                blink(world, leader, BLINK).await;
+                pause_followers(world, leader, FOLLOWER_PAUSE).await;
                 tokio::time::sleep(Duration::from_millis(random.random_range(0..700))).await;
             }
             "followers paused briefly"
@@ -119,9 +119,9 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
         Kind::MoveLeader => {
             let leader = world.leader().await?;
             let to = shuffled(world, random).into_iter().find(|member| *member != leader)?;
-            let target_id = in_time(SHORT, world.client(to, SHORT).status()).await?.header?.member_id;
+            let target_id = with_timeout(SHORT, world.client(to, SHORT).status()).await?.header?.member_id;
             let request = rusd::pb::etcdserverpb::MoveLeaderRequest { target_id };
-            in_time(SHORT, world.client(leader, SHORT).maintenance.move_leader(request)).await?;
+            with_timeout(SHORT, world.client(leader, SHORT).maintenance.move_leader(request)).await?;
             "leader moved"
         }
     };
@@ -129,7 +129,7 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
 }
 
 /// Stops all members but the leader for a moment.
-pub async fn blink(world: &mut World, leader: usize, time: Duration) {
+pub async fn pause_followers(world: &mut World, leader: usize, time: Duration) {
     let others: Vec<usize> = world.members().into_iter().filter(|member| *member != leader).collect();
     others.iter().for_each(|member| world.cluster.stop(*member));
     tokio::time::sleep(time).await;

@@ -3,10 +3,10 @@
 //! no special case.
 
 use crate::fault::kinds::shuffled;
-use crate::fault::world::{World, in_time};
+use crate::fault::world::{World, with_timeout};
 use crate::harness::client::Client;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, POLL, eventually, find_tool, rusd};
+use crate::harness::{TEST_TIMEOUT, POLL_INTERVAL, eventually, find_tool, rusd};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rusd::pb::etcdserverpb::SnapshotRequest;
@@ -26,7 +26,7 @@ pub enum Kind {
 
 const SHORT: Duration = Duration::from_secs(2);
 /// Logged by a member that exits because its data is from another cluster incarnation.
-const OTHER_HISTORY: &str = "another history of this cluster";
+const OTHER_INCARNATION: &str = "another history of this cluster";
 /// Logged by a member that waits because its cluster was restored under another id.
 const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
@@ -38,7 +38,7 @@ pub fn kinds() -> &'static [Kind] {
 
 /// Kills and restores all members; `None` if there is no leader to back up. No other fault may be
 /// active.
-pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<&'static str> {
+pub async fn restore_cluster(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<&'static str> {
     let calls = world.calls.clone();
     let quiet = calls.write().await;
     let backup = world.cluster.root().join("backup.db");
@@ -53,7 +53,7 @@ pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> 
             seats.iter().for_each(|seat| world.cluster.start(*seat));
             drop(quiet);
             for seat in &seats[..old] {
-                kept_apart(world, *seat).await;
+                wait_fenced(world, *seat).await;
                 world.cluster.kill(*seat);
                 restore(world, *seat, rusd(), &backup);
                 world.cluster.start(*seat);
@@ -63,9 +63,9 @@ pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> 
         Kind::TakeOver => {
             let (etcd, etcdutl) = (find_tool("etcd")?, find_tool("etcdutl")?);
             seats.iter().for_each(|seat| restore(world, *seat, etcdutl.clone(), &backup));
-            become_program(world, &seats, &etcd).await;
+            switch_binary(world, &seats, &etcd).await;
             world.wait_writes(seats[0]).await;
-            become_program(world, &seats, &rusd()).await;
+            switch_binary(world, &seats, &rusd()).await;
             Some("taken over from etcd")
         }
     }
@@ -74,9 +74,9 @@ pub async fn begin_again(kind: Kind, world: &mut World, random: &mut StdRng) -> 
 /// Waits until a member with old data is fenced. If the membership has changed since bootstrap, the
 /// restored cluster has another id, and the member waits for its own cluster, as etcd does.
 /// Otherwise it exits.
-async fn kept_apart(world: &mut World, seat: usize) {
-    let found = || std::future::ready([OTHER_HISTORY, OTHER_CLUSTER].into_iter().find(|words| world.cluster.log(seat).contains(words)));
-    if eventually("a member that knows its data to be old", found).await == OTHER_HISTORY {
+async fn wait_fenced(world: &mut World, seat: usize) {
+    let found = || std::future::ready([OTHER_INCARNATION, OTHER_CLUSTER].into_iter().find(|words| world.cluster.log(seat).contains(words)));
+    if eventually("a member that knows its data to be old", found).await == OTHER_INCARNATION {
         world.cluster.members[seat].process().wait().await;
     }
     let log = world.cluster.log(seat);
@@ -87,7 +87,7 @@ async fn kept_apart(world: &mut World, seat: usize) {
 async fn back_up(world: &mut World, file: &Path) -> Option<()> {
     let leader = world.leader().await?;
     let client = world.client(leader, SHORT);
-    in_time(SHORT, client.put("other/alive", "yes")).await?;
+    with_timeout(SHORT, client.put("other/alive", "yes")).await?;
     // Once the others are down, nothing more commits. So the leader soon has everything that any
     // client can have seen.
     for seat in world.members().into_iter().filter(|seat| *seat != leader) {
@@ -95,14 +95,14 @@ async fn back_up(world: &mut World, file: &Path) -> Option<()> {
     }
     let mut before = 0;
     loop {
-        let applied = in_time(SHORT, client.status()).await?.raft_applied_index;
+        let applied = with_timeout(SHORT, client.status()).await?.raft_applied_index;
         if applied == before {
             break;
         }
         before = applied;
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let saved = in_time(PATIENCE, save(&client, file)).await;
+    let saved = with_timeout(TEST_TIMEOUT, save(&client, file)).await;
     world.cluster.kill(leader);
     saved
 }
@@ -125,16 +125,16 @@ fn restore(world: &World, seat: usize, program: PathBuf, backup: &Path) {
     command.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(&member.data_dir);
     command.args(["--name", &member.name, "--initial-cluster", &world.cluster.initial_cluster]);
     command.args(["--initial-advertise-peer-urls", &member.peer_url()]);
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
 /// Kills these members, restarts them with another binary on the same data, and waits until all
 /// serve.
-async fn become_program(world: &mut World, seats: &[usize], program: &Path) {
+async fn switch_binary(world: &mut World, seats: &[usize], program: &Path) {
     seats.iter().for_each(|seat| world.cluster.kill(*seat));
     for seat in seats {
-        world.cluster.members[*seat].program = program.into();
+        world.cluster.members[*seat].binary = program.into();
         world.cluster.start(*seat);
     }
     for seat in seats {

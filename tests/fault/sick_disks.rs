@@ -61,7 +61,7 @@ fn name(number: u64) -> String {
 }
 
 /// Waits until a member has exited by itself with a nonzero exit code.
-async fn leaves(world: &mut World, member: usize) {
+async fn wait_fatal_exit(world: &mut World, member: usize) {
     let status = world.cluster.members[member].process().wait().await;
     assert!(!status.success(), "a member whose disk fails exited with success");
     let log = world.cluster.log(member);
@@ -69,7 +69,7 @@ async fn leaves(world: &mut World, member: usize) {
 }
 
 #[test]
-fn a_member_whose_syncs_fail_leaves_service_and_forgets_nothing() {
+fn a_member_whose_syncs_fail_exits_and_loses_nothing() {
     with_world(Spec::new(1, 1).shim(), |mut world| async move {
         if world.shims.is_empty() {
             return;
@@ -78,7 +78,7 @@ fn a_member_whose_syncs_fail_leaves_service_and_forgets_nothing() {
         writer.wait_for(50).await;
         assert!(world.shims[0].calls() > 50, "the library isn't at work");
         world.shims[0].fail_syncs(libc::EIO);
-        leaves(&mut world, 0).await;
+        wait_fatal_exit(&mut world, 0).await;
         world.shims[0].heal();
         world.cluster.start(0);
         world.cluster.wait_ready(0).await;
@@ -87,7 +87,7 @@ fn a_member_whose_syncs_fail_leaves_service_and_forgets_nothing() {
 }
 
 #[test]
-fn a_cluster_outlives_the_sick_disk_of_its_leader() {
+fn a_cluster_survives_a_disk_failure_of_its_leader() {
     with_world(Spec::new(3, 2).shim(), |mut world| async move {
         if world.shims.is_empty() {
             return;
@@ -100,20 +100,20 @@ fn a_cluster_outlives_the_sick_disk_of_its_leader() {
             } else {
                 world.shims[leader].fail_writes(errno)
             }
-            leaves(&mut world, leader).await;
+            wait_fatal_exit(&mut world, leader).await;
             world.wait_writes(world.other(leader, 0)).await;
             world.shims[leader].heal();
             world.cluster.start(leader);
             world.cluster.wait_ready(leader).await;
         }
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
 /// The leader's syncs succeed, but each takes longer than an election timeout. This delays all
 /// clients until the leader transfers leadership by itself.
 #[test]
-fn a_leader_on_a_slow_disk_hands_over() {
+fn a_leader_on_a_slow_disk_transfers_leadership() {
     with_world(Spec::new(3, 4).shim(), |mut world| async move {
         if world.shims.is_empty() {
             return;
@@ -134,7 +134,7 @@ fn a_leader_on_a_slow_disk_hands_over() {
         let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != sick) }).await;
         world.wait_writes(next).await;
         world.shims.iter().for_each(Shim::heal);
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
@@ -142,7 +142,7 @@ fn a_leader_on_a_slow_disk_hands_over() {
 /// unsynced state. Nothing that consensus needs may then block on the disk, because a leader that
 /// can't send can't transfer leadership.
 #[test]
-fn a_leader_whose_disk_hangs_hands_over() {
+fn a_leader_whose_disk_hangs_transfers_leadership() {
     // The longer election timeout leaves time for that many writes before the disk counts as slow.
     with_world(Spec::new(3, 6).shim().flags(&["--election-timeout=1500"]), |world| async move {
         if world.shims.is_empty() {
@@ -183,12 +183,12 @@ fn a_disk_that_hangs_holds_up_but_loses_nothing() {
         for member in 0..3 {
             world.wait_writes(member).await;
         }
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_room_brings_them_back() {
+fn a_full_disk_rejects_writes_until_space_is_freed() {
     with_world(Spec::new(1, 4).disks(96), |mut world| async move {
         if world.disks.is_empty() {
             return;
@@ -197,7 +197,7 @@ fn a_full_disk_refuses_writes_and_room_brings_them_back() {
         writer.wait_for(20).await;
         world.disks[0].fill();
         eventually("an alarm", || async { world.cluster.log(0).contains("no space for further writes").then_some(()) }).await;
-        let ended = world.cluster.members[0].process().ended();
+        let ended = world.cluster.members[0].process().exit_status();
         assert!(ended.is_none(), "{ended:?}");
         world.disks[0].make_room();
         writer.check(&world, 0).await;
@@ -206,7 +206,7 @@ fn a_full_disk_refuses_writes_and_room_brings_them_back() {
 }
 
 #[test]
-fn a_clock_that_jumps_disturbs_nobody() {
+fn a_clock_jump_is_harmless() {
     with_world(Spec::new(3, 5).shim(), |mut world| async move {
         if world.shims.is_empty() {
             return;
@@ -219,6 +219,6 @@ fn a_clock_that_jumps_disturbs_nobody() {
                 world.wait_writes(member).await;
             }
         }
-        trial.judge(&mut world, Default::default()).await.assert_clean();
+        trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }

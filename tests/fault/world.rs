@@ -34,12 +34,12 @@ pub struct Spec {
 }
 
 /// Twice as fast as the defaults, so that a run has many elections.
-const TIMES: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
+const TIMEOUT_FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 
 impl Spec {
     /// Members that share the network and the disk of the machine.
     pub fn new(members: usize, seed: u64) -> Self {
-        let flags = TIMES.into_iter().chain(["--watch-progress-notify-interval=200ms"]).map(String::from).collect();
+        let flags = TIMEOUT_FLAGS.into_iter().chain(["--watch-progress-notify-interval=200ms"]).map(String::from).collect();
         Self { members, spare: 0, flags, seed, network: false, shim: false, disk_mib: None }
     }
 
@@ -88,7 +88,7 @@ pub struct World {
     /// The seats whose members were removed and must exit.
     pub leaving: BTreeSet<usize>,
     /// The seats whose removal has an unknown outcome, with the ids of their members.
-    pub doubted: BTreeMap<usize, u64>,
+    pub unconfirmed_removals: BTreeMap<usize, u64>,
     /// The seats whose members may have been added, but were not started yet.
     pub late: BTreeSet<usize>,
     /// The peer URLs of the cluster that each new member was started with.
@@ -99,30 +99,30 @@ pub struct World {
 
 /// At most two worlds run at once, on any machine. These tests mostly wait, but with more of them
 /// they would measure the machine instead of the store.
-static ROOM: (Mutex<usize>, Condvar) = (Mutex::new(2), Condvar::new());
+static PERMITS: (Mutex<usize>, Condvar) = (Mutex::new(2), Condvar::new());
 
 /// A permit to run a world, released on drop.
-struct Room;
+struct WorldPermit;
 
-impl Room {
+impl WorldPermit {
     fn wait() -> Self {
-        let free = ROOM.0.lock().expect("no panic while held");
-        *ROOM.1.wait_while(free, |free| *free == 0).expect("no panic while held") -= 1;
+        let free = PERMITS.0.lock().expect("no panic while held");
+        *PERMITS.1.wait_while(free, |free| *free == 0).expect("no panic while held") -= 1;
         Self
     }
 }
 
-impl Drop for Room {
+impl Drop for WorldPermit {
     fn drop(&mut self) {
-        *ROOM.0.lock().expect("no panic while held") += 1;
-        ROOM.1.notify_one();
+        *PERMITS.0.lock().expect("no panic while held") += 1;
+        PERMITS.1.notify_one();
     }
 }
 
 /// Makes a world, starts its members, waits until they serve, and runs the test on a runtime in the
 /// clients' namespace.
 pub fn with_world<F: Future<Output = ()>>(spec: Spec, story: impl FnOnce(World) -> F + Send) {
-    let _room = Room::wait();
+    let _room = WorldPermit::wait();
     println!("{spec:?}");
     let told = std::thread::scope(|scope| {
         let thread = scope.spawn(move || {
@@ -153,7 +153,7 @@ pub fn with_world<F: Future<Output = ()>>(spec: Spec, story: impl FnOnce(World) 
 
 /// Applies a timeout to a whole RPC. A channel's timeout only covers the first byte of the
 /// response, and a process may be paused right after that.
-pub async fn in_time<T>(limit: Duration, call: impl Future<Output = Result<T, tonic::Status>>) -> Option<T> {
+pub async fn with_timeout<T>(limit: Duration, call: impl Future<Output = Result<T, tonic::Status>>) -> Option<T> {
     tokio::time::timeout(limit, call).await.ok()?.ok()
 }
 
@@ -183,7 +183,7 @@ impl World {
         let joined = (0..spec.members).collect();
         let (leaving, late) = (BTreeSet::new(), BTreeSet::new());
         let (doubted, given, calls) = (BTreeMap::new(), BTreeMap::new(), Arc::default());
-        Self { cluster, network, shims, disks, spec, joined, leaving, doubted, late, given, calls }
+        Self { cluster, network, shims, disks, spec, joined, leaving, unconfirmed_removals: doubted, late, given, calls }
     }
 
     /// Number of members.
@@ -204,7 +204,7 @@ impl World {
     /// The leader of the newest term, among the members that respond within a second.
     pub async fn leader(&self) -> Option<usize> {
         let asked = self.members().into_iter().map(|member| async move {
-            let status = in_time(Duration::from_secs(1), self.client(member, Duration::from_secs(1)).status()).await?;
+            let status = with_timeout(Duration::from_secs(1), self.client(member, Duration::from_secs(1)).status()).await?;
             let header = status.header?;
             (header.member_id == status.leader).then_some((header.raft_term, member))
         });

@@ -3,19 +3,19 @@
 
 mod rows;
 
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, ports};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, ports};
 use rows::{BAD_VALUES, CONTRADICTIONS, FAILED_STARTS, MEMBER, Row, file, row, variable};
 use std::path::Path;
 use std::process::Command;
 
 /// A temporary directory, and free ports for the placeholders in braces.
-struct Place {
+struct Sandbox {
     directory: tempfile::TempDir,
     ports: [(&'static str, u16); 3],
 }
 
-impl Place {
+impl Sandbox {
     fn new() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         Self { directory, ports: ["{peer}", "{client}", "{other}"].map(|word| (word, ports::free())) }
@@ -25,7 +25,7 @@ impl Place {
         self.ports.iter().fold(text.to_owned(), |text, (word, port)| text.replace(word, &port.to_string()))
     }
 
-    fn run(&self, binary: &Path, row: &Row) -> Ended {
+    fn run(&self, binary: &Path, row: &Row) -> RunOutput {
         let mut command = Command::new(binary);
         command.current_dir(self.directory.path()).envs(row.environment.iter().copied());
         for argument in row.arguments {
@@ -36,12 +36,12 @@ impl Place {
         if !row.file.is_empty() {
             std::fs::write(self.directory.path().join("c.yml"), row.file).expect("it writes");
         }
-        run(command, PATIENCE)
+        run(command, TEST_TIMEOUT)
     }
 }
 
 /// The error in the last line that has one, or the first line that isn't JSON.
-fn sentence(ended: &Ended) -> String {
+fn error_message(ended: &RunOutput) -> String {
     let json = |line: &str| serde_json::from_str::<serde_json::Value>(line).ok();
     if let Some(bare) = ended.stderr.lines().find(|line| json(line).is_none()) {
         return bare.to_owned();
@@ -58,9 +58,9 @@ fn check(table: &[Row], message: Option<&str>) {
     let mut wrong = Vec::new();
     for row in table {
         for binary in [Some(crate::harness::rusd()), etcd.clone()].into_iter().flatten() {
-            let place = Place::new();
+            let place = Sandbox::new();
             let ended = place.run(&binary, row);
-            let (said, expected) = (sentence(&ended), place.fill(row.sentence));
+            let (said, expected) = (error_message(&ended), place.fill(row.message));
             if ended.code != Some(row.code) || said != expected {
                 wrong.push(format!(
                     "{} {:?} {:?} {}\n  says  {:?} {said}\n  not   {} {expected}",
@@ -84,20 +84,20 @@ fn check(table: &[Row], message: Option<&str>) {
 }
 
 #[test]
-fn a_wrong_flag_or_value_ends_with_2_and_a_hint() {
+fn an_invalid_flag_or_value_exits_with_2_and_a_hint() {
     check(BAD_VALUES, None);
     // `systemctl status` shows only the last ten lines, so the error is repeated at the end.
     for row in BAD_VALUES {
-        let ended = Place::new().run(&crate::harness::rusd(), row);
+        let ended = Sandbox::new().run(&crate::harness::rusd(), row);
         let last = ended.stderr.lines().last().unwrap_or_default();
-        assert!(ended.stderr.contains("\nUsage:\n") && last.starts_with(row.sentence), "{:?}: {}", row.arguments, ended.stderr);
+        assert!(ended.stderr.contains("\nUsage:\n") && last.starts_with(row.message), "{:?}: {}", row.arguments, ended.stderr);
     }
 }
 
 /// The suggestion follows the last line, or is a field of the JSON log line.
 #[test]
-fn what_was_meant_is_told() {
-    const MEANT: [(Row, &str); 11] = [
+fn corrections_are_suggested() {
+    const SUGGESTIONS: [(Row, &str); 11] = [
         (row(&["--listen-client-urls=0.0.0.0:2379"], 2, ""), "; write http://0.0.0.0:2379\n"),
         (row(&["--quota-backend-bytes=8GB"], 2, ""), "; write 8589934592\n"),
         (row(&["--corrupt-check-time=1day"], 2, ""), "; write 24h\n"),
@@ -110,8 +110,8 @@ fn what_was_meant_is_told() {
         (Row { code: 1, ..variable(&[], &[("ETCD_QUOTA_BACKEND_BYTES", "8GB")], "") }, "\"advice\":\"write 8589934592\""),
         (file("listen-client-urls: 0.0.0.0:2379", ""), "\nrusd: write http://0.0.0.0:2379\n"),
     ];
-    for (row, meant) in &MEANT {
-        let place = Place::new();
+    for (row, meant) in &SUGGESTIONS {
+        let place = Sandbox::new();
         let ended = place.run(&crate::harness::rusd(), row);
         assert_eq!(ended.code, Some(row.code), "{:?}: {}", row.arguments, ended.stderr);
         assert!(ended.stderr.contains(&place.fill(meant)), "{:?}: no {meant:?} in {}", row.arguments, ended.stderr);
@@ -120,7 +120,7 @@ fn what_was_meant_is_told() {
 
 /// A broken pipe, as in `rusd --wrong 2>&1 | head -n 1`, doesn't change the exit code.
 #[test]
-fn a_reader_that_has_gone_changes_no_code() {
+fn a_broken_pipe_changes_no_exit_code() {
     for (arguments, code) in [
         (&["--nope"][..], 2),
         (&["--log-level=foo"], 2),
@@ -137,7 +137,7 @@ fn a_reader_that_has_gone_changes_no_code() {
         (&["ctl", "get"], 128),
         (&["ctl", "--endpoints=127.0.0.1:1", "--dial-timeout=1ms", "--command-timeout=100ms", "endpoint", "health"], 1),
     ] {
-        let place = Place::new();
+        let place = Sandbox::new();
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let mut command = Command::new(crate::harness::rusd());
@@ -150,13 +150,13 @@ fn a_reader_that_has_gone_changes_no_code() {
 
 /// etcd has only the flags, but new users try the subcommands first.
 #[test]
-fn help_and_version_are_words_too() {
+fn help_and_version_are_subcommands_too() {
     const ROWS: [(Row, Row, &str); 2] = [
         (row(&["help"], 0, ""), row(&["--help"], 0, ""), "--listen-client-urls"),
         (row(&["version"], 0, ""), row(&["--version"], 0, ""), "etcd Version: "),
     ];
     for (word, flag, part) in ROWS {
-        let (ended, expected) = (Place::new().run(&crate::harness::rusd(), &word), Place::new().run(&crate::harness::rusd(), &flag));
+        let (ended, expected) = (Sandbox::new().run(&crate::harness::rusd(), &word), Sandbox::new().run(&crate::harness::rusd(), &flag));
         assert_eq!((ended.code, &ended.stdout), (Some(0), &expected.stdout));
         assert!(ended.stdout.contains(part), "{}", ended.stdout);
     }
@@ -164,13 +164,13 @@ fn help_and_version_are_words_too() {
 
 /// The error message is etcd's; the advice is rusd's.
 #[test]
-fn a_wrong_word_gets_advice() {
+fn an_unknown_argument_gets_advice() {
     for (arguments, advice) in [
         (&["verison"][..], "did you mean rusd version?"),
         (&["nonsense"], "rusd --help shows all commands and flags"),
         (&["--pre-vote", "false"], "a boolean flag takes its value after an equals sign, as in --pre-vote=false"),
     ] {
-        let ended = Place::new().run(&crate::harness::rusd(), &row(arguments, 1, ""));
+        let ended = Sandbox::new().run(&crate::harness::rusd(), &row(arguments, 1, ""));
         assert_eq!((ended.code, &ended.line("failed to verify flags")["advice"]), (Some(1), &advice.into()));
     }
 }
@@ -184,19 +184,19 @@ fn a_shell_gets_its_script() {
         (&["completion"], 2, "", "<SHELL>"),
         (&["--name=x", "completion"], 1, "", "\\\"completion\\\" is not a valid flag"),
     ] {
-        let ended = Place::new().run(&crate::harness::rusd(), &row(arguments, code, ""));
+        let ended = Sandbox::new().run(&crate::harness::rusd(), &row(arguments, code, ""));
         assert_eq!(ended.code, Some(code), "{arguments:?}");
         assert!(ended.stdout.contains(stdout) && ended.stderr.contains(stderr), "{arguments:?}: {}{}", ended.stdout, ended.stderr);
     }
 }
 
 #[test]
-fn flags_that_can_not_be_end_with_1_and_one_log_line() {
+fn conflicting_flags_exit_with_1_and_one_log_line() {
     check(CONTRADICTIONS, Some("failed to verify flags"));
 }
 
 #[test]
-fn a_start_that_fails_ends_with_1_and_a_fatal_line() {
+fn a_failed_start_exits_with_1_and_a_fatal_line() {
     check(FAILED_STARTS, Some("discovery failed"));
 }
 
@@ -205,7 +205,7 @@ fn a_variable_beside_its_flag_is_fatal() {
     let message = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))";
     for binary in [Some(crate::harness::rusd()), crate::harness::find_tool("etcd")].into_iter().flatten() {
         for environment in [&[("ETCD_NAME", "y")], &[("ETCD_NAME", "")]] {
-            let ended = Place::new().run(&binary, &Row { environment, ..row(&["--name=x"], 1, "") });
+            let ended = Sandbox::new().run(&binary, &Row { environment, ..row(&["--name=x"], 1, "") });
             let line = ended.line(message);
             assert_eq!((ended.code, &line["level"], &line["environment-variable"]), (Some(1), &"fatal".into(), &"ETCD_NAME".into()));
         }
@@ -217,7 +217,7 @@ fn a_variable_beside_its_flag_is_fatal() {
 fn an_unknown_log_level_is_refused() {
     let mut command = Command::new(crate::harness::rusd());
     command.arg("--log-level=foo");
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     assert_eq!(
         (ended.code, ended.stderr.as_str()),
         (Some(2), "unrecognized level: \"foo\"; write debug, info, warn, error, panic or fatal\n")
@@ -225,8 +225,8 @@ fn an_unknown_log_level_is_refused() {
 }
 
 #[test]
-fn version_and_help_are_told() {
-    let place = Place::new();
+fn version_and_help_are_printed() {
+    let place = Sandbox::new();
     let ended = place.run(&crate::harness::rusd(), &row(&["--version"], 0, ""));
     let lines: Vec<&str> = ended.stdout.lines().collect();
     assert_eq!((ended.code, lines[0], lines.len()), (Some(0), "etcd Version: 3.7.4", 6));

@@ -8,11 +8,11 @@ pub struct Row {
     pub file: &'static str,
     pub code: i32,
     /// The error in the last log line, or the first line that isn't JSON.
-    pub sentence: &'static str,
+    pub message: &'static str,
 }
 
 pub const fn row(arguments: &'static [&'static str], code: i32, sentence: &'static str) -> Row {
-    Row { arguments, environment: &[], file: "", code, sentence }
+    Row { arguments, environment: &[], file: "", code, message: sentence }
 }
 
 pub const fn variable(
@@ -20,11 +20,11 @@ pub const fn variable(
     environment: &'static [(&'static str, &'static str)],
     sentence: &'static str,
 ) -> Row {
-    Row { arguments, environment, file: "", code: 1, sentence }
+    Row { arguments, environment, file: "", code: 1, message: sentence }
 }
 
 pub const fn file(file: &'static str, sentence: &'static str) -> Row {
-    Row { arguments: &["--config-file=c.yml"], environment: &[], file, code: 1, sentence }
+    Row { arguments: &["--config-file=c.yml"], environment: &[], file, code: 1, message: sentence }
 }
 
 /// A name and free ports. Together with the other arguments of a row this is a complete member.

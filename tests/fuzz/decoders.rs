@@ -3,14 +3,14 @@
 
 use crate::fuzz::line::Line;
 use crate::fuzz::requests;
-use crate::fuzz::weight::weighed;
+use crate::fuzz::weight::measure_peak;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
 use rusd::pb::{etcdserverpb as etcd, v3electionpb as election, v3lockpb as lock};
 use rusd_network::{codec, pb as peer};
-use rusd_storage::command::{Carries, Encoded, Proposal, Unfit, state};
+use rusd_storage::command::{EntryPayloadKind, EncodedProposal, Proposal, InvalidProposal, state};
 use rusd_storage::raft::log_store;
 
 /// How many bytes of memory a message may take for each encoded byte. Two bytes can stand for an
@@ -50,10 +50,10 @@ const DECODERS: &[Decoder] = &[
             // of operations is.
             let command = Some(rusd_storage::command::proposal::Command::Txn(txn));
             let proposal = Proposal { origin: 1, sequence: 1, command, ..Proposal::default() };
-            match Encoded::of(&proposal, Carries::Command) {
+            match EncodedProposal::of(&proposal, EntryPayloadKind::Command) {
                 Ok(encoded) => assert!(Proposal::decode(encoded.into_bytes()).expect("it can be read") == proposal),
                 // No server accepts a request of that size.
-                Err(Unfit::TooLarge(_)) => {}
+                Err(InvalidProposal::TooLarge(_)) => {}
                 Err(unfit) => panic!("accepted, and unfit for the log: {unfit}"),
             }
         }
@@ -76,8 +76,8 @@ const DECODERS: &[Decoder] = &[
     ("lock", message::<lock::LockRequest>),
     ("proposal", |bytes| {
         message::<Proposal>(bytes.clone());
-        for carries in [Carries::Command, Carries::Members] {
-            if let Ok((encoded, read)) = Encoded::received(bytes.clone(), carries) {
+        for carries in [EntryPayloadKind::Command, EntryPayloadKind::Members] {
+            if let Ok((encoded, read)) = EncodedProposal::received(bytes.clone(), carries) {
                 assert!(encoded.bytes() == &bytes && Proposal::decode(bytes.clone()).expect("it can be read") == read);
             }
         }
@@ -95,13 +95,13 @@ const DECODERS: &[Decoder] = &[
     ("delta", message::<state::Delta>),
     ("append", |bytes| converted(bytes, codec::append_from)),
     ("append-answer", |bytes| {
-        converted(bytes.clone(), codec::append_answer_from);
-        converted(bytes, codec::stream_answer_from);
+        converted(bytes.clone(), codec::append_response_from);
+        converted(bytes, codec::stream_response_from);
     }),
-    ("vote", |bytes| converted(bytes, codec::ask_vote_from)),
-    ("vote-answer", |bytes| converted(bytes, codec::vote_answer_from)),
+    ("vote", |bytes| converted(bytes, codec::vote_request_from)),
+    ("vote-answer", |bytes| converted(bytes, codec::vote_response_from)),
     ("transfer", |bytes| converted(bytes, codec::transfer_from)),
-    ("transfer-answer", |bytes| converted(bytes, codec::transfer_answer_from)),
+    ("transfer-answer", |bytes| converted(bytes, codec::transfer_response_from)),
     ("snapshot-part", message::<peer::SnapshotPart>),
     ("snapshot-head", |bytes| converted(bytes, codec::head_from)),
     ("snapshot-position", |bytes| converted(bytes, codec::progress_from)),
@@ -154,7 +154,7 @@ pub fn play(lines: &[Line]) {
         let (_, decode) =
             DECODERS.iter().find(|(name, _)| *name == line.word).unwrap_or_else(|| panic!("nothing is called {:?}", line.word));
         let bytes = Bytes::from(line.bytes.clone());
-        let ((), held) = weighed(|| decode(bytes));
+        let ((), held) = measure_peak(|| decode(bytes));
         let most = line.bytes.len() * FACTOR + (64 << 10);
         assert!(held <= most, "{} of {} bytes takes {held} bytes of memory", line.word, line.bytes.len());
     }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// The default duration, for `make test`.
 const SECONDS: u64 = 4;
 /// An input that takes longer than this is assumed to hang.
-const PATIENCE_SECS: u64 = 300;
+const HANG_TIMEOUT_SECS: u64 = 300;
 
 /// The default stack size of tokio's threads.
 const STACK_BYTES: usize = 2 << 20;
@@ -25,7 +25,7 @@ thread_local! {
     /// Whether this thread is trying an input. Its panics are then reported only once, at the end.
     static TRYING: Cell<bool> = const { Cell::new(false) };
     /// The message of the last panic, even if it was caught, as a runtime does for its tasks.
-    static SAID: RefCell<Option<String>> = const { RefCell::new(None) };
+    static LAST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -43,7 +43,7 @@ fn fails(play: fn(&[Line]), name: &str, lines: &[Line]) -> Option<String> {
         let trying = move || {
             TRYING.set(true);
             play(lines);
-            SAID.take()
+            LAST_PANIC.take()
         };
         let thread = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES);
         thread.spawn_scoped(scope, trying).expect("a thread").join()
@@ -70,7 +70,7 @@ pub fn fuzz(target: &'static str, inputs: &BoxedStrategy<Vec<Line>>, play: fn(&[
     let first = number("FUZZ_SEED").unwrap_or_else(|| u64::from(rand::random::<u32>()));
     println!("{target}: FUZZ_SEED={first}");
     let end = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(SECONDS));
-    let now = watched(target);
+    let now = start_watchdog(target);
     let mut seed = first;
     while Instant::now() < end {
         now.store(seed, Ordering::Relaxed);
@@ -101,7 +101,7 @@ fn try_one(target: &str, seed: u64, inputs: &BoxedStrategy<Vec<Line>>, play: fn(
 }
 
 /// A watchdog that aborts the process if an input hangs.
-fn watched(target: &'static str) -> Arc<AtomicU64> {
+fn start_watchdog(target: &'static str) -> Arc<AtomicU64> {
     let now = Arc::new(AtomicU64::new(u64::MAX));
     let watching = Arc::clone(&now);
     std::thread::spawn(move || {
@@ -111,7 +111,7 @@ fn watched(target: &'static str) -> Arc<AtomicU64> {
             let seed = watching.load(Ordering::Relaxed);
             if seed != seen {
                 (seen, since) = (seed, Instant::now());
-            } else if seed != u64::MAX && since.elapsed() > Duration::from_secs(PATIENCE_SECS) {
+            } else if seed != u64::MAX && since.elapsed() > Duration::from_secs(HANG_TIMEOUT_SECS) {
                 eprintln!("{target}, FUZZ_SEED={seed}: it doesn't end");
                 std::process::abort();
             }
@@ -126,7 +126,7 @@ fn quiet_while_trying() {
         let loud = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if TRYING.get() {
-                SAID.set(Some(panic.to_string()));
+                LAST_PANIC.set(Some(panic.to_string()));
             } else {
                 loud(panic);
             }

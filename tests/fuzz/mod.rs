@@ -27,7 +27,7 @@ mod watches;
 mod weight;
 
 #[test]
-fn the_store_answers_as_the_model() {
+fn the_store_matches_the_model() {
     drive::fuzz("store", &store::inputs(), store::play);
 }
 
@@ -42,11 +42,11 @@ fn watches_see_every_event_once() {
 }
 
 #[test]
-fn a_peer_ends_no_member() {
+fn a_peer_crashes_no_member() {
     drive::fuzz("peers", &peers::inputs(), peers::play);
 }
 
 #[test]
-fn an_altered_snapshot_ends_no_member() {
+fn a_corrupt_snapshot_crashes_no_member() {
     drive::fuzz("snapshots", &snapshots::inputs(), snapshots::play);
 }

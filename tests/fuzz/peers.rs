@@ -16,9 +16,9 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use prost::Message;
 use rusd::access::Tokens;
-use rusd::boot::{Results, Secured, join};
+use rusd::boot::{ResultDispatcher, TlsSetup, start_consensus};
 use rusd::config::{Config, Flags};
-use rusd::identity::Stored;
+use rusd::identity::StoredIdentity;
 use rusd::pb::etcdserverpb as etcd;
 use rusd::server::Server;
 use rusd::server::consensus::waiters::Waiters;
@@ -37,10 +37,10 @@ const ME: u64 = 1;
 const PEER: u64 = 2;
 const CLUSTER: u64 = 9;
 /// Timeout for one message. Some of them wait for a leader.
-const PATIENCE: Duration = Duration::from_millis(100);
+const MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the last write may take. It includes an election, if the messages have cost the member
 /// its leadership.
-const RECOVERY: Duration = Duration::from_secs(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn number() -> BoxedStrategy<u64> {
     prop_oneof![30 => 0u64..5, 1 => select(vec![u64::MAX, u64::MAX - 1, 1 << 63, (1 << 63) - 1, 1 << 40])].boxed()
@@ -180,17 +180,17 @@ pub fn play(lines: &[Line]) {
             let entries = vec![pb::Entry { position: first, membership: Some(membership), command: None }];
             let vote = Some(pb::Vote { term: 1, voted_for: PEER, committed: true });
             let found = pb::AppendRequest { vote, previous: None, entries, committed: first, acknowledged: None };
-            tell(&started, &Line::new("append", found.encode_to_vec())).await;
-            started.server.propose.submit(put(), &Principal::nobody()).await.expect("it leads");
+            deliver(&started, &Line::new("append", found.encode_to_vec())).await;
+            started.server.propose.submit(put(), &Principal::anonymous()).await.expect("it leads");
         }
         for line in lines {
-            let _ = tokio::time::timeout(PATIENCE, tell(&started, line)).await;
+            let _ = tokio::time::timeout(MESSAGE_TIMEOUT, deliver(&started, line)).await;
         }
         if leads {
-            let written = tokio::time::timeout(RECOVERY, async {
-                while started.server.propose.submit(put(), &Principal::nobody()).await.is_err() {
+            let written = tokio::time::timeout(RECOVERY_TIMEOUT, async {
+                while started.server.propose.submit(put(), &Principal::anonymous()).await.is_err() {
                     assert!(started.server.consensus.failure().borrow().is_none(), "consensus has ended");
-                    tokio::time::sleep(PATIENCE).await;
+                    tokio::time::sleep(MESSAGE_TIMEOUT).await;
                 }
             });
             assert!(written.await.is_ok(), "nothing can be written any more: {:?}", started.server.consensus.status());
@@ -214,23 +214,23 @@ async fn start(path: &std::path::Path) -> Started {
     let flags = ["--heartbeat-interval=20", "--election-timeout=100", "--strict-reconfig-check=false"].map(str::to_owned);
     let config = Config::new(&Flags::read(&flags, &[]).expect("flags")).expect("they go together");
     let tokens = Tokens::new(&config.auth_token, config.auth_token_ttl).expect("there are some by default");
-    let results = Results::new(Waiters::new(7), Arc::new(tokens));
+    let results = ResultDispatcher::new(Waiters::new(7), Arc::new(tokens));
     let opened = open(path, Options { memory_bytes: 1 << 20, ..Options::default() }, results.clone()).expect("a new store");
-    let stored = Stored { data_dir_id: 11, ..Stored::of_running_cluster(ME, CLUSTER, Vec::new()) };
+    let stored = StoredIdentity { data_dir_id: 11, ..StoredIdentity::of_running_cluster(ME, CLUSTER, Vec::new()) };
     let front = tokio::runtime::Handle::current();
-    let joined = join(Arc::new(config), &stored, opened, &results, &Secured::default(), &front).await;
+    let joined = start_consensus(Arc::new(config), &stored, opened, &results, &TlsSetup::default(), &front).await;
     let (api, service) = joined.expect("it starts");
     Started { server: api.server, service }
 }
 
 /// Sends a message as a peer RPC. Membership changes are sent as client requests.
-async fn tell(started: &Started, line: &Line) {
+async fn deliver(started: &Started, line: &Line) {
     fn call<T: Message + Default>(line: &Line) -> Option<Request<T>> {
         let mut request = Request::new(T::decode(&line.bytes[..]).ok()?);
         request.metadata_mut().insert(caller::KEY, Caller::new(CLUSTER, PEER, 12).to_value());
         Some(request)
     }
-    async fn told(line: &Line, started: &Started) -> Option<()> {
+    async fn dispatch(line: &Line, started: &Started) -> Option<()> {
         let (service, members) = (&started.service, &started.server.members);
         match &line.word[..] {
             "leads" => {}
@@ -258,5 +258,5 @@ async fn tell(started: &Started, line: &Line) {
         }
         Some(())
     }
-    told(line, started).await;
+    dispatch(line, started).await;
 }

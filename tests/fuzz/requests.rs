@@ -21,7 +21,7 @@ pub const NOW: i64 = 1 << 40;
 const NEAR: i64 = 1000;
 
 /// The actual revision that a generated one stands for.
-pub fn settled(revision: i64, now: i64) -> i64 {
+pub fn resolve_revision(revision: i64, now: i64) -> i64 {
     if (NOW - NEAR..=NOW + NEAR).contains(&revision) { revision - NOW + now } else { revision }
 }
 
@@ -204,7 +204,7 @@ fn damaged(line: BoxedStrategy<Line>) -> BoxedStrategy<Line> {
         .boxed()
 }
 
-fn sound() -> BoxedStrategy<Line> {
+fn well_formed() -> BoxedStrategy<Line> {
     let grant = (lease(), prop_oneof![4 => 1i64..100, 1 => extreme(), 1 => select(vec![9_000_000_000, 9_000_000_001])]);
     let alarm = (choice(3), select(vec![0u64, 1, u64::MAX]), choice(3));
     prop_oneof![
@@ -223,5 +223,5 @@ fn sound() -> BoxedStrategy<Line> {
 
 /// Any request, as it arrives at the server.
 pub fn any_request() -> BoxedStrategy<Line> {
-    prop_oneof![30 => sound(), 1 => damaged(sound())].boxed()
+    prop_oneof![30 => well_formed(), 1 => damaged(well_formed())].boxed()
 }

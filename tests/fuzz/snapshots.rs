@@ -20,7 +20,7 @@ const HEAD: usize = 21;
 const FRAME: usize = 53;
 
 /// The chunks of a valid snapshot with a few keys.
-fn sound() -> &'static [Bytes] {
+fn valid_chunks() -> &'static [Bytes] {
     static CHUNKS: OnceLock<Vec<Bytes>> = OnceLock::new();
     CHUNKS.get_or_init(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
@@ -58,7 +58,7 @@ pub fn inputs() -> BoxedStrategy<Vec<Line>> {
         (any::<prop::sample::Index>(), any::<prop::sample::Index>(), prop_oneof![Just(0u8), Just(255), Just(127), any::<u8>()], 0u8..12);
     vec(change, 0..5)
         .prop_map(|changes| {
-            let mut chunks: Vec<Vec<u8>> = sound().iter().map(|chunk| chunk.to_vec()).collect();
+            let mut chunks: Vec<Vec<u8>> = valid_chunks().iter().map(|chunk| chunk.to_vec()).collect();
             for (which, at, byte, how) in changes {
                 let which = which.index(chunks.len());
                 let length = chunks[which].len();
@@ -124,7 +124,7 @@ pub fn play(lines: &[Line]) {
         let again = open(
             directory.path(),
             Options { memory_bytes: 1 << 20, ..Options::default() },
-            std::sync::Arc::new(crate::fuzz::storage::Answers::default()),
+            std::sync::Arc::new(crate::fuzz::storage::ResultCollector::default()),
         );
         if let Ok(opened) = again {
             let _ = opened.engine.close();

@@ -9,8 +9,8 @@
 //! catches up from the log or a snapshot.
 
 use crate::fuzz::line::Line;
-use crate::fuzz::model::{Answer, Model};
-use crate::fuzz::requests::{self, settled};
+use crate::fuzz::model::{ModelResult, Model};
+use crate::fuzz::requests::{self, resolve_revision};
 use crate::fuzz::storage::{Member, moving};
 use bytes::Bytes;
 use pb::request_op::Request;
@@ -57,7 +57,7 @@ pub fn play(lines: &[Line]) {
         world.check();
         for member in 0..2 {
             world.restart(member).await;
-            world.members[member].as_ref().expect("it is there").sweep();
+            world.members[member].as_ref().expect("it is there").run_gc();
         }
         world.check();
     });
@@ -94,7 +94,7 @@ fn read_again(member: &Member) {
 
 /// Compares what etcd's client sees: an error message, or a response whose header has only a
 /// revision.
-fn same<T: PartialEq + std::fmt::Debug>(what: &dyn std::fmt::Debug, got: Result<T, Status>, expected: Answer<T>) {
+fn same<T: PartialEq + std::fmt::Debug>(what: &dyn std::fmt::Debug, got: Result<T, Status>, expected: ModelResult<T>) {
     let got = got.map_err(|status| status.message().to_string());
     let same = match (&got, &expected) {
         (Ok(got), Ok(expected)) => got == expected,
@@ -254,7 +254,7 @@ impl World {
             }
             "compact" => {
                 let Ok(mut request) = pb::CompactionRequest::decode(bytes) else { return };
-                request.revision = settled(request.revision, now);
+                request.revision = resolve_revision(request.revision, now);
                 let got = self.apply(Command::Compact(command::Compact { revision: request.revision })).await;
                 let got = got.map(|response| pb::CompactionResponse { header: header(response.revision()) });
                 same(&request, got, self.model.compact(&request));
@@ -378,7 +378,7 @@ fn settle_range(range: &mut pb::RangeRequest, now: i64) {
         &mut range.min_create_revision,
         &mut range.max_create_revision,
     ] {
-        *revision = settled(*revision, now);
+        *revision = resolve_revision(*revision, now);
     }
 }
 
@@ -386,7 +386,7 @@ fn settle_txn(txn: &mut pb::TxnRequest, now: i64) {
     use pb::compare::TargetUnion;
     for compare in &mut txn.compare {
         if let Some(TargetUnion::CreateRevision(revision) | TargetUnion::ModRevision(revision)) = &mut compare.target_union {
-            *revision = settled(*revision, now);
+            *revision = resolve_revision(*revision, now);
         }
     }
     for operation in txn.success.iter_mut().chain(&mut txn.failure) {

@@ -3,7 +3,7 @@
 
 use crate::fuzz::line::Line;
 use crate::fuzz::model::Model;
-use crate::fuzz::requests::{self, settled};
+use crate::fuzz::requests::{self, resolve_revision};
 use crate::fuzz::storage::Member;
 use crate::fuzz::store::directory;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use prost::Message;
 use rusd::pb::etcdserverpb as pb;
 use rusd::watch::history::StateHistory;
 use rusd::watch::watcher::Filters;
-use rusd::watch::{Create, Hub, WatchStream, stream};
+use rusd::watch::{CreateRequest, Hub, WatchStream, stream};
 use rusd_storage::command::{self, proposal::Command};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// After this time an event counts as lost.
-const PATIENCE: Duration = Duration::from_secs(20);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn inputs() -> BoxedStrategy<Vec<Line>> {
     let create = (requests::key(), requests::range_end(), requests::revision(), vec(0i32..3, 0..2), 0i64..4, any::<bool>());
@@ -54,7 +54,7 @@ pub fn inputs() -> BoxedStrategy<Vec<Line>> {
 
 /// What a client knows about one of its watches.
 struct Watched {
-    create: Create,
+    create: CreateRequest,
     /// The revision at which the watch begins.
     start: i64,
     events: Vec<(Bytes, Option<Bytes>, i64)>,
@@ -67,7 +67,7 @@ struct World {
     stream: WatchStream,
     watches: BTreeMap<i64, Watched>,
     /// The watches that were requested, and not answered yet.
-    asked: std::collections::VecDeque<Create>,
+    asked: std::collections::VecDeque<CreateRequest>,
 }
 
 pub fn play(lines: &[Line]) {
@@ -77,7 +77,7 @@ pub fn play(lines: &[Line]) {
         let member = Member::open(directory.path());
         let hub = Hub::new(Arc::new(StateHistory(member.opened.state.clone())));
         let stop = CancellationToken::new();
-        tokio::spawn(hub.clone().follow(stop.clone()));
+        tokio::spawn(hub.clone().dispatch(stop.clone()));
         tokio::spawn(hub.clone().catch_up(stop.clone()));
         let options = stream::Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1000 };
         let stream = WatchStream::open(hub, options);
@@ -110,7 +110,7 @@ impl World {
                 Some(command)
             }),
             "compact" => pb::CompactionRequest::decode(bytes).ok().map(|request| {
-                let revision = settled(request.revision, now);
+                let revision = resolve_revision(request.revision, now);
                 let _ = self.model.compact(&pb::CompactionRequest { revision, physical: false });
                 Command::Compact(command::Compact { revision })
             }),
@@ -136,14 +136,14 @@ impl World {
         use pb::watch_request::RequestUnion;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                let create = Create {
+                let create = CreateRequest {
                     filters: Filters { no_put: create.filters.contains(&0), no_delete: create.filters.contains(&1) },
                     key: create.key,
                     range_end: create.range_end,
-                    start_revision: settled(create.start_revision, now),
+                    start_revision: resolve_revision(create.start_revision, now),
                     watch_id: create.watch_id,
                     fragment: create.fragment,
-                    ..Create::default()
+                    ..CreateRequest::default()
                 };
                 self.asked.push_back(create.clone());
                 self.stream.create(create);
@@ -194,7 +194,7 @@ impl World {
     }
 
     fn expected(&self, watched: &Watched) -> Vec<(Bytes, Option<Bytes>, i64)> {
-        let Create { key, range_end, filters, .. } = &watched.create;
+        let CreateRequest { key, range_end, filters, .. } = &watched.create;
         let key: &[u8] = if key.is_empty() { &[0] } else { key };
         let mut events = self.model.all_events();
         events.retain(|(at, value, revision)| {
@@ -235,7 +235,7 @@ impl World {
                 self.read().await;
             }
         };
-        let _ = tokio::time::timeout(PATIENCE, waiting).await;
+        let _ = tokio::time::timeout(EVENT_TIMEOUT, waiting).await;
         for _ in 0..10 {
             tokio::task::yield_now().await;
             self.read().await;

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 thread_local! {
     static NOW: Cell<isize> = const { Cell::new(0) };
-    static MOST: Cell<isize> = const { Cell::new(0) };
+    static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
 struct Counting;
@@ -18,7 +18,7 @@ fn count(bytes: isize) {
     // When a thread ends, its counters may be gone already.
     let _ = NOW.try_with(|now| {
         now.set(now.get() + bytes);
-        let _ = MOST.try_with(|most| most.set(most.get().max(now.get())));
+        let _ = PEAK.try_with(|most| most.set(most.get().max(now.get())));
     });
 }
 
@@ -44,9 +44,9 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 /// Returns the result of the work, and the most bytes that this thread held during it.
-pub fn weighed<T>(work: impl FnOnce() -> T) -> (T, usize) {
+pub fn measure_peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = NOW.get();
-    MOST.set(before);
+    PEAK.set(before);
     let result = work();
-    (result, usize::try_from(MOST.get() - before).unwrap_or(0))
+    (result, usize::try_from(PEAK.get() - before).unwrap_or(0))
 }

@@ -1,6 +1,6 @@
 //! Every gateway endpoint, ordered so that each finds the state that it needs.
 
-use crate::gateway::talk::{Ask, Pair, post};
+use crate::gateway::talk::{HttpRequest, ServerPair, post};
 use std::collections::BTreeSet;
 
 /// Paths and bodies. Keys are `foo`, `a`, ... in base64.
@@ -94,7 +94,7 @@ const MAINTENANCE: &[(&str, &str)] = &[
 ];
 
 /// Responses with member-specific numbers; only their structure is compared.
-const OWN_NUMBERS: &[(&str, &str)] = &[
+const MEMBER_SPECIFIC: &[(&str, &str)] = &[
     ("maintenance/status", "{}"),
     ("maintenance/hash", "{}"),
     ("maintenance/hashkv", "{}"),
@@ -128,18 +128,18 @@ const USERS: &[(&str, &str)] = &[
     ("auth/disable", "{}"),
 ];
 
-fn asks(calls: &[(&str, &'static str)]) -> Vec<Ask> {
+fn requests(calls: &[(&str, &'static str)]) -> Vec<HttpRequest> {
     calls.iter().map(|(path, body)| post(path, *body)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_path_answers_as_with_etcd() {
-    let pair = Pair::start(&["--bcrypt-cost=4"]).await;
+    let pair = ServerPair::start(&["--bcrypt-cost=4"]).await;
     pair.versions_decided().await;
     for calls in [KV, LEASES, LOCKS, MAINTENANCE, USERS] {
-        pair.all_same(asks(calls)).await;
+        pair.all_same(requests(calls)).await;
     }
-    for ask in asks(OWN_NUMBERS) {
+    for ask in requests(MEMBER_SPECIFIC) {
         let mut forms = Vec::new();
         for port in pair.ports() {
             let reply = ask.send(port).await;
@@ -149,7 +149,7 @@ async fn every_path_answers_as_with_etcd() {
         assert_eq!(forms[0], forms[1], "{ask:?}");
     }
     assert_eq!(
-        [KV, LEASES, LOCKS, MAINTENANCE, OWN_NUMBERS, USERS].concat().iter().map(|(path, _)| *path).collect::<BTreeSet<_>>().len(),
+        [KV, LEASES, LOCKS, MAINTENANCE, MEMBER_SPECIFIC, USERS].concat().iter().map(|(path, _)| *path).collect::<BTreeSet<_>>().len(),
         48
     );
 }

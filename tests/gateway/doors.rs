@@ -1,10 +1,10 @@
 //! Gateway access control: CORS origins, the host whitelist, and which ports serve it.
 
-use crate::gateway::talk::{Ask, Pair, ask, post};
+use crate::gateway::talk::{HttpRequest, ServerPair, ask, post};
 use crate::harness::cluster::Cluster;
 use crate::harness::ports;
 
-fn requests() -> Vec<Ask> {
+fn requests() -> Vec<HttpRequest> {
     let put = || post("kv/put", "{\"key\":\"YQ==\"}");
     let mut all = vec![ask("GET", "/health"), ask("GET", "/nonsense"), put()];
     for origin in ["http://a.example:80", "http://b.example:80", "null"] {
@@ -25,7 +25,7 @@ async fn origins_and_hosts_are_checked_as_with_etcd() {
         &["--host-whitelist="],
         &["--enable-grpc-gateway=false"],
     ] {
-        let pair = Pair::start(flags).await;
+        let pair = ServerPair::start(flags).await;
         pair.all_same(requests()).await;
     }
 }

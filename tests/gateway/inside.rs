@@ -4,7 +4,7 @@ use crate::gateway::talk::post;
 use crate::gateway::users::{USERS, token};
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt;
@@ -48,7 +48,7 @@ async fn begin(channel: &Channel, request: SearchRequest, token: Option<&str>) -
 }
 
 /// All results of a search, and its last message.
-async fn whole(mut answers: Streaming<SearchResponse>) -> Result<(Vec<Found>, SearchResponse), Status> {
+async fn collect_results(mut answers: Streaming<SearchResponse>) -> Result<(Vec<Found>, SearchResponse), Status> {
     let mut found = Vec::new();
     while let Some(mut message) = answers.message().await? {
         found.append(&mut message.found);
@@ -62,14 +62,14 @@ async fn whole(mut answers: Streaming<SearchResponse>) -> Result<(Vec<Found>, Se
 }
 
 async fn search(channel: &Channel, request: &SearchRequest) -> (Vec<Found>, SearchResponse) {
-    whole(begin(channel, request.clone(), None).await.expect("it begins")).await.expect("it ends")
+    collect_results(begin(channel, request.clone(), None).await.expect("it begins")).await.expect("it ends")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_search_finds_what_a_client_would_in_all_keys() {
     // Most values are read from disk.
     let cluster = Cluster::running(1, &["--rusd-memory-budget=50000"]).await;
-    let (client, channel) = (cluster.client(0), channel(&cluster.members[0].client_url(), PATIENCE));
+    let (client, channel) = (cluster.client(0), channel(&cluster.members[0].client_url(), TEST_TIMEOUT));
     let all: Vec<(String, String)> = (0..3000)
         .map(|number| {
             let name = ["/registry/Pods/", "/registry/pods/", "config."][number % 3];
@@ -132,7 +132,7 @@ async fn odd_bytes_are_found_like_all_others() {
     eprintln!("SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let cluster = Cluster::running(1, &[]).await;
-    let (client, channel) = (cluster.client(0), channel(&cluster.members[0].client_url(), PATIENCE));
+    let (client, channel) = (cluster.client(0), channel(&cluster.members[0].client_url(), TEST_TIMEOUT));
     let all: BTreeMap<Vec<u8>, Vec<u8>> =
         (0..400).map(|_| (odd(&mut rng, 5), odd(&mut rng, 300))).filter(|(key, _)| !key.is_empty()).collect();
     fill(&client, all.clone().into_iter()).await;
@@ -159,7 +159,7 @@ async fn odd_bytes_are_found_like_all_others() {
 async fn too_many_results_or_searches_are_refused() {
     let cluster = Cluster::running(1, &[]).await;
     let (client, url) = (cluster.client(0), cluster.members[0].client_url());
-    let (port, asked) = (cluster.members[0].client_port, channel(&url, PATIENCE));
+    let (port, asked) = (cluster.members[0].client_port, channel(&url, TEST_TIMEOUT));
     for limit in [-1, 1001] {
         let refused = begin(&asked, SearchRequest { limit, ..Default::default() }, None).await.expect_err("too many");
         assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, "invalid limit: a search returns up to 1000 results"));
@@ -182,7 +182,7 @@ async fn too_many_results_or_searches_are_refused() {
     drop(open.pop());
     let (found, last) = eventually("a free place", || async {
         let answers = begin(&asked, SearchRequest { limit: 3, ..Default::default() }, None).await.ok()?;
-        whole(answers).await.ok()
+        collect_results(answers).await.ok()
     })
     .await;
     assert_eq!((found.len(), &last.next), (3, &found[2].key));
@@ -190,7 +190,7 @@ async fn too_many_results_or_searches_are_refused() {
 
 /// Reads the first message of a long search, awaits `happens`, and returns how many results arrived
 /// before the search failed, and the error.
-async fn broken_off(channel: &Channel, token: Option<&str>, happens: impl Future<Output = ()>) -> (usize, Status) {
+async fn interrupted_search(channel: &Channel, token: Option<&str>, happens: impl Future<Output = ()>) -> (usize, Status) {
     let request = SearchRequest { prefix: "a".into(), limit: 1000, ..Default::default() };
     let mut answers = begin(channel, request, token).await.expect("it begins");
     let mut count = answers.message().await.expect("allowed").expect("a message").found.len();
@@ -208,9 +208,9 @@ async fn broken_off(channel: &Channel, token: Option<&str>, happens: impl Future
 async fn a_search_ends_with_the_permission_or_the_history_on_which_it_rests() {
     let cluster = Cluster::running(1, &["--bcrypt-cost=4"]).await;
     let (client, port) = (cluster.client(0), cluster.members[0].client_port);
-    let channel = channel(&cluster.members[0].client_url(), PATIENCE);
+    let channel = channel(&cluster.members[0].client_url(), TEST_TIMEOUT);
     fill(&client, long_keys()).await;
-    let (count, why) = broken_off(&channel, None, async {
+    let (count, why) = interrupted_search(&channel, None, async {
         let revision = client.put("b", "new").await.expect("a put");
         client.kv.clone().compact(CompactionRequest { revision, physical: false }).await.expect("compacted");
     })
@@ -235,7 +235,7 @@ async fn a_search_ends_with_the_permission_or_the_history_on_which_it_rests() {
         assert_eq!(post(path, "{}").send(port).await.status, 400, "{path}");
         assert_eq!(post(path, "{}").with("authorization", &*alice).send(port).await.status, 200, "{path}");
     }
-    let (count, why) = broken_off(&channel, Some(&alice), async {
+    let (count, why) = interrupted_search(&channel, Some(&alice), async {
         let revoked = post("auth/user/revoke", r#"{"name":"alice","role":"a"}"#).with("authorization", &*root);
         assert_eq!(revoked.send(port).await.status, 200);
     })
@@ -245,7 +245,7 @@ async fn a_search_ends_with_the_permission_or_the_history_on_which_it_rests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_hour_is_told_in_json() {
+async fn the_last_hour_is_served_as_json() {
     let cluster = Cluster::running(1, &[]).await;
     let (client, port) = (cluster.client(0), cluster.members[0].client_port);
     let ask = async |path: &str| -> Value { serde_json::from_str(&post(path, "{}").send(port).await.body).expect("JSON") };

@@ -1,18 +1,18 @@
 //! Gateway requests and responses of realistic sizes.
 
-use crate::gateway::talk::{Pair, post};
+use crate::gateway::talk::{ServerPair, post};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::fmt::Write;
 
-fn put(value_bytes: usize) -> crate::gateway::talk::Ask {
+fn put(value_bytes: usize) -> crate::gateway::talk::HttpRequest {
     let value: Vec<u8> = (0..=255u8).cycle().take(value_bytes).collect();
     post("kv/put", format!("{{\"key\":\"YQ==\",\"value\":\"{}\"}}", STANDARD.encode(value)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_are_as_large_as_over_grpc() {
-    let pair = Pair::start(&[]).await;
+    let pair = ServerPair::start(&[]).await;
     assert_eq!(pair.same(put(1_500_000)).await.status, 200);
     assert!(pair.same(post("kv/range", "{\"key\":\"YQ==\"}")).await.body.len() > 2_000_000);
     for (bytes, status) in [(1_572_864, 400), (2_097_130, 400), (2_097_200, 429), (3_000_000, 429)] {
@@ -30,7 +30,7 @@ async fn values_are_as_large_as_over_grpc() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_of_20_000_keys_is_etcds() {
     const KEYS: usize = 20_000;
-    let pair = Pair::start(&[]).await;
+    let pair = ServerPair::start(&[]).await;
     for first in (0..KEYS).step_by(100) {
         let mut txn = String::new();
         for key in first..first + 100 {

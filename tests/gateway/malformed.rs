@@ -1,6 +1,6 @@
 //! Malformed requests and unknown routes.
 
-use crate::gateway::talk::{Ask, Pair, ask, post};
+use crate::gateway::talk::{HttpRequest, ServerPair, ask, post};
 
 /// Bodies that aren't JSON, or aren't a valid put.
 const BODIES: &[&str] = &[
@@ -70,8 +70,8 @@ const BODIES: &[&str] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_requests_are_refused_in_etcds_words() {
-    let pair = Pair::start(&[]).await;
+async fn bad_requests_get_etcds_errors() {
+    let pair = ServerPair::start(&[]).await;
     pair.all_same(BODIES.iter().map(|body| post("kv/put", *body))).await;
     pair.all_same([
         post("kv/put", &b"{\"key\":\"\xff\"}"[..]),
@@ -97,12 +97,12 @@ async fn bad_requests_are_refused_in_etcds_words() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn methods_and_paths_are_told_apart() {
-    let pair = Pair::start(&[]).await;
+async fn methods_and_paths_are_routed_as_in_etcd() {
+    let pair = ServerPair::start(&[]).await;
     let methods = ["GET", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"];
     let paths = ["/v3/kv/put", "/v3/nonsense", "/v3/", "/v3/kv/put/", "/v3/KV/put", "/v3beta/kv/put", "/health", "/nonsense"];
     pair.all_same(paths.iter().flat_map(|path| methods.map(|method| ask(method, path)))).await;
-    let asks: Vec<Ask> = vec![
+    let asks: Vec<HttpRequest> = vec![
         post("nonsense", "{}"),
         post("kv/put/", "{}"),
         post("kv//put", "{}"),
@@ -137,8 +137,8 @@ async fn methods_and_paths_are_told_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn headers_set_time_limits_and_ask_for_a_leader() {
-    let pair = Pair::start(&[]).await;
+async fn headers_set_timeouts_and_require_a_leader() {
+    let pair = ServerPair::start(&[]).await;
     let put = || post("kv/put", "{\"key\":\"Zm9v\"}");
     pair.all_same(["10S", "0S", "-1S", "S", "10", "10s", "x", "99999999999999999999S"].map(|limit| put().with("grpc-timeout", limit)))
         .await;

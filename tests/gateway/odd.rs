@@ -2,7 +2,7 @@
 //! open-ended) while its permissions change. Each request must be allowed or denied as in etcd.
 //! `ODD_SEED` and `ODD_STEPS` vary the requests.
 
-use crate::gateway::talk::{Ask, Pair, post};
+use crate::gateway::talk::{HttpRequest, ServerPair, post};
 use crate::gateway::users::{USERS, token};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 const KEYS: [&str; 7] = ["\0", "a", "a\0", "ab", "b", "c", "d"];
 const ENDS: [&str; 10] = ["", "", "\0", "a", "ab", "b", "ba", "c", "d", "e"];
 
-struct Asking(StdRng);
+struct Generator(StdRng);
 
-impl Asking {
+impl Generator {
     fn one<'t>(&mut self, of: &[&'t str]) -> &'t str {
         of.choose(&mut self.0).copied().expect("not empty")
     }
@@ -59,7 +59,7 @@ impl Asking {
     }
 
     /// A random request of the user.
-    fn question(&mut self) -> Ask {
+    fn request(&mut self) -> HttpRequest {
         let (path, body) = match self.0.random_range(0..10) {
             0..4 => ("kv/range", self.flagged("serializable")),
             4 => ("kv/put", self.put()),
@@ -75,7 +75,7 @@ impl Asking {
     }
 
     /// A random change between the user's requests.
-    fn change(&mut self) -> Ask {
+    fn change(&mut self) -> HttpRequest {
         let (path, body) = match self.0.random_range(0..8) {
             0 => ("lease/grant", json!({"ID": self.0.random_range(1..3), "TTL": 100_000})),
             1 => ("kv/put", self.put()),
@@ -94,15 +94,15 @@ async fn odd_ranges_are_denied_to_whom_etcd_denies_them() {
     let number = |name, otherwise| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise);
     let seed = number("ODD_SEED", rand::random::<u32>().into());
     eprintln!("ODD_SEED={seed}");
-    let mut asking = Asking(StdRng::seed_from_u64(seed));
-    let pair = Pair::start(&["--bcrypt-cost=4"]).await;
+    let mut asking = Generator(StdRng::seed_from_u64(seed));
+    let pair = ServerPair::start(&["--bcrypt-cost=4"]).await;
     pair.all_same(USERS.iter().map(|(path, body)| post(path, *body))).await;
     let mut tokens = Vec::new();
     for user in ["root", "alice"] {
         tokens.push([token(pair.ports()[0], user).await, token(pair.ports()[1], user).await]);
     }
     for _ in 0..number("ODD_STEPS", 600) {
-        let (ask, who) = if asking.chance(25) { (asking.change(), &tokens[0]) } else { (asking.question(), &tokens[1]) };
+        let (ask, who) = if asking.chance(25) { (asking.change(), &tokens[0]) } else { (asking.request(), &tokens[1]) };
         pair.same_with(ask, who).await;
     }
 }

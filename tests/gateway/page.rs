@@ -1,18 +1,18 @@
 //! The web UI at `/ui`: access control and response headers. Its content is tested in a browser.
 
-use crate::gateway::talk::{Ask, ask, post};
+use crate::gateway::talk::{HttpRequest, ask, post};
 use crate::gateway::users::USERS;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, rusd};
+use crate::harness::{TEST_TIMEOUT, rusd};
 use std::process::Command;
 
 /// The request that a browser sends to open a page.
-fn open(path: &str) -> Ask {
+fn open(path: &str) -> HttpRequest {
     ask("GET", path).with("accept", "text/html,*/*;q=0.8").with("user-agent", "Mozilla/5.0")
 }
 
-fn for_somebody_else(path: &str) -> Ask {
+fn proxied(path: &str) -> HttpRequest {
     open(path).with("x-forwarded-for", "192.0.2.7, 127.0.0.1")
 }
 
@@ -64,20 +64,20 @@ async fn the_page_comes_with_strict_headers_and_only_once() {
 /// Without TLS and authentication, only localhost gets the UI. A local proxy's requests count as
 /// remote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn others_get_the_page_once_there_are_users() {
+async fn remote_clients_get_the_ui_once_auth_is_enabled() {
     let cluster = Cluster::running(1, &["--bcrypt-cost=4", "--host-whitelist=localhost"]).await;
     let port = cluster.members[0].client_port;
     for path in ["/ui", "/ui/style.css", "/ui/about.json"] {
         assert_eq!(open(path).send(port).await.status, 200, "{path}");
-        let refused = for_somebody_else(path).send(port).await;
+        let refused = proxied(path).send(port).await;
         assert!(refused.status == 403 && refused.body.contains("--rusd-ui=on") && refused.body.lines().count() == 1, "{refused:?}");
         assert_eq!(open(path).with("host", "evil.example").send(port).await.status, 421, "{path}");
     }
     for (path, body) in USERS {
         assert_eq!(post(path, *body).send(port).await.status, 200, "{path}");
     }
-    assert_eq!(for_somebody_else("/ui").send(port).await.status, 200);
-    assert_eq!(for_somebody_else("/ui").with("host", "evil.example").send(port).await.status, 421);
+    assert_eq!(proxied("/ui").send(port).await.status, 200);
+    assert_eq!(proxied("/ui").with("host", "evil.example").send(port).await.status, 421);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +86,7 @@ async fn a_flag_opens_the_page_or_takes_it_away() {
         let cluster = Cluster::running(1, &[flag]).await;
         let port = cluster.members[0].client_port;
         for path in ["/ui", "/ui/style.css", "/ui/about.json"] {
-            assert_eq!(for_somebody_else(path).send(port).await.status, status, "{flag} {path}");
+            assert_eq!(proxied(path).send(port).await.status, status, "{flag} {path}");
         }
         if status == 404 {
             let [nothing, ui] = ["/nothing", "/ui"].map(open);
@@ -99,10 +99,10 @@ async fn a_flag_opens_the_page_or_takes_it_away() {
 }
 
 #[test]
-fn a_wrong_word_is_refused_as_with_other_flags() {
+fn an_invalid_value_is_rejected_as_with_other_flags() {
     let mut command = Command::new(rusd());
     command.arg("--rusd-ui=yes");
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(2), "{}", ended.stderr);
     let told = r#"invalid value "yes" for flag -rusd-ui: invalid value"#;
     assert!(ended.stderr.contains(told), "{}", ended.stderr);

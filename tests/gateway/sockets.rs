@@ -1,7 +1,7 @@
 //! The gateway over WebSockets, as browsers use it.
 
-use crate::gateway::talk::{Pair, ask, masked, post};
-use crate::harness::PATIENCE;
+use crate::gateway::talk::{ServerPair, ask, masked, post};
+use crate::harness::TEST_TIMEOUT;
 use futures::{SinkExt, StreamExt};
 use std::fmt::Write;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,7 +30,7 @@ impl Socket {
         stream.write_all(format!("{request}\r\n").as_bytes()).await.expect("it reads");
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n\r\n") {
-            answer.push(tokio::time::timeout(PATIENCE, stream.read_u8()).await.expect("an answer").expect("a whole head"));
+            answer.push(tokio::time::timeout(TEST_TIMEOUT, stream.read_u8()).await.expect("an answer").expect("a whole head"));
         }
         let answer = String::from_utf8(answer).expect("text").to_lowercase();
         let mut lines: Vec<_> = answer.lines().filter(|line| !line.is_empty() && !line.starts_with("date:")).map(String::from).collect();
@@ -38,14 +38,14 @@ impl Socket {
         (Self(WebSocketStream::from_raw_socket(stream, Role::Client, None).await), lines)
     }
 
-    async fn say(&mut self, text: &str) {
+    async fn send_text(&mut self, text: &str) {
         self.0.send(Message::text(text)).await.expect("it reads");
     }
 
     /// The next text message; `None` if the server has closed the connection.
-    async fn hear(&mut self) -> Option<String> {
+    async fn next_text(&mut self) -> Option<String> {
         loop {
-            match tokio::time::timeout(PATIENCE, self.0.next()).await.expect("something") {
+            match tokio::time::timeout(TEST_TIMEOUT, self.0.next()).await.expect("something") {
                 Some(Ok(Message::Text(text))) => return Some(masked(&text)),
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
                 Some(Ok(_) | Err(_)) | None => return None,
@@ -56,21 +56,21 @@ impl Socket {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_is_a_conversation() {
-    let pair = Pair::start(&[]).await;
+    let pair = ServerPair::start(&[]).await;
     let mut stories = Vec::new();
     for port in pair.ports() {
         let (mut socket, mut story) = Socket::open(port, "/v3/watch", &[]).await;
-        socket.say("{\"create_request\":{\"key\":\"YQ==\"}}").await;
-        story.extend(socket.hear().await);
+        socket.send_text("{\"create_request\":{\"key\":\"YQ==\"}}").await;
+        story.extend(socket.next_text().await);
         assert_eq!(post("kv/put", "{\"key\":\"YQ==\",\"value\":\"PD4m\"}").send(port).await.status, 200);
-        story.extend(socket.hear().await);
+        story.extend(socket.next_text().await);
         socket.0.send(Message::Ping("are you there?".into())).await.expect("it reads");
-        socket.say("{\"create_request\":{\"key\":\"Yg==\",\"watch_id\":\"5\"}}").await;
-        story.extend(socket.hear().await);
-        socket.say("{\"cancel_request\":{\"watch_id\":5}}").await;
-        story.extend(socket.hear().await);
+        socket.send_text("{\"create_request\":{\"key\":\"Yg==\",\"watch_id\":\"5\"}}").await;
+        story.extend(socket.next_text().await);
+        socket.send_text("{\"cancel_request\":{\"watch_id\":5}}").await;
+        story.extend(socket.next_text().await);
         socket.0.close(None).await.expect("it reads");
-        assert_eq!(socket.hear().await, None);
+        assert_eq!(socket.next_text().await, None);
         stories.push(story);
     }
     assert_eq!(stories[0], stories[1]);
@@ -79,7 +79,7 @@ async fn a_watch_is_a_conversation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keep_alives_tokens_and_wrong_turns() {
-    let pair = Pair::start(&["--bcrypt-cost=4"]).await;
+    let pair = ServerPair::start(&["--bcrypt-cost=4"]).await;
     for (path, body) in [
         ("lease/grant", "{\"TTL\":1000,\"ID\":7}"),
         ("auth/user/add", "{\"name\":\"root\",\"password\":\"r\"}"),
@@ -106,14 +106,14 @@ async fn keep_alives_tokens_and_wrong_turns() {
             &[],
         ] {
             let (mut socket, head) = Socket::open(port, "/v3/lease/keepalive", headers).await;
-            socket.say("{\"ID\":7}").await;
+            socket.send_text("{\"ID\":7}").await;
             story.extend(head);
-            story.extend(socket.hear().await);
+            story.extend(socket.next_text().await);
         }
         for path in ["/v3/nonsense", "/v3beta/nonsense"] {
             let (mut socket, head) = Socket::open(port, path, &[]).await;
             story.extend(head);
-            story.extend(socket.hear().await);
+            story.extend(socket.next_text().await);
         }
         stories.push(story);
     }
@@ -140,8 +140,8 @@ async fn a_single_request_is_answered() {
     let value = "YWFh".repeat(300_000);
     assert_eq!(post("kv/put", format!("{{\"key\":\"YQ==\",\"value\":\"{value}\"}}")).send(port).await.status, 200);
     let (mut socket, _) = Socket::open(port, "/v3/kv/range", &[]).await;
-    socket.say("{\"key\":\"YQ==\"}").await;
-    let answer = socket.hear().await.expect("an answer");
+    socket.send_text("{\"key\":\"YQ==\"}").await;
+    let answer = socket.next_text().await.expect("an answer");
     assert!(answer.contains(&value) && answer.ends_with("\"count\":\"1\"}"));
-    assert_eq!(socket.hear().await, None);
+    assert_eq!(socket.next_text().await, None);
 }

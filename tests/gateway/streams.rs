@@ -1,8 +1,8 @@
 //! Streaming responses: each message is one line, flushed immediately.
 
-use crate::gateway::talk::{Ask, Pair, ask, masked, post};
+use crate::gateway::talk::{HttpRequest, ServerPair, ask, masked, post};
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt;
@@ -19,7 +19,7 @@ struct Lines {
 }
 
 impl Lines {
-    async fn begin(ask: &Ask, port: u16) -> Self {
+    async fn begin(ask: &HttpRequest, port: u16) -> Self {
         let (answer, connection) = ask.begin(port).await;
         assert_eq!((answer.status().as_u16(), &answer.headers()["content-type"]), (200, &"application/json".parse().expect("a value")));
         Self { body: answer.into_body(), text: String::new(), _connection: connection }
@@ -28,7 +28,7 @@ impl Lines {
     /// The next line; `None` at the end.
     async fn next(&mut self) -> Option<String> {
         while !self.text.contains('\n') {
-            let frame = tokio::time::timeout(PATIENCE, self.body.frame()).await.unwrap_or_else(|_| panic!("no line after {:?}", self.text));
+            let frame = tokio::time::timeout(TEST_TIMEOUT, self.body.frame()).await.unwrap_or_else(|_| panic!("no line after {:?}", self.text));
             let data = frame?.expect("an answer").into_data().expect("no trailers");
             self.text.push_str(std::str::from_utf8(&data).expect("ASCII"));
         }
@@ -42,8 +42,8 @@ impl Lines {
 const WATCH: &str = "{\"create_request\":{\"key\":\"YQ==\",\"range_end\":\"Yg==\",\"prev_kv\":true}}";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_tells_each_change_at_once() {
-    let pair = Pair::start(&[]).await;
+async fn a_watch_delivers_each_change_at_once() {
+    let pair = ServerPair::start(&[]).await;
     let mut stories = Vec::new();
     for port in pair.ports() {
         let mut lines = Lines::begin(&post("watch", WATCH), port).await;
@@ -65,7 +65,7 @@ async fn a_watch_tells_each_change_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_watches_share_a_request() {
-    let pair = Pair::start(&[]).await;
+    let pair = ServerPair::start(&[]).await;
     let body = format!(
         "{WATCH}\n{WATCH}{{\"create_request\":{{\"key\":\"eA==\",\"start_revision\":\"1\",\"watch_id\":\"9\"}}}}{{\"cancel_request\":{{\"watch_id\":9}}}}"
     );
@@ -83,7 +83,7 @@ async fn several_watches_share_a_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_is_observed_and_a_snapshot_is_whole() {
-    let pair = Pair::start(&[]).await;
+    let pair = ServerPair::start(&[]).await;
     let mut stories = Vec::new();
     for port in pair.ports() {
         for (path, body) in
@@ -110,8 +110,8 @@ async fn a_leader_is_observed_and_a_snapshot_is_whole() {
 /// As in etcd, all gateway requests share `--max-concurrent-streams`; further ones wait until one
 /// finishes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_leaves_makes_room_for_the_next() {
-    let pair = Pair::start(&["--max-concurrent-streams=3"]).await;
+async fn a_disconnect_frees_a_stream_for_the_next_client() {
+    let pair = ServerPair::start(&["--max-concurrent-streams=3"]).await;
     for port in pair.ports() {
         let mut watches = Vec::new();
         for _ in 0..3 {
@@ -135,7 +135,7 @@ async fn begun(port: u16, request: &str, part: &str) -> TcpStream {
     stream.write_all(request.as_bytes()).await.expect("it reads");
     let (mut text, mut piece) = (String::new(), [0; 1024]);
     while !text.contains(part) {
-        let read = tokio::time::timeout(PATIENCE, stream.read(&mut piece)).await.expect("an answer").expect("the connection lives");
+        let read = tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut piece)).await.expect("an answer").expect("the connection lives");
         text.push_str(&String::from_utf8_lossy(&piece[..read]));
     }
     stream
@@ -144,8 +144,8 @@ async fn begun(port: u16, request: &str, part: &str) -> TcpStream {
 /// A client may disconnect mid-request, or after sending extra bytes. Its watch is still canceled,
 /// and no other client waits for a lock behind it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_leaves_is_gone_whatever_it_has_sent() {
-    let pair = Pair::start(&[]).await;
+async fn a_disconnect_is_noticed_whatever_was_sent() {
+    let pair = ServerPair::start(&[]).await;
     for port in pair.ports() {
         let head = "Host: x\r\nTransfer-Encoding: chunked";
         let watch = format!("POST /v3/watch HTTP/1.1\r\n{head}\r\n\r\n{:x}\r\n{WATCH}\r\n", WATCH.len());

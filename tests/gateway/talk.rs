@@ -1,7 +1,7 @@
 //! A minimal HTTP/1.1 client that compares the responses of etcd and rusd.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually, tool};
+use crate::harness::{TEST_TIMEOUT, eventually, tool};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -22,12 +22,12 @@ const HEADERS: [&str; 9] = [
     "x-content-type-options",
 ];
 /// String fields that differ between any two members.
-const OWN: [&str; 10] =
+const MASKED_FIELDS: [&str; 10] =
     ["cluster_id", "member_id", "raft_term", "leader", "raftIndex", "raftTerm", "raftAppliedIndex", "dbSize", "dbSizeInUse", "token"];
 
 /// One request.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct HttpRequest {
     method: &'static str,
     path: String,
     headers: Vec<(&'static str, String)>,
@@ -43,16 +43,16 @@ pub struct Reply {
 }
 
 /// A POST to a path below `/v3/`.
-pub fn post(path: &str, body: impl Into<Bytes>) -> Ask {
-    Ask { method: "POST", path: format!("/v3/{path}"), headers: Vec::new(), body: body.into() }
+pub fn post(path: &str, body: impl Into<Bytes>) -> HttpRequest {
+    HttpRequest { method: "POST", path: format!("/v3/{path}"), headers: Vec::new(), body: body.into() }
 }
 
 /// Any other request.
-pub fn ask(method: &'static str, path: &str) -> Ask {
-    Ask { method, path: path.into(), headers: Vec::new(), body: Bytes::new() }
+pub fn ask(method: &'static str, path: &str) -> HttpRequest {
+    HttpRequest { method, path: path.into(), headers: Vec::new(), body: Bytes::new() }
 }
 
-impl Ask {
+impl HttpRequest {
     pub fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self
@@ -74,14 +74,14 @@ impl Ask {
         let connection = AbortOnDropHandle::new(tokio::spawn(async move {
             let _ = connection.await;
         }));
-        let answer = tokio::time::timeout(PATIENCE, sender.send_request(self.request(port))).await;
+        let answer = tokio::time::timeout(TEST_TIMEOUT, sender.send_request(self.request(port))).await;
         (answer.unwrap_or_else(|_| panic!("no answer to {self:?}")).expect("an answer"), connection)
     }
 
     pub async fn send(&self, port: u16) -> Reply {
         let (answer, _connection) = self.begin(port).await;
         let (parts, body) = answer.into_parts();
-        let body = tokio::time::timeout(PATIENCE, body.collect()).await.expect("an end").expect("a whole body").to_bytes();
+        let body = tokio::time::timeout(TEST_TIMEOUT, body.collect()).await.expect("an end").expect("a whole body").to_bytes();
         let headers = HEADERS.iter().filter_map(|name| {
             let value = parts.headers.get(*name)?.to_str().expect("text");
             Some(((*name).to_owned(), value.to_owned()))
@@ -106,7 +106,7 @@ pub fn masked(text: &str) -> String {
     while let Some((before, after)) = rest.split_once("\":\"") {
         masked.push_str(before);
         masked.push_str("\":\"");
-        let own = OWN.iter().any(|name| before.ends_with(&format!("\"{name}")));
+        let own = MASKED_FIELDS.iter().any(|name| before.ends_with(&format!("\"{name}")));
         rest = match after.split_once('"').filter(|_| own) {
             Some((_, after)) => {
                 masked.push_str("*\"");
@@ -120,15 +120,15 @@ pub fn masked(text: &str) -> String {
 }
 
 /// An etcd and a rusd with the same flags.
-pub struct Pair {
+pub struct ServerPair {
     pub etcd: Cluster,
     pub rusd: Cluster,
 }
 
-impl Pair {
+impl ServerPair {
     pub async fn start(flags: &[&str]) -> Self {
         let mut etcd = Cluster::prepare(1, flags);
-        etcd.members[0].program = tool("etcd");
+        etcd.members[0].binary = tool("etcd");
         let mut rusd = Cluster::prepare(1, flags);
         etcd.start_all();
         rusd.start_all();
@@ -152,7 +152,7 @@ impl Pair {
     }
 
     /// Sends a request to both, asserts equal responses, and returns the response.
-    pub async fn same(&self, ask: Ask) -> Reply {
+    pub async fn same(&self, ask: HttpRequest) -> Reply {
         let [etcd, rusd] = self.ports();
         let (etcd, rusd) = tokio::join!(ask.send(etcd), ask.send(rusd));
         let (etcd, rusd) = (etcd.masked(), rusd.masked());
@@ -161,7 +161,7 @@ impl Pair {
     }
 
     /// Sends a request to both, each with its own token, and compares the responses.
-    pub async fn same_with(&self, ask: Ask, [etcds, ours]: &[String; 2]) {
+    pub async fn same_with(&self, ask: HttpRequest, [etcds, ours]: &[String; 2]) {
         let [etcd, rusd] = self.ports();
         let with = |token: &String| ask.clone().with("authorization", token.clone());
         let (etcd, rusd) = (with(etcds).send(etcd).await.masked(), with(ours).send(rusd).await.masked());
@@ -169,7 +169,7 @@ impl Pair {
     }
 
     /// Sends requests in order, and reports all differences together.
-    pub async fn all_same(&self, asks: impl IntoIterator<Item = Ask>) -> Vec<Reply> {
+    pub async fn all_same(&self, asks: impl IntoIterator<Item = HttpRequest>) -> Vec<Reply> {
         let (mut replies, mut wrong) = (Vec::new(), Vec::new());
         for ask in asks {
             let [etcd, rusd] = self.ports();
@@ -191,7 +191,7 @@ fn short(what: &impl std::fmt::Debug) -> String {
 }
 
 #[test]
-fn only_what_is_ones_own_is_masked() {
+fn only_member_specific_values_are_masked() {
     let text = r#"{"header":{"cluster_id":"17", "revision":"2"},"token":"a.b","name":"x, \"y"}"#;
     assert_eq!(masked(text), r#"{"header":{"cluster_id":"*","revision":"2"},"token":"*","name":"x, \"y"}"#);
 }

@@ -1,8 +1,8 @@
 //! Gateway authentication: tokens identify the user, and a client certificate's common name
 //! doesn't.
 
-use crate::gateway::talk::{Pair, masked, post};
-use crate::harness::PATIENCE;
+use crate::gateway::talk::{ServerPair, masked, post};
+use crate::harness::TEST_TIMEOUT;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
 use crate::harness::tool;
@@ -49,7 +49,7 @@ pub async fn token(port: u16, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_open_what_their_users_may() {
-    let pair = Pair::start(&["--bcrypt-cost=4"]).await;
+    let pair = ServerPair::start(&["--bcrypt-cost=4"]).await;
     pair.all_same(USERS.iter().map(|(path, body)| post(path, *body))).await;
     let [etcd, rusd] = pair.ports();
     for user in ["", "nonsense", "alice", "root"] {
@@ -93,7 +93,7 @@ async fn with_certificates(program: Option<&str>) -> (Cluster, Authority) {
         format!("--trusted-ca-file={ca}"),
     ]);
     if let Some(program) = program {
-        it.program = tool(program);
+        it.binary = tool(program);
     }
     cluster.start_all();
     cluster.wait_all().await;
@@ -106,13 +106,13 @@ fn curl(port: u16, authority: &Authority, name: &str, path: &str, more: &[&str])
     command.args(["--silent", "--show-error", "--write-out", " %{http_code}", "--cacert", &authority.path("ca.crt")]);
     command.args(["--cert", &authority.path(&format!("{name}.crt")), "--key", &authority.path(&format!("{name}.key"))]);
     command.args(more).arg(format!("https://127.0.0.1:{port}{path}"));
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     masked(&ended.stdout)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_name_of_a_certificate_is_left_at_the_door() {
+async fn the_gateway_ignores_a_certificates_common_name() {
     let mut stories = Vec::new();
     for program in [Some("etcd"), None] {
         let (cluster, authority) = with_certificates(program).await;
@@ -146,7 +146,7 @@ fn etcdctl(port: u16, authority: &Authority, name: &str, arguments: &[&str]) -> 
     let [certificate, key] = ["crt", "key"].map(|kind| authority.path(&format!("{name}.{kind}")));
     command.arg(format!("--endpoints=https://127.0.0.1:{port}")).arg(format!("--cacert={}", authority.path("ca.crt")));
     command.arg(format!("--cert={certificate}")).arg(format!("--key={key}")).args(arguments);
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     let error = ended.stderr.lines().find(|line| line.starts_with("Error: ")).unwrap_or_default();
     format!("{arguments:?}: {:?} {error}", ended.code)
 }

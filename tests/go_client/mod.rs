@@ -9,14 +9,14 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Enough time for a first build without any cache on a busy machine.
-const LIMIT: Duration = Duration::from_secs(900);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The compiled tests. Go's own cache makes further builds quick.
 static TESTS: LazyLock<PathBuf> = LazyLock::new(|| {
     let binary = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("go-client.test");
     let mut build = Command::new("go");
     build.args(["test", "-c", "-o"]).arg(&binary).arg(".").current_dir(sources());
-    let ended = run(build, LIMIT);
+    let ended = run(build, BUILD_TIMEOUT);
     assert_eq!(ended.code, Some(0), "the Go tests don't build:\n{}{}", ended.stdout, ended.stderr);
     binary
 });
@@ -28,7 +28,7 @@ fn sources() -> PathBuf {
 fn drive(cluster: &Cluster) {
     let mut tests = Command::new(&*TESTS);
     tests.args(["-test.v", "-test.timeout=600s", "-test.parallel=16"]).env("RUSD_ENDPOINTS", cluster.endpoints().join(","));
-    let ended = run(tests, LIMIT);
+    let ended = run(tests, BUILD_TIMEOUT);
     let failed = ended.stdout.lines().filter(|line| !line.starts_with("===") && !line.starts_with("--- PASS"));
     assert_eq!(ended.code, Some(0), "{}\n{}", failed.collect::<Vec<_>>().join("\n"), ended.stderr);
     let passed = ended.stdout.lines().filter(|line| line.starts_with("--- PASS")).count();

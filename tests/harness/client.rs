@@ -1,7 +1,7 @@
 //! Test clients: one built from the crate's gRPC stubs, and the real `etcdctl`.
 
-use super::process::{Ended, run};
-use super::{PATIENCE, POLL, tool};
+use super::process::{RunOutput, run};
+use super::{TEST_TIMEOUT, POLL_INTERVAL, tool};
 use rusd::pb::etcdserverpb::auth_client::AuthClient;
 use rusd::pb::etcdserverpb::cluster_client::ClusterClient;
 use rusd::pb::etcdserverpb::kv_client::KvClient;
@@ -36,8 +36,8 @@ impl Client {
     }
 
     /// A client with the timeout [`TEST_TIMEOUT`], for streams and for RPCs that must succeed.
-    pub fn patient(url: &str) -> Self {
-        Self::over(channel(url, PATIENCE))
+    pub fn long_timeout(url: &str) -> Self {
+        Self::over(channel(url, TEST_TIMEOUT))
     }
 
     /// A client over an existing channel.
@@ -68,12 +68,12 @@ impl Client {
     /// retried, as etcd's clients do.
     pub async fn read(&self, key: impl Into<Vec<u8>>, serializable: bool) -> Result<Option<Vec<u8>>, Status> {
         let request = RangeRequest { key: key.into().into(), serializable, ..Default::default() };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             match self.kv.clone().range(request.clone()).await {
                 Ok(answer) => return Ok(answer.into_inner().kvs.into_iter().next().map(|kv| kv.value.to_vec())),
                 Err(status) if status.message() == LEADER_CHANGED && !serializable && Instant::now() < deadline => {
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Err(status) => return Err(status),
             }
@@ -93,8 +93,8 @@ pub fn channel(url: &str, limit: Duration) -> Channel {
 }
 
 /// Runs the real `etcdctl`, with all these endpoints.
-pub fn etcdctl(endpoints: &[String], arguments: &[&str]) -> Ended {
+pub fn etcdctl(endpoints: &[String], arguments: &[&str]) -> RunOutput {
     let mut command = Command::new(tool("etcdctl"));
     command.arg(format!("--endpoints={}", endpoints.join(","))).args(arguments);
-    run(command, PATIENCE)
+    run(command, TEST_TIMEOUT)
 }

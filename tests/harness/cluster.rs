@@ -1,7 +1,7 @@
 //! A test cluster of real server processes.
 
 use super::client::{Client, etcdctl};
-use super::process::{Ended, Process};
+use super::process::{RunOutput, Process};
 use super::{eventually, ports, rusd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -17,7 +17,7 @@ pub type Setup = Arc<dyn Fn(&mut Command) + Send + Sync>;
 /// A member: what it is started with, and its process while it runs.
 pub struct Member {
     /// The server binary: rusd, unless a test sets another before the start.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// `--name`.
     pub name: String,
     /// `--data-dir`.
@@ -83,7 +83,7 @@ impl Cluster {
     /// failure against etcd means that the test expects something that etcd doesn't do.
     pub async fn for_clients(drive: impl Fn(&Self)) {
         let mut etcd = Self::prepare(1, &[]);
-        etcd.members[0].program = super::tool("etcd");
+        etcd.members[0].binary = super::tool("etcd");
         etcd.start_all();
         etcd.wait_all().await;
         drive(&etcd);
@@ -112,7 +112,7 @@ impl Cluster {
         let (host, setup) = ("127.0.0.1".to_string(), None);
         let (environment, prefix, process) = (Vec::new(), Vec::new(), None);
         let program = rusd();
-        let member = Member { program, name, data_dir, host, client_port, peer_port, flags, environment, prefix, setup, process, log };
+        let member = Member { binary: program, name, data_dir, host, client_port, peer_port, flags, environment, prefix, setup, process, log };
         self.members.push(member);
         self.members.len() - 1
     }
@@ -143,10 +143,10 @@ impl Cluster {
         let mut command = match it.prefix.split_first() {
             Some((first, rest)) => {
                 let mut command = Command::new(first);
-                command.args(rest).arg(&it.program);
+                command.args(rest).arg(&it.binary);
                 command
             }
-            None => Command::new(&it.program),
+            None => Command::new(&it.binary),
         };
         command
             .args([format!("--name={}", it.name), format!("--data-dir={}", it.data_dir.display())])
@@ -165,7 +165,7 @@ impl Cluster {
     pub fn start(&mut self, member: usize) {
         let command = self.command(member);
         let it = &mut self.members[member];
-        let running = it.process.as_mut().is_some_and(|process| process.ended().is_none());
+        let running = it.process.as_mut().is_some_and(|process| process.exit_status().is_none());
         assert!(!running, "{} is already running", it.name);
         it.process = Some(Process::spawn(command, &it.log));
     }
@@ -181,18 +181,18 @@ impl Cluster {
     }
 
     /// Returns true once a member has logged [`READY`], or false once it has exited.
-    pub async fn begins_or_ends(&mut self, member: usize) -> bool {
+    pub async fn wait_ready_or_exit(&mut self, member: usize) -> bool {
         let process = self.members[member].process();
-        let deadline = std::time::Instant::now() + super::PATIENCE;
+        let deadline = std::time::Instant::now() + super::TEST_TIMEOUT;
         loop {
             if process.line(READY).is_some() {
                 return true;
             }
-            if process.ended().is_some() {
+            if process.exit_status().is_some() {
                 return false;
             }
             assert!(std::time::Instant::now() < deadline, "neither ready nor exited:\n{}", super::process::tail(&process.log()));
-            tokio::time::sleep(super::POLL).await;
+            tokio::time::sleep(super::POLL_INTERVAL).await;
         }
     }
 
@@ -215,7 +215,7 @@ impl Cluster {
     pub fn stop(&mut self, member: usize) {
         self.signal(member, libc::SIGSTOP);
         if let Some(process) = &mut self.members[member].process {
-            while !process.is_paused() && process.ended().is_none() {
+            while !process.is_paused() && process.exit_status().is_none() {
                 std::thread::sleep(std::time::Duration::from_millis(1));
             }
         }
@@ -253,7 +253,7 @@ impl Cluster {
     }
 
     /// Runs the real `etcdctl`, with all members as endpoints.
-    pub fn etcdctl(&self, arguments: &[&str]) -> Ended {
+    pub fn etcdctl(&self, arguments: &[&str]) -> RunOutput {
         etcdctl(&self.endpoints(), arguments)
     }
 

@@ -27,9 +27,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Timeout for any awaited condition. It is generous, because the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between two checks of a condition.
-pub const POLL: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The path of the server under test.
 pub fn rusd() -> PathBuf {
@@ -50,12 +50,12 @@ pub fn find_tool(name: &str) -> Option<PathBuf> {
 
 /// Calls `poll` until it returns a value. Panics with `what` after [`TEST_TIMEOUT`].
 pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Ok(Some(answer)) = tokio::time::timeout_at(deadline.into(), ask()).await {
             return answer;
         }
-        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting for: {what}");
-        tokio::time::sleep(POLL).await;
+        assert!(Instant::now() < deadline, "timed out after {TEST_TIMEOUT:?} waiting for: {what}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,6 +1,6 @@
 //! A child process and its log.
 
-use super::{PATIENCE, POLL};
+use super::{TEST_TIMEOUT, POLL_INTERVAL};
 use serde_json::Value;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -35,7 +35,7 @@ impl Process {
 
     /// Sends a signal, such as `libc::SIGSTOP`. Does nothing if the process has exited.
     pub fn signal(&mut self, signal: i32) {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             let pid = i32::try_from(self.pid()).expect("a pid");
             // SAFETY: the arguments are plain numbers. The child hasn't been reaped, so the pid
             // is still its own.
@@ -52,38 +52,38 @@ impl Process {
     }
 
     /// The exit status, if the process has exited.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.status = self.status.or_else(|| self.child.try_wait().expect("it is our child"));
         self.status
     }
 
     /// Waits until the process exits. Panics after [`TEST_TIMEOUT`].
     pub async fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            if let Some(status) = self.ended() {
+            if let Some(status) = self.exit_status() {
                 return status;
             }
             assert!(Instant::now() < deadline, "process {} didn't exit:\n{}", self.pid(), tail(&self.log()));
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits for a log line with this message. Panics if the process exits without it, or after
     /// [`TEST_TIMEOUT`].
     pub async fn wait_line(&mut self, message: &str) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             if let Some(line) = self.line(message) {
                 return line;
             }
-            let ended = self.ended();
+            let ended = self.exit_status();
             // The process may have written the line just before it exited.
             if let Some(line) = self.line(message) {
                 return line;
             }
             assert!(ended.is_none() && Instant::now() < deadline, "no line {message:?} ({ended:?}):\n{}", tail(&self.log()));
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -140,7 +140,7 @@ impl Drop for Process {
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
-pub struct Ended {
+pub struct RunOutput {
     /// The exit code; `None` if a signal killed it.
     pub code: Option<i32>,
     /// The standard output.
@@ -149,7 +149,7 @@ pub struct Ended {
     pub stderr: String,
 }
 
-impl Ended {
+impl RunOutput {
     /// The log line with this message. Panics if there is none, or if a line before it isn't JSON.
     pub fn line(&self, message: &str) -> Value {
         line(&self.stderr, message).unwrap_or_else(|| panic!("no line {message:?} in {}", self.stderr))
@@ -158,7 +158,7 @@ impl Ended {
 
 /// Runs a command to completion, without this process's `ETCD_*` variables. Kills it and panics
 /// after `timeout`.
-pub fn run(mut command: Command, limit: Duration) -> Ended {
+pub fn run(mut command: Command, limit: Duration) -> RunOutput {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
         if command.get_envs().all(|(given, _)| given != name) {
             command.env_remove(name);
@@ -171,14 +171,14 @@ pub fn run(mut command: Command, limit: Duration) -> Ended {
     let text = |file: &tempfile::NamedTempFile| String::from_utf8_lossy(&std::fs::read(file.path()).expect("it reads")).into_owned();
     loop {
         if let Some(status) = child.try_wait().expect("it is our child") {
-            return Ended { code: status.code(), stdout: text(&out), stderr: text(&err) };
+            return RunOutput { code: status.code(), stdout: text(&out), stderr: text(&err) };
         }
         if Instant::now() > deadline {
             let _ = child.kill();
             let _ = child.wait();
             panic!("{command:?} didn't exit within {limit:?}:\n{}{}", tail(&text(&out)), tail(&text(&err)));
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

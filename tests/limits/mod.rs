@@ -3,7 +3,7 @@
 
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use pb::limits_client::LimitsClient;
 use rusd::pb::etcdserverpb::{self as etcd, RangeRequest, SnapshotRequest};
 use rusd::pb::inspect::{ClientsRequest, inspect_client::InspectClient};
@@ -38,7 +38,7 @@ struct Member {
 impl Member {
     async fn running(flags: &[&str]) -> Self {
         let cluster = Cluster::running(1, flags).await;
-        let channel = channel(&cluster.members[0].client_url(), PATIENCE);
+        let channel = channel(&cluster.members[0].client_url(), TEST_TIMEOUT);
         Self { client: Client::over(channel.clone()), cluster, channel }
     }
 
@@ -77,7 +77,7 @@ impl Member {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_prefix_takes_nothing_more_and_others_go_on() {
+async fn a_full_prefix_rejects_writes_and_others_do_not() {
     let member = Member::running(&[]).await;
     let client = &member.client;
     client.put("/a/1", "x".repeat(50)).await.expect("there is no limit yet");
@@ -101,7 +101,7 @@ async fn a_full_prefix_takes_nothing_more_and_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_writes_too_often_is_refused_before_anything_is_written() {
+async fn rate_limited_writes_are_rejected_without_effect() {
     let member = Member::running(&[]).await;
     let client = &member.client;
     member.set(keys(Kind::Writes, "/busy/", 5)).await;
@@ -131,7 +131,7 @@ async fn whoever_writes_too_often_is_refused_before_anything_is_written() {
 
 /// An unread snapshot stream stays in flight indefinitely.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_is_in_flight_until_its_answer_is_taken() {
+async fn an_rpc_is_in_flight_until_its_response_is_read() {
     let member = Member::running(&[]).await;
     let client = &member.client;
     for number in 0..20 {
@@ -146,7 +146,7 @@ async fn a_call_is_in_flight_until_its_answer_is_taken() {
         assert_eq!(error.code(), Code::InvalidArgument, "{error}");
     }
     // Use a separate connection, to avoid head-of-line blocking on this one.
-    let slow = Client::patient(&member.cluster.members[0].client_url());
+    let slow = Client::long_timeout(&member.cluster.members[0].client_url());
     let mut snapshot = slow.maintenance.clone().snapshot(SnapshotRequest {}).await.expect("it begins").into_inner();
     snapshot.message().await.expect("the first part").expect("there is more");
     let refused = client.get("k1").await.expect_err("one is in flight");

@@ -1,7 +1,7 @@
 //! Tests of the checkers: each kind of anomaly must be detected, and correct histories must pass.
 
 use crate::linearizability::checker::check;
-use crate::linearizability::history::{Answer, Call, Change, Compare, Done, Log, Op, Operation, Version};
+use crate::linearizability::history::{Response, Call, Change, Compare, OpResult, Log, Op, Operation, Version};
 use crate::linearizability::search::{self, Act, Condition, Event, linearizable};
 
 const K: &str = "lin/0/0";
@@ -14,7 +14,7 @@ fn put_op(value: &str) -> Op {
     Op::Put { key: K.into(), value: value.into() }
 }
 
-fn operation(client: usize, start: u64, end: u64, call: Call, answer: Answer) -> Operation {
+fn operation(client: usize, start: u64, end: u64, call: Call, answer: Response) -> Operation {
     Operation { client, member: client, start, end, call, answer }
 }
 
@@ -22,15 +22,15 @@ fn write(op: Op) -> Call {
     Call::Write { plain: true, compares: vec![], success: vec![op], failure: vec![] }
 }
 
-fn put(client: usize, start: u64, end: u64, value: &str, answer: Answer) -> Operation {
+fn put(client: usize, start: u64, end: u64, value: &str, answer: Response) -> Operation {
     operation(client, start, end, write(put_op(value)), answer)
 }
 
-fn wrote(revision: i64, before: Option<Version>) -> Answer {
-    Answer::Wrote { revision, succeeded: true, done: vec![Done::Put(before)] }
+fn wrote(revision: i64, before: Option<Version>) -> Response {
+    Response::Wrote { revision, succeeded: true, done: vec![OpResult::Put(before)] }
 }
 
-fn delete(client: usize, start: u64, end: u64, answer: Answer) -> Operation {
+fn delete(client: usize, start: u64, end: u64, answer: Response) -> Operation {
     operation(client, start, end, write(Op::Delete { from: K.into(), to: None }), answer)
 }
 
@@ -38,7 +38,7 @@ fn read_at(client: usize, start: u64, end: u64, revision: i64, serializable: boo
     let kvs: Vec<(String, Version)> = seen.into_iter().map(|version| (K.to_string(), version)).collect();
     let count = i64::try_from(kvs.len()).expect("one at most");
     let call = Call::Range { from: "lin/".into(), to: "lin0".into(), revision, serializable, limit: 0 };
-    operation(client, start, end, call, Answer::Read { header, kvs, count, more: false })
+    operation(client, start, end, call, Response::Read { header, kvs, count, more: false })
 }
 
 fn read(client: usize, start: u64, end: u64, header: i64, seen: Option<Version>) -> Operation {
@@ -71,20 +71,20 @@ fn caught(operations: &[Operation], log: &Log, what: &str) {
 }
 
 #[test]
-fn an_honest_history_passes() {
+fn a_correct_history_passes() {
     let operations = [
         put(0, 0, 10, "a", wrote(2, None)),
         put(1, 5, 20, "b", wrote(3, Some(a()))),
         read(2, 12, 18, 2, Some(a())),
         read(2, 21, 25, 3, Some(b())),
-        put(3, 22, u64::MAX, "c", Answer::Unknown),
+        put(3, 22, u64::MAX, "c", Response::Unknown),
         read(2, 30, 35, 4, Some(version("c", 2, 4, 3))),
-        delete(3, 36, u64::MAX, Answer::Unknown),
+        delete(3, 36, u64::MAX, Response::Unknown),
         read_at(1, 37, 38, 2, false, 4, Some(a())),
         read_at(4, 37, 39, 0, true, 3, Some(b())),
         read(2, 40, 45, 5, None),
-        put(3, 50, u64::MAX, "never", Answer::Unknown),
-        put(3, 51, 60, "no", Answer::Refused),
+        put(3, 50, u64::MAX, "never", Response::Unknown),
+        put(3, 51, 60, "no", Response::Refused),
     ];
     assert_eq!(check(&operations, &log(&[set(a()), set(b()), set(version("c", 2, 4, 3)), gone()])), []);
 }
@@ -117,7 +117,7 @@ fn a_lost_write_is_caught() {
 #[test]
 fn keys_that_a_mass_delete_left_or_took_are_caught() {
     let clear = |answer| operation(0, 11, 20, write(Op::Clear { from: "lin/".into(), to: "lin0".into() }), answer);
-    let cleared = |revision, count| Answer::Wrote { revision, succeeded: true, done: vec![Done::Cleared(count)] };
+    let cleared = |revision, count| Response::Wrote { revision, succeeded: true, done: vec![OpResult::Cleared(count)] };
     let first = put(0, 0, 10, "a", wrote(2, None));
     let gone = log(&[set(a()), gone()]);
     assert_eq!(check(&[first.clone(), clear(cleared(3, 1)), read(1, 21, 30, 3, None)], &gone), []);
@@ -128,21 +128,21 @@ fn keys_that_a_mass_delete_left_or_took_are_caught() {
 
 #[test]
 fn a_doubled_write_is_caught() {
-    let operations = [put(0, 0, u64::MAX, "a", Answer::Unknown)];
+    let operations = [put(0, 0, u64::MAX, "a", Response::Unknown)];
     caught(&operations, &log(&[set(a()), set(version("a", 2, 3, 2))]), "took effect twice");
     let twice = [put(0, 0, 10, "a", wrote(2, None)), put(1, 0, 10, "b", wrote(2, None))];
     caught(&twice, &log(&[set(a()), set(b())]), "acknowledged twice");
-    let deletes = [put(0, 0, 5, "a", wrote(2, None)), delete(1, 6, u64::MAX, Answer::Unknown), put(0, 7, 9, "b", wrote(4, None))];
+    let deletes = [put(0, 0, 5, "a", wrote(2, None)), delete(1, 6, u64::MAX, Response::Unknown), put(0, 7, 9, "b", wrote(4, None))];
     caught(&deletes, &log(&[set(a()), gone(), set(version("b", 4, 4, 1)), gone()]), "no operation deleted");
 }
 
 #[test]
-fn unknown_deletions_are_told_apart() {
+fn unknown_deletions_are_distinguished() {
     let operations = [
         put(0, 0, 5, "a", wrote(2, None)),
-        delete(1, 6, u64::MAX, Answer::Unknown),
+        delete(1, 6, u64::MAX, Response::Unknown),
         put(0, 7, 9, "b", wrote(4, None)),
-        operation(2, 6, u64::MAX, write(Op::Delete { from: "lin/".into(), to: Some("lin0".into()) }), Answer::Unknown),
+        operation(2, 6, u64::MAX, write(Op::Delete { from: "lin/".into(), to: Some("lin0".into()) }), Response::Unknown),
     ];
     let log = log(&[set(a()), gone(), set(version("b", 4, 4, 1)), gone()]);
     assert_eq!(check(&operations, &log), []);
@@ -163,7 +163,7 @@ fn an_unknown_txn_that_put_did_not_also_delete() {
         success: vec![put_op("a")],
         failure: vec![Op::Delete { from: K.into(), to: None }],
     };
-    let operations = [operation(0, 0, u64::MAX, txn, Answer::Unknown), delete(1, 6, u64::MAX, Answer::Unknown)];
+    let operations = [operation(0, 0, u64::MAX, txn, Response::Unknown), delete(1, 6, u64::MAX, Response::Unknown)];
     assert_eq!(check(&operations, &log(&[set(a()), gone()])), []);
     caught(&operations[..1], &log(&[set(a()), gone()]), "no operation deleted");
 }
@@ -182,7 +182,7 @@ fn a_revision_that_goes_back_is_caught() {
 fn writes_in_the_wrong_order_are_caught() {
     let operations = [put(0, 0, 10, "b", wrote(3, Some(a()))), put(1, 11, 20, "a", wrote(2, None))];
     caught(&operations, &log(&[set(a()), set(b())]), "stale");
-    let unknown = [read(0, 0, 10, 3, Some(b())), put(1, 0, 5, "b", wrote(3, Some(a()))), put(2, 11, u64::MAX, "a", Answer::Unknown)];
+    let unknown = [read(0, 0, 10, 3, Some(b())), put(1, 0, 5, "b", wrote(3, Some(a()))), put(2, 11, u64::MAX, "a", Response::Unknown)];
     caught(&unknown, &log(&[set(a()), set(b())]), "stale");
 }
 
@@ -194,7 +194,7 @@ fn a_write_seen_before_it_was_asked_for_is_caught() {
 
 #[test]
 fn a_refused_write_that_happened_is_caught() {
-    caught(&[put(0, 0, 10, "a", Answer::Refused)], &log(&[set(a())]), "answered otherwise");
+    caught(&[put(0, 0, 10, "a", Response::Refused)], &log(&[set(a())]), "answered otherwise");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn an_impossible_log_is_caught() {
     caught(&[], &log(&[gone()]), "a deletion of nothing");
 }
 
-fn swap(compare: Compare, answer: Answer) -> Operation {
+fn swap(compare: Compare, answer: Response) -> Operation {
     let call = Call::Write { plain: false, compares: vec![compare], success: vec![put_op("b")], failure: vec![Op::Get { key: K.into() }] };
     operation(1, 11, 20, call, answer)
 }
@@ -220,7 +220,7 @@ fn swap(compare: Compare, answer: Answer) -> Operation {
 fn a_wrong_compare_is_caught() {
     let first = put(0, 0, 10, "a", wrote(2, None));
     let compare = |revision| Compare::ModRevision { key: K.into(), revision, believed: None };
-    let failed = Answer::Wrote { revision: 2, succeeded: false, done: vec![Done::Got(Some(a()))] };
+    let failed = Response::Wrote { revision: 2, succeeded: false, done: vec![OpResult::Got(Some(a()))] };
     let both = log(&[set(a()), set(b())]);
     caught(&[first.clone(), swap(compare(7), wrote(3, Some(a())))], &both, "should not have held");
     caught(&[first.clone(), swap(compare(2), failed.clone())], &log(&[set(a())]), "should have held");
@@ -233,25 +233,25 @@ fn half_a_txn_is_caught() {
     let other = |value: &str| Change { key: "lin/0/1".into(), now: Some(version(value, 2, 2, 1)) };
     let success = vec![put_op("a"), Op::Put { key: "lin/0/1".into(), value: "b".into() }];
     let call = Call::Write { plain: false, compares: vec![], success, failure: vec![] };
-    let unknown = [operation(0, 0, u64::MAX, call, Answer::Unknown)];
+    let unknown = [operation(0, 0, u64::MAX, call, Response::Unknown)];
     let whole = vec![set(a()).remove(0), other("b")];
     assert_eq!(check(&unknown, &log(&[whole])), []);
     caught(&unknown, &log(&[set(a())]), "not [");
 }
 
 #[test]
-fn compactions_are_held_to_their_word() {
+fn compaction_responses_are_checked() {
     let compact = |start, end, answer| operation(3, start, end, Call::Compact { revision: 3, physical: false }, answer);
     let write = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a())))];
     let old = |start, answer| Operation { answer, ..read_at(1, start, start + 5, 2, false, 3, Some(a())) };
-    let done = Answer::CompactedTo { header: 3 };
+    let done = Response::CompactedTo { header: 3 };
     let with = |more: &[Operation]| [&write, more].concat();
     let log = log(&[set(a()), set(b())]);
-    assert_eq!(check(&with(&[compact(21, 30, done.clone()), old(31, Answer::Compacted)]), &log), []);
-    let answered = old(31, Answer::Read { header: 3, kvs: vec![(K.into(), a())], count: 1, more: false });
+    assert_eq!(check(&with(&[compact(21, 30, done.clone()), old(31, Response::Compacted)]), &log), []);
+    let answered = old(31, Response::Read { header: 3, kvs: vec![(K.into(), a())], count: 1, more: false });
     caught(&with(&[compact(21, 30, done), answered]), &log, "had been compacted before");
-    caught(&with(&[old(31, Answer::Compacted)]), &log, "nothing was compacted");
-    caught(&with(&[old(15, Answer::Compacted), compact(40, u64::MAX, Answer::Unknown)]), &log, "nothing was compacted");
+    caught(&with(&[old(31, Response::Compacted)]), &log, "nothing was compacted");
+    caught(&with(&[old(15, Response::Compacted), compact(40, u64::MAX, Response::Unknown)]), &log, "nothing was compacted");
 }
 
 fn event(start: u64, end: u64, act: Act, seen: Option<u32>) -> Event {
@@ -260,7 +260,7 @@ fn event(start: u64, end: u64, act: Act, seen: Option<u32>) -> Event {
 }
 
 #[test]
-fn the_search_tells_linearizable_groups_from_others() {
+fn the_search_detects_non_linearizable_groups() {
     let set = |start, end, value, seen| event(start, end, Act::Set(0, value), seen);
     let get = |start, end, seen| event(start, end, Act::Get(0), seen);
     let judge = |events: &[Event]| linearizable(events, 10_000);
@@ -299,9 +299,9 @@ fn the_search_runs_txns_of_a_group_as_one() {
 
 #[test]
 fn the_search_reads_histories_without_revisions() {
-    let judge = |operations: &[Operation], log: &Log, owners: &[Option<usize>]| search::judge(operations, log, owners, 1).illegal;
+    let judge = |operations: &[Operation], log: &Log, owners: &[Option<usize>]| search::check_groups(operations, log, owners, 1).illegal;
     let both = log(&[set(a()), set(b())]);
-    let honest = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, u64::MAX, "b", Answer::Unknown), read(1, 21, 30, 3, Some(b()))];
+    let honest = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, u64::MAX, "b", Response::Unknown), read(1, 21, 30, 3, Some(b()))];
     assert_eq!(judge(&honest, &both, &[Some(0), Some(1)]), Vec::<usize>::new());
     let stale = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a()))), read(1, 21, 30, 9, Some(a()))];
     assert_eq!(judge(&stale, &both, &[Some(0), Some(1)]), [0], "whatever the header says");

@@ -11,7 +11,7 @@
 //! ```
 
 use super::{order, owners};
-use crate::linearizability::history::{Answer, Call, Log, Operation};
+use crate::linearizability::history::{Response, Call, Log, Operation};
 use crate::linearizability::model::{self, State};
 
 /// A response or change that no linearizable store could have produced.
@@ -27,7 +27,7 @@ pub fn check(operations: &[Operation], log: &Log) -> Vec<Violation> {
     check_log(log, &mut violations);
     if violations.is_empty() {
         let owners = owners::find(operations, log, &mut violations);
-        check_answers(operations, log, &mut violations);
+        check_responses(operations, log, &mut violations);
         order::check(operations, log, &owners, &mut violations);
         check_compactions(operations, &mut violations);
     }
@@ -62,19 +62,19 @@ fn check_log(log: &Log, violations: &mut Vec<Violation>) {
 }
 
 /// The revision whose state explains a response. For a change this is the preceding revision.
-fn judged_at(operation: &Operation) -> Option<i64> {
+fn state_revision(operation: &Operation) -> Option<i64> {
     match (&operation.answer, &operation.call) {
-        (Answer::Wrote { revision, .. }, _) => Some(revision - i64::from(operation.answer.changed())),
-        (Answer::Read { .. }, Call::Range { revision, .. }) if *revision > 0 => Some(*revision),
-        (Answer::Read { header, .. }, _) => Some(*header),
+        (Response::Wrote { revision, .. }, _) => Some(revision - i64::from(operation.answer.changed())),
+        (Response::Read { .. }, Call::Range { revision, .. }) if *revision > 0 => Some(*revision),
+        (Response::Read { header, .. }, _) => Some(*header),
         _ => None,
     }
 }
 
 /// Checks that each response agrees with the log at its revision.
-fn check_answers(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>) {
+fn check_responses(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>) {
     let mut order: Vec<(i64, usize)> =
-        operations.iter().enumerate().filter_map(|(at, operation)| judged_at(operation).map(|revision| (revision, at))).collect();
+        operations.iter().enumerate().filter_map(|(at, operation)| state_revision(operation).map(|revision| (revision, at))).collect();
     order.sort_unstable();
     let mut state = State::new();
     let mut applied = log.first - 1;
@@ -88,20 +88,20 @@ fn check_answers(operations: &[Operation], log: &Log, violations: &mut Vec<Viola
             applied += 1;
             model::advance(&mut state, log.at(applied));
         }
-        check_answer(operation, &state, upto, log, violations);
+        check_response(operation, &state, upto, log, violations);
     }
 }
 
-fn check_answer(operation: &Operation, state: &State, revision: i64, log: &Log, violations: &mut Vec<Violation>) {
+fn check_response(operation: &Operation, state: &State, revision: i64, log: &Log, violations: &mut Vec<Violation>) {
     let mut bad = |what: String| violations.push(Violation(format!("{what}: {operation:?}")));
     match (&operation.call, &operation.answer) {
-        (Call::Range { from, to, limit, .. }, Answer::Read { kvs, count, more, .. }) => {
+        (Call::Range { from, to, limit, .. }, Response::Read { kvs, count, more, .. }) => {
             let expected = model::range(state, from, to, *limit);
             if (kvs, *count, *more) != (&expected.0, expected.1, expected.2) {
                 bad(format!("read at {revision} should be {expected:?}"));
             }
         }
-        (Call::Write { compares, success, failure, .. }, Answer::Wrote { revision, succeeded, done }) => {
+        (Call::Write { compares, success, failure, .. }, Response::Wrote { revision, succeeded, done }) => {
             let expected = model::run(state, *revision, compares, success, failure);
             if expected.succeeded != *succeeded {
                 bad(format!("its compares should{} have held on {state:?}", if expected.succeeded { "" } else { " not" }));
@@ -120,7 +120,7 @@ fn check_answer(operation: &Operation, state: &State, revision: i64, log: &Log, 
 fn check_compactions(operations: &[Operation], violations: &mut Vec<Violation>) {
     let compactions = || {
         operations.iter().filter_map(|operation| match (&operation.call, &operation.answer) {
-            (Call::Compact { revision, .. }, Answer::CompactedTo { .. } | Answer::Unknown) => Some((*revision, operation)),
+            (Call::Compact { revision, .. }, Response::CompactedTo { .. } | Response::Unknown) => Some((*revision, operation)),
             _ => None,
         })
     };
@@ -132,12 +132,12 @@ fn check_compactions(operations: &[Operation], violations: &mut Vec<Violation>) 
         };
         // Reading at the compact revision itself is allowed, but compacting to it again isn't.
         let reaches = |revision: i64| revision > asked || (compacts && revision == asked);
-        if operation.answer == Answer::Compacted && !compactions().any(|(revision, by)| reaches(revision) && by.start < operation.end) {
+        if operation.answer == Response::Compacted && !compactions().any(|(revision, by)| reaches(revision) && by.start < operation.end) {
             violations.push(Violation(format!("nothing was compacted so far yet: {operation:?}")));
         }
         let fresh = !matches!(operation.call, Call::Range { serializable: true, .. });
-        let answered = matches!(operation.answer, Answer::Read { .. } | Answer::CompactedTo { .. });
-        let earlier = |by: &Operation| matches!(by.answer, Answer::CompactedTo { .. }) && by.end < operation.start;
+        let answered = matches!(operation.answer, Response::Read { .. } | Response::CompactedTo { .. });
+        let earlier = |by: &Operation| matches!(by.answer, Response::CompactedTo { .. }) && by.end < operation.start;
         if fresh && answered && compactions().any(|(revision, by)| reaches(revision) && earlier(by)) {
             violations.push(Violation(format!("its revision had been compacted before: {operation:?}")));
         }

@@ -1,7 +1,7 @@
 //! Workload clients. Each runs one operation at a time on a random member, and records it in the
 //! history.
 
-use crate::linearizability::history::{Answer, Call, Operation};
+use crate::linearizability::history::{Response, Call, Operation};
 use crate::linearizability::perform::perform;
 use crate::linearizability::workload::Chooser;
 use rand::SeedableRng;
@@ -63,11 +63,11 @@ impl Shared {
     }
 
     /// Sends an operation to a member, and records it with its response.
-    pub async fn ask(&self, client: usize, member: usize, kv: &mut KvClient<Channel>, call: Call) -> Answer {
+    pub async fn execute(&self, client: usize, member: usize, kv: &mut KvClient<Channel>, call: Call) -> Response {
         let _call = self.call().await;
         let start = self.now();
         let answer = perform(kv, &call).await;
-        let end = if answer == Answer::Unknown { u64::MAX } else { self.now() };
+        let end = if answer == Response::Unknown { u64::MAX } else { self.now() };
         self.record(Operation { client, member, start, end, call, answer: answer.clone() });
         answer
     }
@@ -115,9 +115,9 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
     while !shared.stopped() {
         let member = chooser.below(members.len());
         let call = chooser.choose(shared.newest.load(Ordering::Relaxed), shared.compactable.load(Ordering::Relaxed));
-        let answer = shared.ask(number, member, &mut members[member], call.clone()).await;
+        let answer = shared.execute(number, member, &mut members[member], call.clone()).await;
         chooser.learn(&call, &answer);
-        let failed = matches!(answer, Answer::Unknown | Answer::Refused);
+        let failed = matches!(answer, Response::Unknown | Response::Refused);
         // A dead member refuses immediately, so the client must not retry without a pause. This
         // limits the load, and waits for no condition.
         let pause = if failed { 20 } else { chooser.below(8) as u64 };

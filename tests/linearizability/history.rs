@@ -55,7 +55,7 @@ pub enum Call {
 
 /// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Done {
+pub enum OpResult {
     /// The previous value of the key.
     Put(Option<Version>),
     /// The keys deleted.
@@ -68,9 +68,9 @@ pub enum Done {
 
 /// The server's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// A transaction or write was applied. `revision` is that of the header.
-    Wrote { revision: i64, succeeded: bool, done: Vec<Done> },
+    Wrote { revision: i64, succeeded: bool, done: Vec<OpResult> },
     /// The keys at the requested revision, or at that of the header.
     Read { header: i64, kvs: Vec<(String, Version)>, count: i64, more: bool },
     /// A compaction was applied.
@@ -84,7 +84,7 @@ pub enum Answer {
     Unknown,
 }
 
-impl Answer {
+impl Response {
     /// The revision of the header, which is the member's at that time.
     pub fn header(&self) -> Option<i64> {
         match self {
@@ -95,11 +95,11 @@ impl Answer {
 
     /// Whether the response reports a change.
     pub fn changed(&self) -> bool {
-        let changes = |done: &Done| match done {
-            Done::Put(_) => true,
-            Done::Deleted(keys) => !keys.is_empty(),
-            Done::Cleared(count) => *count > 0,
-            Done::Got(_) => false,
+        let changes = |done: &OpResult| match done {
+            OpResult::Put(_) => true,
+            OpResult::Deleted(keys) => !keys.is_empty(),
+            OpResult::Cleared(count) => *count > 0,
+            OpResult::Got(_) => false,
         };
         matches!(self, Self::Wrote { done, .. } if done.iter().any(changes))
     }
@@ -119,7 +119,7 @@ pub struct Operation {
     /// The request.
     pub call: Call,
     /// The response.
-    pub answer: Answer,
+    pub answer: Response,
 }
 
 /// One change of a key: its new version, or its deletion.

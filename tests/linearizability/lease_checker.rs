@@ -10,20 +10,20 @@
 //! Leases whose revocation was requested may lose their keys at any time.
 
 use crate::fault::world::World;
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::linearizability::checker::Violation;
 use crate::linearizability::clients::kv;
-use crate::linearizability::tenants::{PREFIX, Tenancy};
-use crate::linearizability::watchers::Moment;
+use crate::linearizability::tenants::{PREFIX, LeaseRecord};
+use crate::linearizability::watchers::WatchRecord;
 use rusd::pb::etcdserverpb::{LeaseLeasesRequest, RangeRequest};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-const LIMIT: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Compares the acknowledged TTLs with the times at which watchers received deletions.
-pub fn check(tenancies: &[Tenancy], watchers: &[Vec<(u64, Moment)>]) -> Vec<Violation> {
+pub fn check(tenancies: &[LeaseRecord], watchers: &[Vec<(u64, WatchRecord)>]) -> Vec<Violation> {
     let deleted = deletions(watchers);
     let mut violations = Vec::new();
     for tenancy in tenancies {
@@ -36,7 +36,7 @@ pub fn check(tenancies: &[Tenancy], watchers: &[Vec<(u64, Moment)>]) -> Vec<Viol
         if let Some(at) = tenancy.gone.filter(|at| early(*at)) {
             bad(format!("it was gone by {at}, {} us early", promised - at));
         }
-        if let Some((at, revision)) = tenancy.undead {
+        if let Some((at, revision)) = tenancy.orphaned_key {
             bad(format!("it was gone, but its key was there at {at}, revision {revision}"));
         }
     }
@@ -45,10 +45,10 @@ pub fn check(tenancies: &[Tenancy], watchers: &[Vec<(u64, Moment)>]) -> Vec<Viol
 
 /// When a watcher first received the deletion of each lease's key. Each of these keys is created
 /// only once.
-fn deletions(watchers: &[Vec<(u64, Moment)>]) -> HashMap<&str, u64> {
+fn deletions(watchers: &[Vec<(u64, WatchRecord)>]) -> HashMap<&str, u64> {
     let mut deleted: HashMap<&str, u64> = HashMap::new();
     for (time, moment) in watchers.iter().flatten() {
-        let Moment::Events { events, .. } = moment else { continue };
+        let WatchRecord::Events { events, .. } = moment else { continue };
         for event in events.iter().filter(|event| event.change.now.is_none() && event.change.key.starts_with(PREFIX)) {
             let first = deleted.entry(event.change.key.as_str()).or_insert(*time);
             *first = (*first).min(*time);
@@ -59,8 +59,8 @@ fn deletions(watchers: &[Vec<(u64, Moment)>]) -> HashMap<&str, u64> {
 
 /// Waits until no member has a lease or a leased key. The cluster must be healthy, and no client
 /// may renew leases.
-pub async fn ended(world: &World, violations: &mut Vec<String>) {
-    let deadline = Instant::now() + PATIENCE;
+pub async fn wait_all_expired(world: &World, violations: &mut Vec<String>) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     for member in world.members() {
         let url = world.cluster.members[member].client_url();
         loop {
@@ -69,17 +69,17 @@ pub async fn ended(world: &World, violations: &mut Vec<String>) {
                 break;
             }
             if Instant::now() > deadline {
-                violations.push(format!("member {member} still has (leases, keys of leases) after {PATIENCE:?} in peace: {left:?}"));
+                violations.push(format!("member {member} still has (leases, keys of leases) after {TEST_TIMEOUT:?} in peace: {left:?}"));
                 break;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 async fn left(world: &World, member: usize, url: &str) -> Result<(usize, i64), String> {
     let request = RangeRequest { key: PREFIX.into(), range_end: "lease0".into(), count_only: true, ..Default::default() };
-    let keys = kv(url, LIMIT).range(request).await.map_err(|status| status.to_string())?.into_inner().count;
-    let leases = world.client(member, LIMIT).lease.lease_leases(LeaseLeasesRequest {}).await.map_err(|status| status.to_string())?;
+    let keys = kv(url, REQUEST_TIMEOUT).range(request).await.map_err(|status| status.to_string())?.into_inner().count;
+    let leases = world.client(member, REQUEST_TIMEOUT).lease.lease_leases(LeaseLeasesRequest {}).await.map_err(|status| status.to_string())?;
     Ok((leases.into_inner().leases.len(), keys))
 }

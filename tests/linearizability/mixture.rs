@@ -45,7 +45,7 @@ fn run_large(spec: Spec, load: Load, keys: usize, time: Duration, choose: impl F
             }
             trial.end_after(time);
             let tally = nemesis::run(&mut world, &trial.shared, &kinds).await;
-            let judged = trial.judge(&mut world, tally).await;
+            let judged = trial.verify(&mut world, tally).await;
             println!("FAULT_SEED={seed}: {judged}\n  {:?}", judged.tally.faults);
             report.lock().expect("no panic while held").add(judged);
         }

@@ -1,7 +1,7 @@
 //! The sequential model of a correct store: the whole specification that histories are checked
 //! against.
 
-use crate::linearizability::history::{Change, Compare, Done, Op, Version};
+use crate::linearizability::history::{Change, Compare, OpResult, Op, Version};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -14,7 +14,7 @@ pub struct Outcome {
     /// Whether its compares were true.
     pub succeeded: bool,
     /// The result of each operation of the chosen branch.
-    pub done: Vec<Done>,
+    pub done: Vec<OpResult>,
     /// The changes in order.
     pub changes: Vec<Change>,
 }
@@ -71,19 +71,19 @@ pub fn run(state: &State, revision: i64, compares: &[Compare], success: &[Op], f
             Op::Put { key, value } => {
                 let before = state.get(key).cloned();
                 changes.push(state.set(key, Some(put(before.as_ref(), value, revision))));
-                Done::Put(before)
+                OpResult::Put(before)
             }
             Op::Delete { from, to } => {
                 let gone = state.within(from, to.as_deref());
                 changes.extend(gone.iter().map(|(key, _)| state.set(key, None)));
-                Done::Deleted(gone)
+                OpResult::Deleted(gone)
             }
             Op::Clear { from, to } => {
                 let gone = state.within(from, Some(to));
                 changes.extend(gone.iter().map(|(key, _)| state.set(key, None)));
-                Done::Cleared(gone.len())
+                OpResult::Cleared(gone.len())
             }
-            Op::Get { key } => Done::Got(state.get(key).cloned()),
+            Op::Get { key } => OpResult::Got(state.get(key).cloned()),
         });
     }
     Outcome { succeeded, done, changes }

@@ -1,7 +1,7 @@
 //! Checks the order of revisions against real time.
 
 use crate::linearizability::checker::Violation;
-use crate::linearizability::history::{Answer, Call, Log, Operation};
+use crate::linearizability::history::{Response, Call, Log, Operation};
 use std::collections::BTreeMap;
 
 /// Checks three rules: an operation that ended before another began is ordered first; no response
@@ -13,7 +13,7 @@ pub fn check(operations: &[Operation], log: &Log, owners: &[Option<usize>], viol
 }
 
 /// A list for a sweep over time: (time, revision that was seen or is allowed, operation).
-type Moments = Vec<(u64, i64, usize)>;
+type Timeline = Vec<(u64, i64, usize)>;
 
 /// The newest revision that may exist when the operation begins. A serializable read has no such
 /// limit, since it may return old data.
@@ -27,10 +27,10 @@ fn limit(operation: &Operation) -> Option<i64> {
 
 fn check_freshness(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
     let numbered = || operations.iter().enumerate();
-    let ends: Moments = numbered().filter_map(|(at, operation)| Some((operation.end, operation.answer.header()?, at))).collect();
-    let mut starts: Moments = numbered().filter_map(|(at, operation)| Some((operation.start, limit(operation)?, at))).collect();
+    let ends: Timeline = numbered().filter_map(|(at, operation)| Some((operation.end, operation.answer.header()?, at))).collect();
+    let mut starts: Timeline = numbered().filter_map(|(at, operation)| Some((operation.start, limit(operation)?, at))).collect();
     for (revision, at) in (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at))) {
-        if operations[at].answer == Answer::Unknown {
+        if operations[at].answer == Response::Unknown {
             starts.push((operations[at].start, revision - 1, at));
         }
     }
@@ -41,7 +41,7 @@ fn check_freshness(operations: &[Operation], log: &Log, owners: &[Option<usize>]
 
 /// Finds the operations that began after a revision above their limit had been observed. Returns
 /// each with that revision and the operation that observed it.
-fn overtaken(mut ends: Moments, mut starts: Moments) -> Vec<(usize, i64, usize)> {
+fn overtaken(mut ends: Timeline, mut starts: Timeline) -> Vec<(usize, i64, usize)> {
     ends.sort_unstable();
     starts.sort_unstable();
     let mut newest = (i64::MIN, usize::MAX);
@@ -77,7 +77,7 @@ fn check_no_future(operations: &[Operation], log: &Log, owners: &[Option<usize>]
 /// A member never responds from an older revision than before, even to serializable reads or after
 /// a restart.
 fn check_members(operations: &[Operation], violations: &mut Vec<Violation>) {
-    let mut moments: BTreeMap<usize, (Moments, Moments)> = BTreeMap::new();
+    let mut moments: BTreeMap<usize, (Timeline, Timeline)> = BTreeMap::new();
     for (at, operation) in operations.iter().enumerate() {
         if let Some(header) = operation.answer.header() {
             let (ends, starts) = moments.entry(operation.member).or_default();

@@ -3,7 +3,7 @@
 //! be deletions of unknown outcome, each of which happens at most once.
 
 use crate::linearizability::checker::{PREFIX, Violation};
-use crate::linearizability::history::{Answer, Call, Change, Log, Op, Operation};
+use crate::linearizability::history::{Response, Call, Change, Log, Op, Operation};
 use crate::linearizability::model::{self, State};
 use crate::linearizability::stock;
 use std::collections::{HashMap, HashSet};
@@ -22,12 +22,12 @@ pub fn find(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>
         match owner_of(changes, revision, &writers, &acknowledged) {
             Owner::One(at) => owners[place] = Some(at),
             Owner::Deletion => orphans.push(place),
-            Owner::Nobody(what) => violations.push(Violation(format!("no operation wrote {what} at {revision}: {changes:?}"))),
+            Owner::Phantom(what) => violations.push(Violation(format!("no operation wrote {what} at {revision}: {changes:?}"))),
         }
     }
     match_deletions(operations, log, &orphans, &mut owners, violations);
     check_once(operations, log, &owners, violations);
-    check_whole(operations, log, &owners, violations);
+    check_atomic(operations, log, &owners, violations);
     owners
 }
 
@@ -35,7 +35,7 @@ enum Owner {
     One(usize),
     /// A deletion that was not acknowledged.
     Deletion,
-    Nobody(String),
+    Phantom(String),
 }
 
 /// The operation of each put value.
@@ -70,7 +70,7 @@ fn owner_of(changes: &[Change], revision: i64, writers: &HashMap<&str, usize>, a
     match put {
         Some(version) => match writers.get(version.value.as_str()) {
             Some(at) => Owner::One(*at),
-            None => Owner::Nobody(format!("{:?}", version.value)),
+            None => Owner::Phantom(format!("{:?}", version.value)),
         },
         None => acknowledged.get(&revision).map_or(Owner::Deletion, |at| Owner::One(*at)),
     }
@@ -81,7 +81,7 @@ fn owner_of(changes: &[Change], revision: i64, writers: &HashMap<&str, usize>, a
 /// observed can't have made it.
 fn match_deletions(operations: &[Operation], log: &Log, orphans: &[usize], owners: &mut [Option<usize>], violations: &mut Vec<Violation>) {
     let matched: HashSet<usize> = owners.iter().flatten().copied().collect();
-    let unknown = (0..operations.len()).filter(|at| operations[*at].answer == Answer::Unknown && !matched.contains(at));
+    let unknown = (0..operations.len()).filter(|at| operations[*at].answer == Response::Unknown && !matched.contains(at));
     let unknown: Vec<usize> = unknown.collect();
     let seen_before = seen_before(operations, &unknown);
     let candidates: Vec<Vec<usize>> = with_states(log, orphans, |place, revision, state| {
@@ -164,7 +164,7 @@ fn check_once(operations: &[Operation], log: &Log, owners: &[Option<usize>], vio
             violations.push(Violation(format!("took effect twice, at {earlier} and {revision}: {operation:?}")));
         }
         let consistent = match &operation.answer {
-            Answer::Unknown => true,
+            Response::Unknown => true,
             answer => answer.changed() && answer.header() == Some(revision),
         };
         if !consistent {
@@ -174,7 +174,7 @@ fn check_once(operations: &[Operation], log: &Log, owners: &[Option<usize>], vio
 }
 
 /// Checks that every operation that took effect did so atomically.
-fn check_whole(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
+fn check_atomic(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
     let places: Vec<usize> = (0..owners.len()).filter(|place| owners[*place].is_some()).collect();
     let bad = with_states(log, &places, |place, revision, state| {
         let operation = &operations[owners[place]?];

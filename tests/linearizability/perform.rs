@@ -1,6 +1,6 @@
 //! Sends an operation to a member, and converts the result for the history.
 
-use crate::linearizability::history::{Answer, Call, Compare, Done, Op, Version};
+use crate::linearizability::history::{Response, Call, Compare, OpResult, Op, Version};
 use rusd::pb::etcdserverpb::kv_client::KvClient;
 use rusd::pb::etcdserverpb::{
     self as pb, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op, response_op,
@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 /// Sends a request to a member. Errors are recorded as responses, too. Panics on a response that
 /// etcd would never give.
-pub async fn perform(member: &mut KvClient<Channel>, call: &Call) -> Answer {
+pub async fn perform(member: &mut KvClient<Channel>, call: &Call) -> Response {
     let result = match call {
         Call::Write { plain: true, success, .. } => plain(member, &success[0]).await,
         Call::Write { compares, success, failure, .. } => txn(member, compares, success, failure).await,
@@ -21,12 +21,12 @@ pub async fn perform(member: &mut KvClient<Channel>, call: &Call) -> Answer {
     result.unwrap_or_else(|status| failed(call, &status))
 }
 
-fn failed(call: &Call, status: &Status) -> Answer {
+fn failed(call: &Call, status: &Status) -> Response {
     if status.message() == "etcdserver: mvcc: required revision has been compacted" {
-        return Answer::Compacted;
+        return Response::Compacted;
     }
     let reads = matches!(call, Call::Range { .. });
-    if reads || never_tried(status) { Answer::Refused } else { Answer::Unknown }
+    if reads || never_tried(status) { Response::Refused } else { Response::Unknown }
 }
 
 /// Whether an error guarantees that nothing happened. All other errors leave the fate
@@ -39,11 +39,11 @@ fn never_tried(status: &Status) -> bool {
     refused.contains(&status.code()) || words.contains(&status.message())
 }
 
-async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Answer, Status> {
+async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Response, Status> {
     let (revision, done) = match op {
         Op::Put { key, value } => {
             let response = member.put(put_request(key, value)).await?.into_inner();
-            (header(response.header), Done::Put(response.prev_kv.map(version)))
+            (header(response.header), OpResult::Put(response.prev_kv.map(version)))
         }
         Op::Delete { from, to } => {
             let response = member.delete_range(delete_request(from, to.as_deref())).await?.into_inner();
@@ -55,10 +55,10 @@ async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Answer, Status
         }
         Op::Get { .. } => panic!("a plain get is a range"),
     };
-    Ok(Answer::Wrote { revision, succeeded: true, done: vec![done] })
+    Ok(Response::Wrote { revision, succeeded: true, done: vec![done] })
 }
 
-async fn txn(member: &mut KvClient<Channel>, compares: &[Compare], success: &[Op], failure: &[Op]) -> Result<Answer, Status> {
+async fn txn(member: &mut KvClient<Channel>, compares: &[Compare], success: &[Op], failure: &[Op]) -> Result<Response, Status> {
     let request = TxnRequest {
         compare: compares.iter().map(condition).collect(),
         success: success.iter().map(operation).collect(),
@@ -68,7 +68,7 @@ async fn txn(member: &mut KvClient<Channel>, compares: &[Compare], success: &[Op
     let branch = if response.succeeded { success } else { failure };
     assert_eq!(branch.len(), response.responses.len(), "every operation is answered");
     let done = branch.iter().zip(response.responses).map(|(op, answer)| outcome(op, answer.response)).collect();
-    Ok(Answer::Wrote { revision: header(response.header), succeeded: response.succeeded, done })
+    Ok(Response::Wrote { revision: header(response.header), succeeded: response.succeeded, done })
 }
 
 async fn range(
@@ -78,17 +78,17 @@ async fn range(
     revision: i64,
     serializable: bool,
     limit: i64,
-) -> Result<Answer, Status> {
+) -> Result<Response, Status> {
     let range_end = to.to_string().into();
     let request = RangeRequest { key: from.to_string().into(), range_end, revision, serializable, limit, ..Default::default() };
     let response = member.range(request).await?.into_inner();
     let header = header(response.header);
-    Ok(Answer::Read { header, kvs: response.kvs.into_iter().map(pair).collect(), count: response.count, more: response.more })
+    Ok(Response::Read { header, kvs: response.kvs.into_iter().map(pair).collect(), count: response.count, more: response.more })
 }
 
-async fn compact(member: &mut KvClient<Channel>, revision: i64, physical: bool) -> Result<Answer, Status> {
+async fn compact(member: &mut KvClient<Channel>, revision: i64, physical: bool) -> Result<Response, Status> {
     let response = member.compact(CompactionRequest { revision, physical }).await?.into_inner();
-    Ok(Answer::CompactedTo { header: header(response.header) })
+    Ok(Response::CompactedTo { header: header(response.header) })
 }
 
 fn put_request(key: &str, value: &str) -> PutRequest {
@@ -129,22 +129,22 @@ fn condition(wanted: &Compare) -> pb::Compare {
     pb::Compare { result: result as i32, target: target as i32, key, target_union: Some(target_union), ..Default::default() }
 }
 
-fn outcome(op: &Op, response: Option<response_op::Response>) -> Done {
+fn outcome(op: &Op, response: Option<response_op::Response>) -> OpResult {
     match response {
-        Some(response_op::Response::ResponsePut(put)) => Done::Put(put.prev_kv.map(version)),
+        Some(response_op::Response::ResponsePut(put)) => OpResult::Put(put.prev_kv.map(version)),
         Some(response_op::Response::ResponseDeleteRange(delete)) => deleted(op, delete),
-        Some(response_op::Response::ResponseRange(range)) => Done::Got(range.kvs.into_iter().next().map(version)),
+        Some(response_op::Response::ResponseRange(range)) => OpResult::Got(range.kvs.into_iter().next().map(version)),
         other => panic!("no answer to an operation of a txn, but {other:?}"),
     }
 }
 
-fn deleted(op: &Op, response: pb::DeleteRangeResponse) -> Done {
+fn deleted(op: &Op, response: pb::DeleteRangeResponse) -> OpResult {
     let count = usize::try_from(response.deleted).expect("a count");
     if matches!(op, Op::Clear { .. }) {
-        return Done::Cleared(count);
+        return OpResult::Cleared(count);
     }
     assert_eq!(count, response.prev_kvs.len(), "a delete names what it deleted");
-    Done::Deleted(response.prev_kvs.into_iter().map(pair).collect())
+    OpResult::Deleted(response.prev_kvs.into_iter().map(pair).collect())
 }
 
 fn pair(kv: KeyValue) -> (String, Version) {

@@ -6,13 +6,13 @@
 //! groups is treated as one read of each; the revision-based checker covers what this misses.
 
 use crate::linearizability::checker::PREFIX;
-use crate::linearizability::history::{Answer, Call, Compare, Done, Log, Op, Operation};
+use crate::linearizability::history::{Response, Call, Compare, OpResult, Log, Op, Operation};
 use std::collections::{HashMap, HashSet};
 
 /// Number of keys in a group.
 pub const SLOTS: usize = 3;
 /// After this many steps the search gives up, undecided.
-const STEPS_MAX: usize = 400_000;
+const MAX_STEPS: usize = 400_000;
 
 /// The numbered values of a group's keys.
 pub type State = [Option<u32>; SLOTS];
@@ -140,7 +140,7 @@ fn advance(mut low: usize, done: &[u32], at: usize, len: usize) -> (usize, Vec<u
 
 /// The result of the search for a whole history.
 #[derive(Debug, Default)]
-pub struct Opinion {
+pub struct SearchResult {
     /// The groups that have no legal order.
     pub illegal: Vec<usize>,
     /// Number of groups on which the search gave up.
@@ -150,9 +150,9 @@ pub struct Opinion {
 /// Checks each group of a history. From `owners`, the operations that made each revision, it takes
 /// only which writes of unknown outcome never happened, and by when the others must have. Otherwise
 /// the search space would be too large.
-pub fn judge(operations: &[Operation], log: &Log, owners: &[Option<usize>], groups: usize) -> Opinion {
+pub fn check_groups(operations: &[Operation], log: &Log, owners: &[Option<usize>], groups: usize) -> SearchResult {
     let ends = ends(operations, log, owners);
-    let mut opinion = Opinion::default();
+    let mut opinion = SearchResult::default();
     for group in 0..groups {
         let mut values = Values::default();
         let events: Vec<Event> = operations
@@ -160,7 +160,7 @@ pub fn judge(operations: &[Operation], log: &Log, owners: &[Option<usize>], grou
             .zip(&ends)
             .filter_map(|(operation, end)| Some(Event { end: (*end)?, ..event(operation, group, &mut values)? }))
             .collect();
-        match linearizable(&events, STEPS_MAX) {
+        match linearizable(&events, MAX_STEPS) {
             Some(true) => {}
             Some(false) => opinion.illegal.push(group),
             None => opinion.undecided += 1,
@@ -173,7 +173,7 @@ pub fn judge(operations: &[Operation], log: &Log, owners: &[Option<usize>], grou
 /// or `None` if it never happened.
 fn ends(operations: &[Operation], log: &Log, owners: &[Option<usize>]) -> Vec<Option<u64>> {
     let mut ends: Vec<Option<u64>> =
-        operations.iter().map(|operation| (operation.answer != Answer::Unknown).then_some(operation.end)).collect();
+        operations.iter().map(|operation| (operation.answer != Response::Unknown).then_some(operation.end)).collect();
     let mut seen: Vec<(i64, u64)> = operations.iter().filter_map(|operation| Some((operation.answer.header()?, operation.end))).collect();
     seen.sort_unstable();
     let mut earliest = u64::MAX;
@@ -182,7 +182,7 @@ fn ends(operations: &[Operation], log: &Log, owners: &[Option<usize>]) -> Vec<Op
             earliest = earliest.min(end);
         }
         if let Some(at) = *owner
-            && operations[at].answer == Answer::Unknown
+            && operations[at].answer == Response::Unknown
         {
             ends[at] = Some(earliest);
         }
@@ -224,7 +224,7 @@ pub fn key(group: usize, slot: usize) -> String {
 fn event(operation: &Operation, group: usize, values: &mut Values) -> Option<Event> {
     let event = Event { start: operation.start, end: 0, conditions: vec![], success: vec![], failure: vec![], answer: None };
     match (&operation.call, &operation.answer) {
-        (Call::Range { from, to, revision: 0, serializable: false, .. }, Answer::Read { kvs, more, .. }) => {
+        (Call::Range { from, to, revision: 0, serializable: false, .. }, Response::Read { kvs, more, .. }) => {
             let (first, mut end) = slots(from, Some(to), group);
             if *more {
                 // Nothing is known of the keys that the limit has cut off.
@@ -238,13 +238,13 @@ fn event(operation: &Operation, group: usize, values: &mut Values) -> Option<Eve
             let answer = Some((true, seen.collect()));
             (first < end).then(|| Event { success: (first..end).map(Act::Get).collect(), answer, ..event })
         }
-        (Call::Write { compares, success, failure, .. }, Answer::Wrote { .. } | Answer::Unknown) => {
+        (Call::Write { compares, success, failure, .. }, Response::Wrote { .. } | Response::Unknown) => {
             slot(first_key(compares, success, failure)?, group)?;
             let conditions = compares.iter().map(|compare| condition(compare, group, values)).collect::<Option<Vec<_>>>()?;
             let acts = |ops: &[Op], values: &mut Values| ops.iter().map(|op| act(op, group, values)).collect::<Option<Vec<_>>>();
             let (success, failure) = (acts(success, values)?, acts(failure, values)?);
             let answer = match &operation.answer {
-                Answer::Wrote { succeeded, done, .. } => {
+                Response::Wrote { succeeded, done, .. } => {
                     let branch = if *succeeded { &success } else { &failure };
                     Some((*succeeded, done.iter().zip(branch).flat_map(|(done, act)| seen(done, act, group, values)).collect()))
                 }
@@ -291,15 +291,15 @@ fn act(op: &Op, group: usize, values: &mut Values) -> Option<Act> {
     })
 }
 
-fn seen(done: &Done, act: &Act, group: usize, values: &mut Values) -> Vec<Option<u32>> {
+fn seen(done: &OpResult, act: &Act, group: usize, values: &mut Values) -> Vec<Option<u32>> {
     match (done, act) {
-        (Done::Put(before) | Done::Got(before), _) => vec![before.as_ref().map(|version| values.number(&version.value))],
-        (Done::Deleted(keys), Act::Delete(from, to)) => (*from..*to)
+        (OpResult::Put(before) | OpResult::Got(before), _) => vec![before.as_ref().map(|version| values.number(&version.value))],
+        (OpResult::Deleted(keys), Act::Delete(from, to)) => (*from..*to)
             .map(|slot| {
                 let key = key(group, slot);
                 keys.iter().find(|(of, _)| *of == key).map(|(_, version)| values.number(&version.value))
             })
             .collect(),
-        (Done::Deleted(_) | Done::Cleared(_), _) => vec![],
+        (OpResult::Deleted(_) | OpResult::Cleared(_), _) => vec![],
     }
 }

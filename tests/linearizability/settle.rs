@@ -2,21 +2,21 @@
 //! that clients observed.
 
 use crate::fault::world::World;
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::linearizability::clients::kv;
 use crate::linearizability::history::{Log, Version};
 use crate::linearizability::model::{self, State};
 use crate::linearizability::perform::version;
 use crate::linearizability::watch_checker::merge;
-use crate::linearizability::watchers::{Moment, Watcher, heard};
+use crate::linearizability::watchers::{WatchRecord, Watcher, watch_event};
 use crate::linearizability::wire::{Range, WatchRequests};
 use rusd::pb::etcdserverpb::{HashKvRequest, RangeRequest};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-const LIMIT: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(50);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// This many rounds of linearizable reads on all members must return the same revision, because
 /// writes of unknown outcome may still be on their way.
 const QUIET_ROUNDS: usize = 4;
@@ -24,13 +24,13 @@ const QUIET_ROUNDS: usize = 4;
 /// Waits until all members serve linearizable reads and nothing changes any more, and
 /// returns the revision.
 pub async fn newest(world: &mut World, violations: &mut Vec<String>) -> i64 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let mut rounds: Vec<Vec<i64>> = Vec::new();
     loop {
         let mut round = Vec::new();
         for url in world.members().into_iter().map(|member| world.cluster.members[member].client_url()) {
             let request = RangeRequest { key: "any".into(), ..Default::default() };
-            let answer = kv(&url, LIMIT).range(request).await;
+            let answer = kv(&url, REQUEST_TIMEOUT).range(request).await;
             round.push(answer.map(|response| response.into_inner().header.map_or(0, |header| header.revision)));
         }
         if let Ok(revisions) = round.iter().cloned().collect::<Result<Vec<i64>, _>>() {
@@ -45,16 +45,16 @@ pub async fn newest(world: &mut World, violations: &mut Vec<String>) -> i64 {
         }
         if Instant::now() > deadline {
             let states: Vec<String> = round.iter().map(|answer| format!("{answer:?}")).collect();
-            violations.push(format!("members don't converge within {PATIENCE:?}: {states:?}"));
+            violations.push(format!("members don't converge within {TEST_TIMEOUT:?}: {states:?}"));
             return round.into_iter().flatten().max().unwrap_or(1);
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until every watcher that ever connected has received all events up to `newest`.
 pub async fn watched(watchers: &[Arc<Watcher>], newest: i64, violations: &mut Vec<String>) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     for (number, watcher) in watchers.iter().enumerate() {
         loop {
             let next = watcher.next.load(Ordering::Relaxed);
@@ -65,7 +65,7 @@ pub async fn watched(watchers: &[Arc<Watcher>], newest: i64, violations: &mut Ve
                 violations.push(format!("watcher {number} knows only what is below {next}, of {newest}"));
                 break;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -92,7 +92,7 @@ pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut
             Err(error) => violations.push(format!("member {member} doesn't return its history: {error}")),
         }
     }
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
     loop {
         let hashes = hashes(world, newest).await;
         if hashes.iter().all(|hash| hash.is_ok() && *hash == hashes[0]) {
@@ -103,14 +103,14 @@ pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut
             violations.push(format!("hashes differ: {hashes:?}"));
             return;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// All keys of a member.
 async fn contents(url: &str, revision: i64) -> Result<(i64, State), String> {
     let request = RangeRequest { key: "\0".into(), range_end: "\0".into(), serializable: true, revision, ..Default::default() };
-    let response = kv(url, PATIENCE).range(request).await.map_err(|status| status.to_string())?.into_inner();
+    let response = kv(url, TEST_TIMEOUT).range(request).await.map_err(|status| status.to_string())?.into_inner();
     let pair = |kv: rusd::pb::mvccpb::KeyValue| -> (String, Version) { (String::from_utf8_lossy(&kv.key).into_owned(), version(kv)) };
     Ok((response.header.map_or(0, |header| header.revision), response.kvs.into_iter().map(pair).collect()))
 }
@@ -119,12 +119,12 @@ async fn contents(url: &str, revision: i64) -> Result<(i64, State), String> {
 async fn history(url: &str, newest: i64) -> Result<Log, String> {
     let mut start = 2;
     'attempt: loop {
-        let channel = crate::linearizability::clients::channel(url, PATIENCE);
+        let channel = crate::linearizability::clients::channel(url, TEST_TIMEOUT);
         let mut client = rusd::pb::etcdserverpb::watch_client::WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, incoming) = WatchRequests::new(&Range::everything(), start, false);
         let mut responses = client.watch(incoming).await.map_err(|status| status.to_string())?.into_inner();
-        let mut moments = vec![(0, Moment::Asked { member: 0, start })];
-        let deadline = Instant::now() + PATIENCE;
+        let mut moments = vec![(0, WatchRecord::Requested { member: 0, start })];
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             requests.ask_progress();
             let next = tokio::time::timeout(Duration::from_millis(200), responses.message()).await;
@@ -141,8 +141,8 @@ async fn history(url: &str, newest: i64) -> Result<Log, String> {
             if response.events.is_empty() && !response.created && header >= newest {
                 return Ok(Log { first: start, ..merge(&[moments], &mut Vec::new()) });
             }
-            let events = response.events.into_iter().map(heard).collect();
-            moments.push((0, Moment::Events { header, events, fragment: response.fragment }));
+            let events = response.events.into_iter().map(watch_event).collect();
+            moments.push((0, WatchRecord::Events { header, events, fragment: response.fragment }));
         }
     }
 }
@@ -160,7 +160,7 @@ fn differences(member: usize, told: &Log, log: &Log) -> Option<String> {
 async fn hashes(world: &World, revision: i64) -> Vec<Result<(u32, i64), String>> {
     let mut hashes = Vec::new();
     for member in world.members() {
-        let mut client = world.client(member, LIMIT).maintenance;
+        let mut client = world.client(member, REQUEST_TIMEOUT).maintenance;
         let answer = client.hash_kv(HashKvRequest { revision }).await.map(tonic::Response::into_inner);
         hashes.push(answer.map(|response| (response.hash, response.compact_revision)).map_err(|status| status.to_string()));
     }

@@ -3,7 +3,7 @@
 //! may be lost, and no deleted key may reappear.
 
 use crate::linearizability::clients::{Shared, kv};
-use crate::linearizability::history::{Answer, Call, Compare, Op};
+use crate::linearizability::history::{Response, Call, Compare, Op};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -19,16 +19,16 @@ const AFTER: &str = "stock0";
 /// The number of operations that a transaction may have by default.
 const OPS: usize = 128;
 /// One of this many keys stays when most are deleted.
-const STAYS: usize = 40;
+const KEEP_EVERY: usize = 40;
 /// Number of clients that work on this store.
-const KEEPERS: usize = 4;
+const CLIENTS: usize = 4;
 /// The numbers of these clients begin here, so that no other client has them.
 const FIRST_CLIENT: usize = 1000;
 /// Operations on many keys take longer.
-const LIMIT: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A client that writes, deletes and reads the keys of this store.
-struct Keeper {
+struct BulkClient {
     shared: Arc<Shared>,
     random: StdRng,
     client: usize,
@@ -43,13 +43,13 @@ struct Keeper {
 pub async fn open(shared: &Arc<Shared>, keys: usize, seed: u64) -> Vec<tokio::task::JoinHandle<()>> {
     let mut numbers: Vec<usize> = (0..keys).collect();
     numbers.shuffle(&mut StdRng::seed_from_u64(seed));
-    let parts = numbers.chunks(keys.div_ceil(KEEPERS)).map(<[usize]>::to_vec).enumerate();
+    let parts = numbers.chunks(keys.div_ceil(CLIENTS)).map(<[usize]>::to_vec).enumerate();
     let filling = parts.map(|(number, part)| {
-        let mut keeper = Keeper::new(shared.clone(), FIRST_CLIENT + number, keys, seed);
+        let mut keeper = BulkClient::new(shared.clone(), FIRST_CLIENT + number, keys, seed);
         tokio::spawn(async move {
             for some in part.chunks(OPS) {
                 let puts = keeper.puts(some);
-                keeper.ask(puts).await;
+                keeper.execute(puts).await;
             }
             keeper
         })
@@ -57,7 +57,7 @@ pub async fn open(shared: &Arc<Shared>, keys: usize, seed: u64) -> Vec<tokio::ta
     let filling: Vec<_> = filling.collect();
     let mut keeping = Vec::new();
     for filled in filling {
-        keeping.push(tokio::spawn(filled.await.expect("a bulk client doesn't panic").keep()));
+        keeping.push(tokio::spawn(filled.await.expect("a bulk client doesn't panic").run()));
     }
     keeping
 }
@@ -70,27 +70,27 @@ fn write(compares: Vec<Compare>, success: Vec<Op>, failure: Vec<Op>) -> Call {
     Call::Write { plain: false, compares, success, failure }
 }
 
-impl Keeper {
+impl BulkClient {
     fn new(shared: Arc<Shared>, client: usize, keys: usize, seed: u64) -> Self {
-        let members = shared.endpoints.iter().map(|url| kv(url, LIMIT)).collect();
+        let members = shared.endpoints.iter().map(|url| kv(url, REQUEST_TIMEOUT)).collect();
         let random = StdRng::seed_from_u64(seed.wrapping_add(client as u64));
         Self { shared, random, client, sequence: 0, keys, members }
     }
 
-    async fn keep(mut self) {
+    async fn run(mut self) {
         while !self.shared.stopped() {
             let call = self.choose();
-            let answer = self.ask(call).await;
+            let answer = self.execute(call).await;
             // A dead member refuses immediately, so the client must not retry without a pause. This
             // limits the load, and waits for no condition.
-            let pause = if matches!(answer, Answer::Unknown | Answer::Refused) { 20 } else { self.random.random_range(0..8) };
+            let pause = if matches!(answer, Response::Unknown | Response::Refused) { 20 } else { self.random.random_range(0..8) };
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
 
-    async fn ask(&mut self, call: Call) -> Answer {
+    async fn execute(&mut self, call: Call) -> Response {
         let member = self.random.random_range(0..self.members.len());
-        self.shared.ask(self.client, member, &mut self.members[member], call).await
+        self.shared.execute(self.client, member, &mut self.members[member], call).await
     }
 
     fn put(&mut self, number: usize) -> Op {
@@ -133,8 +133,8 @@ impl Keeper {
     /// Deletes the keys between those that stay.
     fn thin_out(&mut self, first: usize) -> Call {
         let count = self.random.random_range(1..=OPS);
-        let gaps = (0..count).map(|gap| first + gap * STAYS);
-        write(vec![], gaps.map(|from| Op::Clear { from: key(from + 1), to: key(from + STAYS) }).collect(), vec![])
+        let gaps = (0..count).map(|gap| first + gap * KEEP_EVERY);
+        write(vec![], gaps.map(|from| Op::Clear { from: key(from + 1), to: key(from + KEEP_EVERY) }).collect(), vec![])
     }
 
     fn range(&mut self, from: String, to: String, limit: i64) -> Call {

@@ -18,12 +18,12 @@ use tonic::transport::Channel;
 
 /// All keys of tenants begin with this.
 pub const PREFIX: &str = "lease/";
-const LIMIT: Duration = Duration::from_millis(1500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
 /// What a client observed about one lease. Times are microseconds since the run began.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tenancy {
+pub struct LeaseRecord {
     /// The lease's id.
     pub id: i64,
     /// The key attached to it.
@@ -37,30 +37,30 @@ pub struct Tenancy {
     /// When a member reported that the lease doesn't exist.
     pub gone: Option<u64>,
     /// When, after that, a linearizable read still found the key, and at which revision.
-    pub undead: Option<(u64, i64)>,
+    pub orphaned_key: Option<(u64, i64)>,
 }
 
 /// All leases of a run.
 #[derive(Default)]
-pub struct Register(Mutex<Vec<Tenancy>>);
+pub struct LeaseRecords(Mutex<Vec<LeaseRecord>>);
 
-impl Register {
+impl LeaseRecords {
     /// What was recorded so far.
-    pub fn all(&self) -> Vec<Tenancy> {
+    pub fn all(&self) -> Vec<LeaseRecord> {
         self.0.lock().expect("no panic while held").clone()
     }
 
-    fn add(&self, tenancy: Tenancy) {
+    fn add(&self, tenancy: LeaseRecord) {
         self.0.lock().expect("no panic while held").push(tenancy);
     }
 }
 
 /// The result of a lease request.
-enum Told {
+enum LeaseStatus {
     /// The lease is alive, with this acknowledged TTL in seconds.
     Alive(i64),
     Gone,
-    Nothing,
+    Unknown,
 }
 
 struct Tenant {
@@ -70,8 +70,8 @@ struct Tenant {
 }
 
 /// Runs one tenant until the run ends.
-pub async fn tenant(shared: Arc<Shared>, register: Arc<Register>, number: usize, seed: u64) {
-    let channels = shared.endpoints.iter().map(|url| channel(url, LIMIT)).collect();
+pub async fn tenant(shared: Arc<Shared>, register: Arc<LeaseRecords>, number: usize, seed: u64) {
+    let channels = shared.endpoints.iter().map(|url| channel(url, REQUEST_TIMEOUT)).collect();
     let random = StdRng::seed_from_u64(seed.wrapping_add(number as u64 * 104_729));
     let mut tenant = Tenant { shared, random, channels };
     for count in 0.. {
@@ -90,19 +90,19 @@ impl Tenant {
         tokio::time::sleep(Duration::from_millis(self.random.random_range(milliseconds))).await;
     }
 
-    fn anyone(&mut self) -> usize {
+    fn random_member(&mut self) -> usize {
         self.random.random_range(0..self.channels.len())
     }
 
     /// A lease client of a random member.
     fn lessor(&mut self) -> LeaseClient<Channel> {
-        let member = self.anyone();
+        let member = self.random_member();
         LeaseClient::new(self.channels[member].clone())
     }
 
     /// Takes one lease, and uses it until its end.
-    async fn live(&mut self, id: i64, key: String) -> Tenancy {
-        let mut tenancy = Tenancy { id, key, ..Tenancy::default() };
+    async fn live(&mut self, id: i64, key: String) -> LeaseRecord {
+        let mut tenancy = LeaseRecord { id, key, ..LeaseRecord::default() };
         let ttl = self.random.random_range(2..5);
         let mut granter = self.lessor();
         let call = self.shared.call().await;
@@ -111,7 +111,7 @@ impl Tenant {
         drop(call);
         // Without a response the lease may still exist. It is never renewed, so it must expire.
         let Ok(granted) = granted else { return tenancy };
-        self.note(&mut tenancy, asked, Told::Alive(granted.into_inner().ttl));
+        self.note(&mut tenancy, asked, LeaseStatus::Alive(granted.into_inner().ttl));
         self.attach(&mut tenancy).await;
         let until = self.shared.now() + self.random.random_range(0..6_000_000);
         while tenancy.gone.is_none() && self.shared.now() < until && !self.shared.stopped() {
@@ -130,26 +130,26 @@ impl Tenant {
         tenancy
     }
 
-    fn note(&self, tenancy: &mut Tenancy, asked: u64, told: Told) {
+    fn note(&self, tenancy: &mut LeaseRecord, asked: u64, told: LeaseStatus) {
         match told {
-            Told::Alive(ttl) => tenancy.promises.push((asked, asked + u64::try_from(ttl).expect("a TTL is positive") * 1_000_000)),
-            Told::Gone => tenancy.gone = tenancy.gone.or(Some(self.shared.now())),
-            Told::Nothing => {}
+            LeaseStatus::Alive(ttl) => tenancy.promises.push((asked, asked + u64::try_from(ttl).expect("a TTL is positive") * 1_000_000)),
+            LeaseStatus::Gone => tenancy.gone = tenancy.gone.or(Some(self.shared.now())),
+            LeaseStatus::Unknown => {}
         }
     }
 
-    async fn attach(&mut self, tenancy: &mut Tenancy) {
+    async fn attach(&mut self, tenancy: &mut LeaseRecord) {
         let _call = self.shared.call().await;
         let request = PutRequest { key: tenancy.key.clone().into(), value: "here".into(), lease: tenancy.id, ..Default::default() };
-        let member = self.anyone();
-        match kv(&self.shared.endpoints[member], LIMIT).put(request).await {
+        let member = self.random_member();
+        match kv(&self.shared.endpoints[member], REQUEST_TIMEOUT).put(request).await {
             Ok(response) => tenancy.attached = response.into_inner().header.map(|header| header.revision),
-            Err(status) if status.message() == NOT_FOUND => self.note(tenancy, 0, Told::Gone),
+            Err(status) if status.message() == NOT_FOUND => self.note(tenancy, 0, LeaseStatus::Gone),
             Err(_) => {}
         }
     }
 
-    async fn keep_alive(&mut self, id: i64) -> Told {
+    async fn keep_alive(&mut self, id: i64) -> LeaseStatus {
         let _call = self.shared.call().await;
         let mut client = self.lessor();
         let asked = async {
@@ -157,22 +157,22 @@ impl Tenant {
             let mut responses = client.lease_keep_alive(requests).await?.into_inner();
             responses.message().await
         };
-        match tokio::time::timeout(LIMIT, asked).await {
-            Ok(Ok::<_, Status>(Some(response))) if response.ttl > 0 => Told::Alive(response.ttl),
-            Ok(Ok(Some(_))) => Told::Gone,
-            _ => Told::Nothing,
+        match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
+            Ok(Ok::<_, Status>(Some(response))) if response.ttl > 0 => LeaseStatus::Alive(response.ttl),
+            Ok(Ok(Some(_))) => LeaseStatus::Gone,
+            _ => LeaseStatus::Unknown,
         }
     }
 
     /// Checks that a lease that is gone has taken its key with it.
-    async fn check_ended(&mut self, tenancy: &mut Tenancy) {
+    async fn check_ended(&mut self, tenancy: &mut LeaseRecord) {
         let _call = self.shared.call().await;
-        let member = self.anyone();
+        let member = self.random_member();
         let request = RangeRequest { key: tenancy.key.clone().into(), ..Default::default() };
-        let Ok(response) = kv(&self.shared.endpoints[member], LIMIT).range(request).await else { return };
+        let Ok(response) = kv(&self.shared.endpoints[member], REQUEST_TIMEOUT).range(request).await else { return };
         let response = response.into_inner();
         if response.kvs.iter().any(|kv| kv.lease == tenancy.id) {
-            tenancy.undead = Some((self.shared.now(), response.header.map_or(0, |header| header.revision)));
+            tenancy.orphaned_key = Some((self.shared.now(), response.header.map_or(0, |header| header.revision)));
         }
     }
 }

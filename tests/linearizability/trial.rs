@@ -2,15 +2,15 @@
 //! the history is checked.
 
 use super::{lease_checker, owners, settle, stock, workload};
-use crate::fault::nemesis::Tally;
+use crate::fault::nemesis::FaultStats;
 use crate::fault::world::World;
 use crate::linearizability::checker::{self, Violation};
 use crate::linearizability::clients::{self, Shared};
-use crate::linearizability::history::{Answer, Log, Operation, render};
+use crate::linearizability::history::{Response, Log, Operation, render};
 use crate::linearizability::search::{self, SLOTS, key};
-use crate::linearizability::tenants::{self, Register};
-use crate::linearizability::watch_checker::{self, Facts, until};
-use crate::linearizability::watchers::{Moment, Watcher};
+use crate::linearizability::tenants::{self, LeaseRecords};
+use crate::linearizability::watch_checker::{self, RunFacts, until};
+use crate::linearizability::watchers::{WatchRecord, Watcher};
 use crate::linearizability::wire::Range;
 use crate::linearizability::workload::GROUPS;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub struct Report {
     /// Number of packets, between members and from clients, that were carried, and that were lost.
     pub packets: (u64, u64),
     /// The injected faults.
-    pub tally: Tally,
+    pub tally: FaultStats,
     /// All violations that were found.
     pub violations: Vec<String>,
     /// Number of groups of keys on which the search gave up.
@@ -106,13 +106,13 @@ pub struct Trial {
     /// What they share.
     pub shared: Arc<Shared>,
     clients: Vec<tokio::task::JoinHandle<()>>,
-    register: Arc<Register>,
+    register: Arc<LeaseRecords>,
     watchers: Vec<Arc<Watcher>>,
     watching: Vec<tokio::task::JoinHandle<()>>,
 }
 
 /// Number of watchers that follow everything. Together they give the log.
-const CHRONICLERS: usize = 2;
+const FULL_WATCHERS: usize = 2;
 
 impl Trial {
     /// Starts clients and watchers.
@@ -121,15 +121,15 @@ impl Trial {
         let seed = world.spec.seed;
         let clients = (0..load.clients).map(|number| tokio::spawn(clients::client(shared.clone(), number, seed, load.value_bytes_max)));
         let mut clients: Vec<_> = clients.collect();
-        let register = Arc::new(Register::default());
+        let register = Arc::new(LeaseRecords::default());
         clients.extend((0..load.tenants).map(|number| tokio::spawn(tenants::tenant(shared.clone(), register.clone(), number, seed))));
-        let mut watchers: Vec<_> = (0..CHRONICLERS).map(|_| Watcher::of_everything()).collect();
+        let mut watchers: Vec<_> = (0..FULL_WATCHERS).map(|_| Watcher::of_everything()).collect();
         watchers.push(Watcher::new(Range { from: key(0, 0), to: key(0, SLOTS) }, false, 0));
         watchers.push(Watcher::new(Range { from: key(1, 1), to: format!("{}\0", key(1, 1)) }, true, 0));
         watchers.push(Watcher::new(Range { from: key(1, 0), to: workload::after_prefix() }, true, 2));
         let watching = watchers.iter().zip(seed + 1000..).map(|(watcher, seed)| tokio::spawn(watcher.clone().run(shared.clone(), seed)));
         let mut watching: Vec<_> = watching.collect();
-        watching.push(tokio::spawn(release(shared.clone(), watchers[..CHRONICLERS].to_vec())));
+        watching.push(tokio::spawn(release(shared.clone(), watchers[..FULL_WATCHERS].to_vec())));
         Self { shared, clients, register, watchers, watching }
     }
 
@@ -148,32 +148,32 @@ impl Trial {
     }
 
     /// Stops clients and watchers, and checks their history. The cluster must be healthy again.
-    pub async fn judge(self, world: &mut World, tally: Tally) -> Report {
+    pub async fn verify(self, world: &mut World, tally: FaultStats) -> Report {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients {
             client.await.expect("a client doesn't panic");
         }
         let packets = world.network.as_ref().map_or((0, 0), |network| network.counts());
         let mut report = Report { violations: tally.violations.clone(), tally, packets, ..Report::default() };
-        lease_checker::ended(world, &mut report.violations).await;
+        lease_checker::wait_all_expired(world, &mut report.violations).await;
         let newest = settle::newest(world, &mut report.violations).await;
         settle::watched(&self.watchers, newest, &mut report.violations).await;
         self.watching.iter().for_each(tokio::task::JoinHandle::abort);
-        let moments: Vec<Vec<(u64, Moment)>> = self.watchers.iter().map(|watcher| until(newest, watcher.moments())).collect();
+        let moments: Vec<Vec<(u64, WatchRecord)>> = self.watchers.iter().map(|watcher| until(newest, watcher.moments())).collect();
         let mut violations = Vec::new();
-        let log = watch_checker::merge(&moments[..CHRONICLERS], &mut violations);
+        let log = watch_checker::merge(&moments[..FULL_WATCHERS], &mut violations);
         let operations = self.shared.history();
         settle::compare(world, &log, newest, &mut report.violations).await;
         violations.extend(checker::check(&operations, &log));
         let owners = owners::find(&operations, &log, &mut Vec::new());
-        let facts = Facts::new(&operations, &log, &owners);
+        let facts = RunFacts::new(&operations, &log, &owners);
         for (number, (watcher, moments)) in self.watchers.iter().zip(&moments).enumerate() {
             violations.extend(watch_checker::check(number, &watcher.range, watcher.prev_kv, moments, &facts));
         }
         let tenancies = self.register.all();
         report.leases = (tenancies.len(), tenancies.iter().map(|tenancy| tenancy.promises.len()).sum());
         violations.extend(lease_checker::check(&tenancies, &moments));
-        let opinion = search::judge(&operations, &log, &owners, GROUPS);
+        let opinion = search::check_groups(&operations, &log, &owners, GROUPS);
         report.violations.extend(violations.into_iter().map(|violation: Violation| violation.0));
         report.violations.extend(opinion.illegal.iter().map(|group| format!("no order of the operations on group {group} explains them")));
         report.undecided = opinion.undecided;
@@ -196,12 +196,12 @@ async fn release(shared: Arc<Shared>, chroniclers: Vec<Arc<Watcher>>) {
     }
 }
 
-fn count(report: &mut Report, operations: &[Operation], moments: &[Vec<(u64, Moment)>]) {
+fn count(report: &mut Report, operations: &[Operation], moments: &[Vec<(u64, WatchRecord)>]) {
     report.operations = operations.len();
     report.acknowledged = operations.iter().filter(|operation| operation.answer.changed()).count();
-    report.unknown = operations.iter().filter(|operation| operation.answer == Answer::Unknown).count();
-    let events = |moment: &(u64, Moment)| match &moment.1 {
-        Moment::Events { events, .. } => events.len(),
+    report.unknown = operations.iter().filter(|operation| operation.answer == Response::Unknown).count();
+    let events = |moment: &(u64, WatchRecord)| match &moment.1 {
+        WatchRecord::Events { events, .. } => events.len(),
         _ => 0,
     };
     report.events = moments.iter().flatten().map(events).sum();
@@ -210,7 +210,7 @@ fn count(report: &mut Report, operations: &[Operation], moments: &[Vec<(u64, Mom
     }
 }
 
-fn keep(world: &mut World, operations: &[Operation], log: &Log, moments: &[Vec<(u64, Moment)>], report: &Report) {
+fn keep(world: &mut World, operations: &[Operation], log: &Log, moments: &[Vec<(u64, WatchRecord)>], report: &Report) {
     let kept = world.cluster.keep();
     let mut text = format!("{:?}\n{report}\n", world.spec);
     report.violations.iter().for_each(|violation| text.push_str(&format!("VIOLATION {violation}\n")));

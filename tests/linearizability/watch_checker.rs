@@ -15,25 +15,25 @@
 use crate::linearizability::checker::Violation;
 use crate::linearizability::history::{Call, Change, Log, Operation};
 use crate::linearizability::model::{self, State};
-use crate::linearizability::watchers::{Heard, Moment};
+use crate::linearizability::watchers::{WatchEvent, WatchRecord};
 use crate::linearizability::wire::Range;
 use std::collections::{BTreeMap, HashMap};
 
 /// Builds the log from the watchers that follow everything. If they contradict each other, that
 /// is a violation.
-pub fn merge(watchers: &[Vec<(u64, Moment)>], violations: &mut Vec<Violation>) -> Log {
+pub fn merge(watchers: &[Vec<(u64, WatchRecord)>], violations: &mut Vec<Violation>) -> Log {
     let mut revisions: BTreeMap<i64, (usize, Vec<Change>)> = BTreeMap::new();
     for (who, moments) in watchers.iter().enumerate() {
         let mut heard: BTreeMap<i64, Vec<Change>> = BTreeMap::new();
         for (_, moment) in moments {
             match moment {
-                Moment::Events { events, .. } => {
+                WatchRecord::Events { events, .. } => {
                     for event in events {
                         heard.entry(event.revision).or_default().push(event.change.clone());
                     }
                 }
                 // If a fragment has cut a revision, the revision comes again from its beginning.
-                Moment::Asked { start, .. } => drop(heard.split_off(start)),
+                WatchRecord::Requested { start, .. } => drop(heard.split_off(start)),
                 _ => {}
             }
         }
@@ -53,9 +53,9 @@ pub fn merge(watchers: &[Vec<(u64, Moment)>], violations: &mut Vec<Violation>) -
 /// Drops the events after the revision at which a run is checked. A write whose client has given up
 /// may still sit in a network buffer, with ever rarer retransmissions, and arrive after the members
 /// have settled.
-pub fn until(newest: i64, mut moments: Vec<(u64, Moment)>) -> Vec<(u64, Moment)> {
+pub fn until(newest: i64, mut moments: Vec<(u64, WatchRecord)>) -> Vec<(u64, WatchRecord)> {
     for (_, moment) in &mut moments {
-        if let Moment::Events { events, .. } = moment {
+        if let WatchRecord::Events { events, .. } = moment {
             events.retain(|event| event.revision <= newest);
         }
     }
@@ -63,7 +63,7 @@ pub fn until(newest: i64, mut moments: Vec<(u64, Moment)>) -> Vec<(u64, Moment)>
 }
 
 /// What is known about a run when its watchers are checked.
-pub struct Facts<'a> {
+pub struct RunFacts<'a> {
     /// The log of all changes.
     pub log: &'a Log,
     /// For each revision, when the operation that made it began.
@@ -72,7 +72,7 @@ pub struct Facts<'a> {
     pub compacted: i64,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> RunFacts<'a> {
     /// Takes these facts from a history.
     pub fn new(operations: &[Operation], log: &'a Log, owners: &[Option<usize>]) -> Self {
         let starts = (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, operations[at].start)));
@@ -84,12 +84,12 @@ impl<'a> Facts<'a> {
     }
 
     /// All events that a watcher of a range must receive.
-    fn expected(&self, range: &Range) -> Vec<Heard> {
+    fn expected(&self, range: &Range) -> Vec<WatchEvent> {
         let mut state = State::new();
         let mut expected = Vec::new();
         for (revision, changes) in (self.log.first..).zip(&self.log.revisions) {
             let matching = changes.iter().filter(|change| range.contains(&change.key));
-            expected.extend(matching.map(|change| Heard { revision, change: change.clone(), previous: state.get(&change.key).cloned() }));
+            expected.extend(matching.map(|change| WatchEvent { revision, change: change.clone(), previous: state.get(&change.key).cloned() }));
             model::advance(&mut state, changes);
         }
         expected
@@ -97,14 +97,14 @@ impl<'a> Facts<'a> {
 }
 
 /// Checks one watcher after a run, when it must have received every event.
-pub fn check(who: usize, range: &Range, prev_kv: bool, moments: &[(u64, Moment)], facts: &Facts<'_>) -> Vec<Violation> {
+pub fn check(who: usize, range: &Range, prev_kv: bool, moments: &[(u64, WatchRecord)], facts: &RunFacts<'_>) -> Vec<Violation> {
     let expected = facts.expected(range);
     let mut cursor = Cursor { expected: &expected, next: 0, begun: false, prev_kv, compacted: facts.compacted };
     for (time, moment) in moments {
         if let Err(what) = cursor.take(moment) {
             return vec![Violation(format!("watcher {who} of {range:?}: {what}, at {time}: {moment:?}"))];
         }
-        if let Moment::Events { events, .. } = moment
+        if let WatchRecord::Events { events, .. } = moment
             && let Some(event) = events.iter().find(|event| facts.starts.get(&event.revision).is_some_and(|start| start > time))
         {
             return vec![Violation(format!("watcher {who} heard of {event:?} at {time}, before it was asked for"))];
@@ -116,7 +116,7 @@ pub fn check(who: usize, range: &Range, prev_kv: bool, moments: &[(u64, Moment)]
 
 /// The position of a watcher. It has received everything before `next`.
 struct Cursor<'a> {
-    expected: &'a [Heard],
+    expected: &'a [WatchEvent],
     next: usize,
     begun: bool,
     prev_kv: bool,
@@ -128,31 +128,31 @@ impl Cursor<'_> {
         self.expected.partition_point(|event| event.revision < revision)
     }
 
-    fn take(&mut self, moment: &Moment) -> Result<(), String> {
+    fn take(&mut self, moment: &WatchRecord) -> Result<(), String> {
         match moment {
             // The watcher asks for what follows its last event, or again for a revision that a
             // fragment has cut.
-            Moment::Asked { start, .. } if *start > 0 => {
+            WatchRecord::Requested { start, .. } if *start > 0 => {
                 let resumed = self.first_from(*start);
                 if self.begun && resumed > self.next {
                     return Err(format!("{:?} was never delivered", self.expected[self.next]));
                 }
                 (self.next, self.begun) = (resumed, true);
             }
-            Moment::Created { header } if !self.begun => (self.next, self.begun) = (self.first_from(header + 1), true),
-            Moment::Events { header, events, fragment } => self.events(*header, events, *fragment)?,
-            Moment::Progress { header } => {
+            WatchRecord::Created { header } if !self.begun => (self.next, self.begun) = (self.first_from(header + 1), true),
+            WatchRecord::Events { header, events, fragment } => self.events(*header, events, *fragment)?,
+            WatchRecord::Progress { header } => {
                 if let Some(missed) = self.expected.get(self.next).filter(|event| event.revision <= *header) {
                     return Err(format!("progress, but {missed:?} was not delivered"));
                 }
             }
-            Moment::Compacted { revision } => self.next = self.next.max(self.first_from(*revision)),
-            Moment::Asked { .. } | Moment::Created { .. } => {}
+            WatchRecord::Compacted { revision } => self.next = self.next.max(self.first_from(*revision)),
+            WatchRecord::Requested { .. } | WatchRecord::Created { .. } => {}
         }
         Ok(())
     }
 
-    fn events(&mut self, header: i64, events: &[Heard], fragment: bool) -> Result<(), String> {
+    fn events(&mut self, header: i64, events: &[WatchEvent], fragment: bool) -> Result<(), String> {
         for event in events {
             let Some(expected) = self.expected.get(self.next) else { return Err(format!("{event:?} is unexpected or a duplicate")) };
             let gone = event.previous.is_none() && event.revision - 1 < self.compacted;
@@ -165,7 +165,7 @@ impl Cursor<'_> {
             }
             self.next += 1;
         }
-        let split = |last: &Heard| self.expected.get(self.next).is_some_and(|next| next.revision == last.revision);
+        let split = |last: &WatchEvent| self.expected.get(self.next).is_some_and(|next| next.revision == last.revision);
         if !fragment && events.last().is_some_and(split) {
             return Err("a revision split over two responses".into());
         }

@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 
 /// A watcher leaves a member that has sent nothing for this long, although it was
 /// asked for progress.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a watcher asks for progress.
-const ASK_INTERVAL: Duration = Duration::from_millis(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct WatchEvent {
     /// The revision of the event.
     pub revision: i64,
     /// The change that it reports.
@@ -34,13 +34,13 @@ pub struct Heard {
 
 /// One entry in a watcher's recorded history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum WatchRecord {
     /// It asked a member for all events from this revision on; 0 = from now on.
-    Asked { member: usize, start: i64 },
+    Requested { member: usize, start: i64 },
     /// The member has created the watch, and was at revision `header`.
     Created { header: i64 },
     /// Events of one response. If it is a fragment, more of the same response follows.
-    Events { header: i64, events: Vec<Heard>, fragment: bool },
+    Events { header: i64, events: Vec<WatchEvent>, fragment: bool },
     /// A progress notification: there were no other events up to here.
     Progress { header: i64 },
     /// The member has cancelled the watch, because history before this revision is compacted.
@@ -55,7 +55,7 @@ pub struct Watcher {
     pub prev_kv: bool,
     /// It has received all events below this revision.
     pub next: AtomicI64,
-    moments: Mutex<Vec<(u64, Moment)>>,
+    moments: Mutex<Vec<(u64, WatchRecord)>>,
 }
 
 impl Watcher {
@@ -70,11 +70,11 @@ impl Watcher {
     }
 
     /// Everything that has happened to it, with times.
-    pub fn moments(&self) -> Vec<(u64, Moment)> {
+    pub fn moments(&self) -> Vec<(u64, WatchRecord)> {
         self.moments.lock().expect("no panic while held").clone()
     }
 
-    fn note(&self, shared: &Shared, moment: Moment) {
+    fn note(&self, shared: &Shared, moment: WatchRecord) {
         self.moments.lock().expect("no panic while held").push((shared.now(), moment));
     }
 
@@ -95,20 +95,20 @@ impl Watcher {
     /// Follows one member as long as it responds.
     async fn follow(&self, shared: &Shared, member: usize, lazy: bool) -> Option<()> {
         let start = self.next.load(Ordering::Relaxed);
-        self.note(shared, Moment::Asked { member, start });
+        self.note(shared, WatchRecord::Requested { member, start });
         // The stream has no deadline, only an idle timeout.
         let channel = channel(&shared.endpoints[member], Duration::from_secs(3600));
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, incoming) = WatchRequests::new(&self.range, start, self.prev_kv);
-        let mut responses = tokio::time::timeout(SILENCE_MAX, client.watch(incoming)).await.ok()?.ok()?.into_inner();
-        let mut asking = tokio::time::interval(ASK_INTERVAL);
+        let mut responses = tokio::time::timeout(IDLE_TIMEOUT, client.watch(incoming)).await.ok()?.ok()?.into_inner();
+        let mut asking = tokio::time::interval(PROGRESS_INTERVAL);
         let mut spoke = Instant::now();
         loop {
             let response = tokio::select! {
                 response = responses.message() => response.ok()??,
                 _ = asking.tick() => {
                     requests.ask_progress();
-                    if spoke.elapsed() > SILENCE_MAX {
+                    if spoke.elapsed() > IDLE_TIMEOUT {
                         return None;
                     }
                     continue;
@@ -129,23 +129,23 @@ impl Watcher {
         let header = response.header.map_or(0, |header| header.revision);
         if response.created && !response.canceled {
             self.next.compare_exchange(0, header + 1, Ordering::Relaxed, Ordering::Relaxed).ok();
-            self.note(shared, Moment::Created { header });
+            self.note(shared, WatchRecord::Created { header });
         }
         if response.canceled {
             assert!(response.compact_revision > 0, "a watch was cancelled without reason: {response:?}");
-            self.note(shared, Moment::Compacted { revision: response.compact_revision });
+            self.note(shared, WatchRecord::Compacted { revision: response.compact_revision });
             self.next.fetch_max(response.compact_revision, Ordering::Relaxed);
             return None;
         }
         if !response.events.is_empty() {
             let fragment = response.fragment;
-            let events: Vec<Heard> = response.events.into_iter().map(heard).collect();
+            let events: Vec<WatchEvent> = response.events.into_iter().map(watch_event).collect();
             let last = events.last().map_or(0, |event| event.revision);
-            self.note(shared, Moment::Events { header, events, fragment });
+            self.note(shared, WatchRecord::Events { header, events, fragment });
             // If a fragment has cut a revision, the watcher asks for the whole revision again.
             self.next.fetch_max(if fragment { last } else { last + 1 }, Ordering::Relaxed);
         } else if !response.created {
-            self.note(shared, Moment::Progress { header });
+            self.note(shared, WatchRecord::Progress { header });
             self.next.fetch_max(header + 1, Ordering::Relaxed);
         }
         Some(())
@@ -153,10 +153,10 @@ impl Watcher {
 }
 
 /// Converts an event from its message.
-pub fn heard(event: rusd::pb::mvccpb::Event) -> Heard {
+pub fn watch_event(event: rusd::pb::mvccpb::Event) -> WatchEvent {
     let deleted = event.r#type == EventType::Delete as i32;
     let kv = event.kv.expect("every event names a key");
     let (key, revision) = (String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision);
     let now = (!deleted).then(|| version(kv));
-    Heard { revision, change: Change { key, now }, previous: event.prev_kv.map(version) }
+    WatchEvent { revision, change: Change { key, now }, previous: event.prev_kv.map(version) }
 }

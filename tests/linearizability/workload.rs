@@ -1,7 +1,7 @@
 //! Workload generator for the KV clients. A client's seed determines all its choices.
 
 use crate::linearizability::checker::PREFIX;
-use crate::linearizability::history::{Answer, Call, Compare, Done, Op, Version};
+use crate::linearizability::history::{Response, Call, Compare, OpResult, Op, Version};
 use crate::linearizability::search::{SLOTS, key};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -127,13 +127,13 @@ impl Chooser {
     }
 
     /// Remembers the current values that a response reveals.
-    pub fn learn(&mut self, call: &Call, answer: &Answer) {
+    pub fn learn(&mut self, call: &Call, answer: &Response) {
         match (call, answer) {
-            (Call::Range { from, to, revision: 0, .. }, Answer::Read { kvs, more: false, .. }) => {
+            (Call::Range { from, to, revision: 0, .. }, Response::Read { kvs, more: false, .. }) => {
                 self.known.retain(|key, _| !(from..to).contains(&key));
                 self.known.extend(kvs.iter().cloned());
             }
-            (Call::Write { success, failure, .. }, Answer::Wrote { revision, succeeded, done }) => {
+            (Call::Write { success, failure, .. }, Response::Wrote { revision, succeeded, done }) => {
                 for (op, done) in if *succeeded { success } else { failure }.iter().zip(done) {
                     self.learn_one(op, done, *revision);
                 }
@@ -142,21 +142,21 @@ impl Chooser {
         }
     }
 
-    fn learn_one(&mut self, op: &Op, done: &Done, revision: i64) {
+    fn learn_one(&mut self, op: &Op, done: &OpResult, revision: i64) {
         match (op, done) {
-            (Op::Put { key, value }, Done::Put(before)) => {
+            (Op::Put { key, value }, OpResult::Put(before)) => {
                 let create_revision = before.as_ref().map_or(revision, |before| before.create_revision);
                 let version = before.as_ref().map_or(0, |before| before.version) + 1;
                 let now = Version { value: value.clone(), create_revision, mod_revision: revision, version };
                 self.known.insert(key.clone(), now);
             }
-            (Op::Get { key }, Done::Got(Some(version))) => {
+            (Op::Get { key }, OpResult::Got(Some(version))) => {
                 self.known.insert(key.clone(), version.clone());
             }
-            (Op::Get { key }, Done::Got(None)) => {
+            (Op::Get { key }, OpResult::Got(None)) => {
                 self.known.remove(key);
             }
-            (_, Done::Deleted(keys)) => keys.iter().for_each(|(key, _)| {
+            (_, OpResult::Deleted(keys)) => keys.iter().for_each(|(key, _)| {
                 self.known.remove(key);
             }),
             _ => {}

@@ -2,7 +2,7 @@
 //! grpc-go. If etcd is built, it is tested too.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, find_tool, skipped};
+use crate::harness::{TEST_TIMEOUT, find_tool, skipped};
 use crate::robustness::victim::Victim;
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderValue};
@@ -226,13 +226,13 @@ async fn exchange(url: &str, call: &Call) -> (HeaderMap, Bytes, HeaderMap) {
         let trailers = body.trailers().cloned().unwrap_or_default();
         (head.headers, body.to_bytes(), trailers)
     };
-    let answer = tokio::time::timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("no answer to {}", call.name));
+    let answer = tokio::time::timeout(TEST_TIMEOUT, answer).await.unwrap_or_else(|_| panic!("no answer to {}", call.name));
     driver.abort();
     answer
 }
 
 /// Sends a request, and returns the status code and message.
-async fn ask(url: &str, call: &Call) -> (u8, String) {
+async fn call_status(url: &str, call: &Call) -> (u8, String) {
     let (head, _, trailers) = exchange(url, call).await;
     let field = |name: &str| trailers.get(name).or_else(|| head.get(name)).map(|value| unescaped(value.as_bytes()));
     let code = field("grpc-status").expect("a status").parse().expect("a number");
@@ -243,7 +243,7 @@ async fn ask(url: &str, call: &Call) -> (u8, String) {
 /// a response is only compressed if the request was, because compressing takes many times as long
 /// as sending.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_compressed_for_who_compresses() {
+async fn responses_are_compressed_only_if_the_request_was() {
     const TAKES: Headers = &[("grpc-accept-encoding", b"gzip")];
     const USES: Headers = &[("grpc-accept-encoding", b"gzip"), ("grpc-encoding", b"gzip")];
     let calls = [
@@ -255,7 +255,7 @@ async fn answers_are_compressed_for_who_compresses() {
     let mut urls = vec![victim.url()];
     let mut etcd = Cluster::prepare(1, &[]);
     if let Some(binary) = find_tool("etcd") {
-        etcd.members[0].program = binary;
+        etcd.members[0].binary = binary;
         etcd.start_all();
         etcd.wait_all().await;
         urls.push(etcd.members[0].client_url());
@@ -273,12 +273,12 @@ async fn answers_are_compressed_for_who_compresses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_calls_are_refused_in_etcds_words() {
+async fn bad_calls_get_etcds_errors() {
     let mut victim = Victim::new(&[]).await;
     let mut etcd = Cluster::prepare(1, &[]);
     let told = match find_tool("etcd") {
         Some(binary) => {
-            etcd.members[0].program = binary;
+            etcd.members[0].binary = binary;
             etcd.start_all();
             etcd.wait_all().await;
             true
@@ -291,12 +291,12 @@ async fn bad_calls_are_refused_in_etcds_words() {
     let mut wrong = Vec::new();
     for call in [paths(), headers(), frames(), messages(), sizes()].into_iter().flatten() {
         let expected = (call.code, call.message.to_owned());
-        let said = ask(&victim.url(), &call).await;
+        let said = call_status(&victim.url(), &call).await;
         if said != expected {
             wrong.push(format!("{}: rusd says {said:?}, not {expected:?}", call.name));
         }
         if told && call.as_etcd {
-            let said = ask(&etcd.members[0].client_url(), &call).await;
+            let said = call_status(&etcd.members[0].client_url(), &call).await;
             if said != expected {
                 wrong.push(format!("{}: etcd says {said:?}, not {expected:?}", call.name));
             }

@@ -1,7 +1,7 @@
 //! Heavy multiplexing on one connection, as from a kube-apiserver or a proxy. The connection must
 //! survive any load, because all of the client's watches depend on it.
 
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{ACK, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, call, frame};
 use prost::Message;
@@ -11,10 +11,10 @@ use std::collections::HashMap;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// The flow-control window granted to the server.
-const WIDE: u32 = 1 << 30;
+const WINDOW_BYTES: u32 = 1 << 30;
 
 /// A connection that accepts all responses at once.
-struct Crowded {
+struct BusyConnection {
     wire: Wire,
     /// What each stream has received: its messages, and whether it has ended.
     come: HashMap<u32, (Vec<u8>, bool)>,
@@ -41,15 +41,15 @@ fn count(mut bytes: &[u8]) -> usize {
     count
 }
 
-impl Crowded {
+impl BusyConnection {
     async fn connect(port: u16) -> Self {
         let mut wire = Wire::http2(port).await;
-        let window = [&[0, 4][..], &WIDE.to_be_bytes()].concat();
-        wire.send(&[frame(SETTINGS, 0, 0, &window), frame(WINDOW_UPDATE, 0, 0, &WIDE.to_be_bytes())].concat()).await;
+        let window = [&[0, 4][..], &WINDOW_BYTES.to_be_bytes()].concat();
+        wire.send(&[frame(SETTINGS, 0, 0, &window), frame(WINDOW_UPDATE, 0, 0, &WINDOW_BYTES.to_be_bytes())].concat()).await;
         // Wait for the server to announce its stream and connection windows.
         let (mut stream, mut connection) = (false, false);
         while !(stream && connection) {
-            match wire.next(PATIENCE).await.expect("the server's settings") {
+            match wire.next(TEST_TIMEOUT).await.expect("the server's settings") {
                 (SETTINGS, flags, ..) if flags & ACK == 0 => stream = wire.send(&frame(SETTINGS, ACK, 0, &[])).await,
                 (WINDOW_UPDATE, _, 0, _) => connection = true,
                 _ => {}
@@ -67,7 +67,7 @@ impl Crowded {
     /// Reads until a stream has `messages` messages, or has ended if that is 0.
     async fn until(&mut self, stream: u32, messages: usize) {
         while self.come.get(&stream).is_none_or(|(bytes, ended)| if messages == 0 { !ended } else { count(bytes) < messages }) {
-            let (kind, flags, id, payload) = self.wire.next(PATIENCE).await.expect("the connection lives");
+            let (kind, flags, id, payload) = self.wire.next(TEST_TIMEOUT).await.expect("the connection lives");
             let (bytes, ended) = self.come.entry(id).or_default();
             match kind {
                 DATA => bytes.extend(payload),
@@ -81,9 +81,9 @@ impl Crowded {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_asks_for_much_on_one_connection_keeps_it() {
+async fn a_heavily_used_connection_stays_open() {
     let mut victim = Victim::new(&[]).await;
-    let mut client = Crowded::connect(victim.client_port()).await;
+    let mut client = BusyConnection::connect(victim.client_port()).await;
     let opened = |stream, path| frame(HEADERS, END_HEADERS, stream, &call(path));
     client.send([opened(1, WATCH), frame(DATA, 0, 1, &watch("seen"))]).await;
     client.until(1, 1).await;
@@ -122,7 +122,7 @@ async fn whoever_asks_for_much_on_one_connection_keeps_it() {
     client.send([frame(DATA, 0, 70_001, &watch("last"))]).await;
     client.until(70_001, 1).await;
 
-    crate::harness::client::Client::patient(&victim.url()).put("seen", "x").await.expect("a put");
+    crate::harness::client::Client::long_timeout(&victim.url()).put("seen", "x").await.expect("a put");
     client.until(1, 2).await;
     drop(client);
     victim.check("one client with much to ask").await;

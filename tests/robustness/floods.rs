@@ -11,7 +11,7 @@ use std::time::Duration;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Sends all pieces on one connection, until the server closes it. Responses aren't read.
-async fn pour(port: u16, pieces: impl Iterator<Item = Vec<u8>>) -> Wire {
+async fn flood(port: u16, pieces: impl Iterator<Item = Vec<u8>>) -> Wire {
     let mut wire = Wire::http2(port).await;
     for piece in pieces {
         if !wire.send(&piece).await {
@@ -24,7 +24,7 @@ async fn pour(port: u16, pieces: impl Iterator<Item = Vec<u8>>) -> Wire {
 /// Does `work` while another client puts and reads without a pause. All of that client's
 /// calls must succeed.
 pub async fn beside_others(victim: &mut Victim, what: &str, work: impl Future<Output = ()>) {
-    let client = crate::harness::client::Client::patient(&victim.url());
+    let client = crate::harness::client::Client::long_timeout(&victim.url());
     let done = Arc::new(AtomicBool::new(false));
     let other = tokio::spawn({
         let done = done.clone();
@@ -48,14 +48,14 @@ pub async fn beside_others(victim: &mut Victim, what: &str, work: impl Future<Ou
 /// Ten thousand streams are opened and reset at once. The server may close the connection, but it
 /// must not process all of these calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rapid_resets_wear_nobody_out() {
+async fn rapid_resets_do_not_exhaust_the_server() {
     let mut victim = Victim::new(&[]).await;
     for port in victim.both_ports() {
         let pairs = (0..10_000u32).map(|number| {
             let id = 2 * number + 1;
             [frame(HEADERS, END_HEADERS, id, &call(RANGE)), frame(RST_STREAM, 0, id, &8u32.to_be_bytes())].concat()
         });
-        beside_others(&mut victim, "rapid resets", async { drop(pour(port, pairs).await) }).await;
+        beside_others(&mut victim, "rapid resets", async { drop(flood(port, pairs).await) }).await;
     }
 }
 
@@ -68,11 +68,11 @@ async fn floods_of_small_frames_are_endured() {
         for (what, piece) in
             [("pings", frame(PING, 0, 0, &[0; 8])), ("settings", frame(SETTINGS, 0, 0, &[])), ("pongs", frame(PING, ACK, 0, &[0; 8]))]
         {
-            beside_others(&mut victim, what, async { drop(pour(port, many(piece)).await) }).await;
+            beside_others(&mut victim, what, async { drop(flood(port, many(piece)).await) }).await;
         }
         let opened = std::iter::once(frame(HEADERS, END_HEADERS, 1, &call(RANGE)));
         let empty = opened.chain(many(frame(DATA, 0, 1, &[])));
-        beside_others(&mut victim, "frames of nothing", async { drop(pour(port, empty).await) }).await;
+        beside_others(&mut victim, "frames of nothing", async { drop(flood(port, empty).await) }).await;
     }
 }
 
@@ -85,9 +85,9 @@ async fn giant_header_lists_are_refused() {
     for port in victim.both_ports() {
         let begun = || std::iter::once(frame(HEADERS, 0, 1, &call(RANGE)));
         let field = begun().chain(long.chunks(16_000).map(|part| frame(CONTINUATION, 0, 1, part)));
-        beside_others(&mut victim, "a field of a megabyte", async { drop(pour(port, field).await) }).await;
+        beside_others(&mut victim, "a field of a megabyte", async { drop(flood(port, field).await) }).await;
         let endless = begun().chain(std::iter::repeat_n(frame(CONTINUATION, 0, 1, &block(&[("y", &[b'y'; 4000])])), 20_000));
-        beside_others(&mut victim, "continuations without end", async { drop(pour(port, endless).await) }).await;
+        beside_others(&mut victim, "continuations without end", async { drop(flood(port, endless).await) }).await;
         // 0x40 adds an entry to the header table, and 0xbe refers to the newest entry. So each byte
         // sent stands for 4,000 bytes.
         let mut bomb = call(RANGE);
@@ -95,7 +95,7 @@ async fn giant_header_lists_are_refused() {
         bomb.extend(vec![b'z'; 4000]);
         bomb.extend(vec![0xbe; 10_000]);
         let bombs = (0..50u32).map(|number| frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, &bomb));
-        beside_others(&mut victim, "a table entry named again and again", async { drop(pour(port, bombs).await) }).await;
+        beside_others(&mut victim, "a table entry named again and again", async { drop(flood(port, bombs).await) }).await;
     }
 }
 
@@ -112,7 +112,7 @@ async fn calls_that_never_come_whole_cost_little() {
         [frame(HEADERS, END_HEADERS, id, &call("/etcdserverpb.KV/Put")), frame(DATA, 0, id, &declared)].concat()
     });
     let mut held = None;
-    beside_others(&mut victim, "calls that never come whole", async { held = Some(pour(port, calls).await) }).await;
+    beside_others(&mut victim, "calls that never come whole", async { held = Some(flood(port, calls).await) }).await;
     drop(held);
     let process = &mut victim.cluster.members[0];
     crate::harness::eventually("their connection closed", || {

@@ -1,6 +1,6 @@
 //! Random bytes and protocol violations.
 
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, block,
@@ -46,7 +46,7 @@ async fn random_bytes_end_their_own_connection_only() {
 
 /// A correct call in which one or a few bytes are changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flipped_bits_in_good_calls_hurt_nobody() {
+async fn flipped_bits_in_valid_calls_affect_no_other_client() {
     let mut random = StdRng::seed_from_u64(seed());
     let mut victim = Victim::new(&[]).await;
     for port in victim.both_ports() {
@@ -109,7 +109,7 @@ async fn broken_frames_end_with_a_goaway() {
             let mut wire = Wire::http2(port).await;
             wire.send(bytes).await;
             // The server must end the connection, either with a GOAWAY or by closing it at once.
-            assert!(wire.rest(PATIENCE).await.is_some(), "{what} on {port} is tolerated");
+            assert!(wire.rest(TEST_TIMEOUT).await.is_some(), "{what} on {port} is tolerated");
         }
     }
     victim.check("broken frames").await;
@@ -157,7 +157,7 @@ async fn malformed_requests_end_their_connection_at_most() {
             wire.send(&frame(PING, 0, 0, b"anybody?")).await;
             // h2 closes the connection for some of these. Any reply from the server is enough.
             let mut told = 0;
-            while let Some((kind, flags, _, _)) = wire.next(PATIENCE).await {
+            while let Some((kind, flags, _, _)) = wire.next(TEST_TIMEOUT).await {
                 told += 1;
                 if kind == PING && flags & ACK != 0 || kind == GOAWAY {
                     break;
@@ -193,7 +193,7 @@ async fn bad_http1_is_answered_or_hung_up_on() {
             let mut wire = Wire::connect(port).await;
             wire.send(request.as_bytes()).await;
             let what = request.chars().take(60).collect::<String>();
-            assert!(wire.rest(PATIENCE).await.is_some(), "{what:?} on {port} keeps its connection");
+            assert!(wire.rest(TEST_TIMEOUT).await.is_some(), "{what:?} on {port} keeps its connection");
         }
     }
     victim.check("bad HTTP/1.1").await;

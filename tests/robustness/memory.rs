@@ -3,7 +3,7 @@
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually};
 use crate::robustness::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, WINDOW_UPDATE, Wire, call, frame};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -35,7 +35,7 @@ fn message(message: &impl Message) -> Vec<u8> {
 
 /// Requests for all keys: plain, sorted, filtered, within a transaction that writes,
 /// and as a stream.
-fn question(number: usize) -> (&'static str, Vec<u8>) {
+fn nth_request(number: usize) -> (&'static str, Vec<u8>) {
     let all = RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
     match number % 8 {
         0..3 => ("/etcdserverpb.KV/Range", message(&all)),
@@ -55,9 +55,9 @@ fn question(number: usize) -> (&'static str, Vec<u8>) {
 }
 
 /// Sends a request, and reads the answer if `reads` is set. Returns the number of bytes received.
-async fn ask(port: u16, number: usize, reads: bool, done: Arc<AtomicBool>) -> usize {
+async fn send_request(port: u16, number: usize, reads: bool, done: Arc<AtomicBool>) -> usize {
     let mut wire = Wire::http2(port).await;
-    let (path, question) = question(number);
+    let (path, question) = nth_request(number);
     let endless = i32::MAX.cast_unsigned().to_be_bytes();
     let windows = [frame(SETTINGS, 0, 0, &[&[0, 4][..], &endless].concat()), frame(WINDOW_UPDATE, 0, 0, &(endless_rest()))].concat();
     let asked = [windows, frame(HEADERS, END_HEADERS, 1, &call(path)), frame(DATA, END_STREAM, 1, &question)].concat();
@@ -85,12 +85,12 @@ fn endless_rest() -> [u8; 4] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_survives_answers_of_many_times_its_memory() {
+async fn a_member_survives_responses_of_many_times_its_memory() {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.members[0].environment.push(("RUSD_TEST_MEMORY".into(), MEMORY_BYTES.to_string()));
     cluster.start_all();
     cluster.wait_all().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client).await;
     println!("{} MiB at most while it was filled", cluster.members[0].process().peak_bytes() >> 20);
 
@@ -98,7 +98,7 @@ async fn a_member_survives_answers_of_many_times_its_memory() {
     let asking = (0..CLIENTS).map(|number| {
         let (reads, done, whole) = (number % 4 == 0, done.clone(), whole.clone());
         tokio::spawn(async move {
-            let got = ask(port, number, reads, done).await;
+            let got = send_request(port, number, reads, done).await;
             whole.fetch_add(usize::from(got > KEYS * VALUE_BYTES), SeqCst);
         })
     });
@@ -107,7 +107,7 @@ async fn a_member_survives_answers_of_many_times_its_memory() {
     let mut served = 0;
     eventually("answers for those who read", || {
         served += 1;
-        let (client, new, whole) = (client.clone(), Client::patient(&cluster.members[0].client_url()), whole.clone());
+        let (client, new, whole) = (client.clone(), Client::long_timeout(&cluster.members[0].client_url()), whole.clone());
         async move {
             client.put("small", "1").await.expect("a put meanwhile");
             new.get("small").await.expect("a read meanwhile");
@@ -118,9 +118,9 @@ async fn a_member_survives_answers_of_many_times_its_memory() {
     })
     .await;
     done.store(true, SeqCst);
-    tokio::time::timeout(PATIENCE, join_all(asking)).await.expect("they end");
+    tokio::time::timeout(TEST_TIMEOUT, join_all(asking)).await.expect("they end");
     let process = cluster.members[0].process();
-    let (peak, ended) = (process.peak_bytes(), process.ended());
+    let (peak, ended) = (process.peak_bytes(), process.exit_status());
     println!("{} of {CLIENTS} got all, {served} puts and reads meanwhile, {} MiB at most", whole.load(SeqCst), peak >> 20);
     assert_eq!(ended, None);
     assert!(peak < MEMORY_BYTES as u64, "{} MiB", peak >> 20);
@@ -134,7 +134,7 @@ async fn a_txn_does_not_write_far_more_than_it_holds() {
     cluster.members[0].environment.push(("RUSD_TEST_MEMORY".into(), MEMORY_BYTES.to_string()));
     cluster.start_all();
     cluster.wait_all().await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     for number in 0..21 {
         client.put(format!("large/{number}"), "v".repeat(1 << 20)).await.expect("a put");
     }

@@ -1,7 +1,7 @@
 //! Slow and idle clients: thousands that don't read, don't write, or send nothing at all.
 
 use crate::harness::client::{Client, channel};
-use crate::harness::{PATIENCE, eventually, skipped};
+use crate::harness::{TEST_TIMEOUT, eventually, skipped};
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, Wire, call, frame};
 use prost::Message;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const IDLE: usize = 10_000;
 
 /// Raises this process's limit of open files, and returns whether it is enough for `count` more.
-fn room_for(count: usize) -> bool {
+fn raise_fd_limit(count: usize) -> bool {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: both calls get a valid pointer to our own rlimit, and keep nothing.
     #[allow(unsafe_code)]
@@ -34,7 +34,7 @@ fn hang_up(wires: Vec<Wire>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_idle_connections_leave_room_for_others() {
-    if !room_for(IDLE) {
+    if !raise_fd_limit(IDLE) {
         return skipped("ten thousand idle connections", "the hard limit of open files is too low");
     }
     let mut victim = Victim::new(&[]).await;
@@ -63,14 +63,14 @@ async fn ten_thousand_idle_connections_leave_room_for_others() {
 
 /// A server without free file descriptors could neither take a snapshot nor talk to its peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_never_take_the_last_files() {
+async fn clients_never_exhaust_file_descriptors() {
     let mut victim = Victim::new(&[]).await;
     let member = &mut victim.cluster.members[0];
     member.prefix = ["sh", "-c", "ulimit -n 400; exec \"$@\"", "sh"].map(Into::into).to_vec();
     member.process().kill();
     victim.cluster.start(0);
     victim.cluster.wait_ready(0).await;
-    let early = Client::patient(&victim.url());
+    let early = Client::long_timeout(&victim.url());
     early.put("early", "1").await.expect("a put before the crowd");
     let mut crowd = Vec::new();
     for _ in 0..600 {
@@ -81,14 +81,14 @@ async fn clients_never_take_the_last_files() {
     }
     let process = victim.cluster.members[0].process();
     assert!(process.open_files() < 400 - 50, "{} of 400 files are open", process.open_files());
-    assert_eq!(process.ended(), None);
+    assert_eq!(process.exit_status(), None);
     hang_up(crowd);
     victim.check("a crowd").await;
 }
 
 /// Writes this many values of half a megabyte.
 async fn fill(victim: &Victim, values: usize) {
-    let client = Client::patient(&victim.url());
+    let client = Client::long_timeout(&victim.url());
     for number in 0..values {
         client.put(format!("big/{number:04}"), vec![b'v'; 512 << 10]).await.expect("a put");
     }
@@ -104,7 +104,7 @@ fn all() -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_that_nobody_reads_stay_bounded() {
+async fn unread_responses_stay_bounded() {
     let mut victim = Victim::new(&[]).await;
     fill(&victim, 64).await;
     // All responses together would take 1,280 MiB.
@@ -117,7 +117,7 @@ async fn answers_that_nobody_reads_stay_bounded() {
     }
     victim.check("forty unread responses of 32 MiB").await;
     // A client that reads gets its whole response, although the others still hold theirs.
-    let client = Client::patient(&victim.url());
+    let client = Client::long_timeout(&victim.url());
     let range = RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
     let whole = eventually("a response for a client that reads", || async { client.kv.clone().range(range.clone()).await.ok() }).await;
     assert_eq!(whole.into_inner().kvs.len(), 64);
@@ -127,7 +127,7 @@ async fn answers_that_nobody_reads_stay_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_that_nobody_reads_cost_no_more_than_their_window() {
+async fn unread_watches_cost_no_more_than_their_window() {
     let mut victim = Victim::new(&[]).await;
     // All events for all watches together would take 5,000 MiB.
     victim.settle(700);
@@ -137,12 +137,12 @@ async fn watches_that_nobody_reads_cost_no_more_than_their_window() {
     // The streams are kept and never read, so their windows fill up and stay full.
     let mut held = Vec::new();
     for _ in 0..50 {
-        let mut client = Client::over(channel(&victim.url(), PATIENCE));
+        let mut client = Client::over(channel(&victim.url(), TEST_TIMEOUT));
         let requests = tokio_stream::iter([request.clone()]);
         let requests = futures::StreamExt::chain(requests, futures::stream::pending());
         held.push(client.watch.watch(requests).await.expect("a stream").into_inner());
     }
-    let client = Client::patient(&victim.url());
+    let client = Client::long_timeout(&victim.url());
     // It is always the same key, and it is compacted from time to time, so only what the
     // watches hold can grow.
     for _ in 0..400 {
@@ -152,7 +152,7 @@ async fn watches_that_nobody_reads_cost_no_more_than_their_window() {
     // A watch that is read at last gets all events.
     let mut seen = 0;
     while seen < 400 {
-        let response = tokio::time::timeout(PATIENCE, held[0].message()).await.expect("in time").expect("well").expect("goes on");
+        let response = tokio::time::timeout(TEST_TIMEOUT, held[0].message()).await.expect("in time").expect("well").expect("goes on");
         seen += response.events.len();
     }
     assert_eq!(seen, 400);
@@ -163,7 +163,7 @@ async fn watches_that_nobody_reads_cost_no_more_than_their_window() {
 /// A connection that stops after half a request is closed. A connection of a peer that
 /// is waiting isn't.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_a_beginning_is_let_go_in_time() {
+async fn a_partial_request_times_out() {
     let mut victim = Victim::new(&[]).await;
     let mut wires = Vec::new();
     for port in victim.both_ports() {
@@ -174,7 +174,7 @@ async fn half_a_beginning_is_let_go_in_time() {
         }
     }
     for (port, half, wire) in &mut wires {
-        assert!(wire.rest(PATIENCE).await.is_some(), "{:?} on {port} is kept", String::from_utf8_lossy(half));
+        assert!(wire.rest(TEST_TIMEOUT).await.is_some(), "{:?} on {port} is kept", String::from_utf8_lossy(half));
     }
     victim.check("half beginnings").await;
 }
@@ -182,7 +182,7 @@ async fn half_a_beginning_is_let_go_in_time() {
 /// If a client's machine disappears without closing its connection, the kernel notices it, because
 /// keep-alive probes are enabled on every accepted connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_are_probed_for_life() {
+async fn connections_have_tcp_keepalive() {
     let victim = Victim::new(&[]).await;
     for port in victim.both_ports() {
         let wire = Wire::http2(port).await;

@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 const COUNT: i64 = 15_000;
 
 /// A client with a small receive window, like Go's.
-fn reluctant(url: &str) -> Channel {
+fn small_window_channel(url: &str) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
     endpoint.initial_stream_window_size(65_535).initial_connection_window_size(65_535).connect_lazy()
 }
@@ -39,7 +39,7 @@ async fn thousands_of_keep_alives_at_once_are_answered_in_order() {
     for member in 0..3 {
         let sent = Arc::new(Notify::new());
         let requests = one_by_one(|id| LeaseKeepAliveRequest { id }, sent.clone());
-        let mut lease = LeaseClient::new(reluctant(&cluster.members[member].client_url()));
+        let mut lease = LeaseClient::new(small_window_channel(&cluster.members[member].client_url()));
         let mut answers = lease.lease_keep_alive(requests).await.expect("a stream").into_inner();
         sent.notified().await;
         for id in 1..=COUNT {
@@ -57,7 +57,7 @@ async fn thousands_of_watches_begin_at_once() {
         WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     };
     let sent = Arc::new(Notify::new());
-    let mut watch = WatchClient::new(reluctant(&cluster.members[0].client_url()));
+    let mut watch = WatchClient::new(small_window_channel(&cluster.members[0].client_url()));
     let mut answers = watch.watch(one_by_one(create, sent.clone())).await.expect("a stream").into_inner();
     sent.notified().await;
     for id in 0..COUNT {

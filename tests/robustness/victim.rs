@@ -53,7 +53,7 @@ impl Victim {
         self.puts += 1;
         let (key, value) = ("bystander", self.puts.to_string());
         // Each check uses a new client, because new connections must be accepted, too.
-        let client = Client::patient(&self.url());
+        let client = Client::long_timeout(&self.url());
         client.put(key, value.clone()).await.unwrap_or_else(|status| panic!("no put after {after}: {status}"));
         let read = client.get(key).await.unwrap_or_else(|status| panic!("no read after {after}: {status}"));
         assert_eq!(read, Some(value.into_bytes()), "after {after}");
@@ -62,7 +62,7 @@ impl Victim {
             assert!(text.starts_with("HTTP/1.1 200"), "{path} after {after}: {text}");
         }
         let process = self.cluster.members[0].process();
-        assert_eq!(process.ended(), None, "after {after}");
+        assert_eq!(process.exit_status(), None, "after {after}");
         let log = process.log();
         assert!(!log.contains("panicked at"), "after {after}:\n{}", process::tail(&log));
         let grown = process.resident_bytes().saturating_sub(self.before_bytes);

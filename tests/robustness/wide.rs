@@ -33,9 +33,9 @@ fn wide(prefix: u8) -> TxnRequest {
 
 /// More of these transactions run at once than there are threads that answer requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_txn_of_many_operations_holds_up_nobody() {
+async fn a_txn_of_many_operations_blocks_no_other_request() {
     let mut victim = Victim::new(&[]).await;
-    let client = Client::patient(&victim.url());
+    let client = Client::long_timeout(&victim.url());
     let txns = (b'a'..b'e').map(|prefix| {
         let mut kv = client.kv.clone();
         async move { kv.txn(wide(prefix)).await.map(|answer| answer.into_inner().succeeded) }

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Enough time for a first build on a busy machine.
-const LIMIT: Duration = Duration::from_secs(900);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Number of steps in the program.
 const STEPS: usize = 15;
@@ -23,7 +23,7 @@ static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--locked", "-p", program, "--example", program, "--target-dir"]).arg(&target).env("PROTOC", &protoc);
         build.current_dir(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/rust-client"));
-        let ended = run(build, LIMIT);
+        let ended = run(build, BUILD_TIMEOUT);
         assert_eq!(ended.code, Some(0), "{program} doesn't build:\n{}{}", ended.stdout, ended.stderr);
     }
     target.join("debug/examples/rust-client")
@@ -32,7 +32,7 @@ static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
 fn drive(cluster: &Cluster) {
     let mut program = Command::new(&*PROGRAM);
     program.args(cluster.endpoints());
-    let ended = run(program, LIMIT);
+    let ended = run(program, BUILD_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{}{}", ended.stdout, ended.stderr);
     assert_eq!(ended.stdout.lines().filter(|line| line.starts_with("ok ")).count(), STEPS, "{}", ended.stdout);
 }

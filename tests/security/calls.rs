@@ -3,7 +3,7 @@
 
 use crate::harness::client::channel;
 use crate::harness::cluster::Cluster;
-use crate::harness::{PATIENCE, find_tool, skipped};
+use crate::harness::{TEST_TIMEOUT, find_tool, skipped};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost_types::FileDescriptorSet;
@@ -22,7 +22,7 @@ enum Rule {
     /// Any client, whatever its token.
     Open,
     /// Any client, but an invalid token is rejected.
-    Anybody,
+    Anonymous,
     /// Any authenticated user.
     Users,
     /// Users with read permission on the key.
@@ -43,11 +43,11 @@ const OLD: &str = "etcdserver: revision of auth store is old";
 
 impl Rule {
     /// The error that a caller gets; `None` if the request is authorized.
-    fn refusal(self, caller: &str) -> Option<&'static str> {
+    fn auth_error(self, caller: &str) -> Option<&'static str> {
         match (self, caller) {
-            (Self::Open, _) | (Self::Anybody | Self::Users, "plain" | "reader" | "writer") | (_, "root") => None,
+            (Self::Open, _) | (Self::Anonymous | Self::Users, "plain" | "reader" | "writer") | (_, "root") => None,
             (_, "bad token") => Some(INVALID),
-            (Self::Anybody, _) => None,
+            (Self::Anonymous, _) => None,
             (_, "anonymous") => Some(EMPTY),
             (Self::Readers, "reader" | "writer") | (Self::Writers, "writer") => None,
             _ => Some(DENIED),
@@ -62,11 +62,11 @@ type Row = (&'static str, Rule, Vec<u8>);
 fn rows(caller: usize, taken: &str) -> Vec<Row> {
     // Last, because as root it disables authentication.
     let last = ("etcdserverpb.Auth/AuthDisable", Rule::Root, Vec::new());
-    etcds(caller, taken).into_iter().chain(only_ours()).chain([last]).collect()
+    etcd_rows(caller, taken).into_iter().chain(rusd_rows()).chain([last]).collect()
 }
 
 /// The RPCs that only rusd has.
-fn only_ours() -> Vec<Row> {
+fn rusd_rows() -> Vec<Row> {
     use Rule::{Readers, Root, Users};
     let search = inspect::SearchRequest { prefix: "k".into(), ..Default::default() };
     vec![
@@ -81,8 +81,8 @@ fn only_ours() -> Vec<Row> {
     ]
 }
 
-fn etcds(caller: usize, taken: &str) -> Vec<Row> {
-    use Rule::{Anybody, Open, Readers, Root, Users, Writers};
+fn etcd_rows(caller: usize, taken: &str) -> Vec<Row> {
+    use Rule::{Anonymous, Open, Readers, Root, Users, Writers};
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
     let own = Bytes::from(format!("own-{caller}"));
     let leader = election::LeaderKey { name: own.clone(), key: Bytes::from(format!("own-{caller}/1")), rev: 1, lease: 0 };
@@ -129,7 +129,7 @@ fn etcds(caller: usize, taken: &str) -> Vec<Row> {
         kv("etcdserverpb.Maintenance/MoveLeader", Root, pb::MoveLeaderRequest { target_id: 1 }.encode_to_vec()),
         kv("etcdserverpb.Maintenance/Downgrade", Root, pb::DowngradeRequest { action: 2, version: String::new() }.encode_to_vec()),
         kv("etcdserverpb.Auth/AuthEnable", Root, Vec::new()),
-        kv("etcdserverpb.Auth/AuthStatus", Anybody, Vec::new()),
+        kv("etcdserverpb.Auth/AuthStatus", Anonymous, Vec::new()),
         kv("etcdserverpb.Auth/Authenticate", Open, pb::AuthenticateRequest { name: ghost.clone(), ..Default::default() }.encode_to_vec()),
         kv("etcdserverpb.Auth/UserAdd", Root, pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }.encode_to_vec()),
         kv("etcdserverpb.Auth/UserGet", Root, pb::AuthUserGetRequest { name: ghost.clone() }.encode_to_vec()),
@@ -212,7 +212,7 @@ impl Decoder for Raw {
 }
 
 /// The auth error of a request; `None` if it was authorized, whatever its result.
-async fn refusal(channel: &Channel, method: &str, message: Vec<u8>, token: Option<&str>) -> Option<String> {
+async fn auth_error(channel: &Channel, method: &str, message: Vec<u8>, token: Option<&str>) -> Option<String> {
     let mut request = Request::new(tokio_stream::once(message));
     if let Some(token) = token {
         request.metadata_mut().insert("token", MetadataValue::try_from(token).expect("letters"));
@@ -223,7 +223,7 @@ async fn refusal(channel: &Channel, method: &str, message: Vec<u8>, token: Optio
         let path = format!("/{method}").parse().expect("a path");
         grpc.streaming(request, path, Raw).await?.into_inner().message().await
     };
-    let outcome = tokio::time::timeout(PATIENCE, call).await.unwrap_or_else(|_| panic!("{method}: no answer"));
+    let outcome = tokio::time::timeout(TEST_TIMEOUT, call).await.unwrap_or_else(|_| panic!("{method}: no answer"));
     match outcome {
         // A watch reports its rejection in the cancel reason.
         Ok(Some(answer)) if method.ends_with("Watch/Watch") => {
@@ -265,16 +265,16 @@ async fn token(channel: &Channel, user: &str) -> String {
 async fn lease_keys(channel: &Channel, root: &str) {
     for id in [7, 8] {
         let grant = pb::LeaseGrantRequest { id, ttl: 1000 };
-        refusal(channel, "etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec(), Some(root)).await;
+        auth_error(channel, "etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec(), Some(root)).await;
         let put = pb::PutRequest { key: format!("leased-{id}").into(), lease: id, ..Default::default() };
-        refusal(channel, "etcdserverpb.KV/Put", put.encode_to_vec(), Some(root)).await;
+        auth_error(channel, "etcdserverpb.KV/Put", put.encode_to_vec(), Some(root)).await;
     }
 }
 
 /// The auth error, if any, of each RPC for each caller.
 async fn outcomes(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<String>)> {
     prepare(cluster);
-    let channel = channel(&cluster.members[0].client_url(), PATIENCE);
+    let channel = channel(&cluster.members[0].client_url(), TEST_TIMEOUT);
     let root = token(&channel, "root").await;
     let mut outcomes = Vec::new();
     for (number, caller) in CALLERS.into_iter().enumerate() {
@@ -285,7 +285,7 @@ async fn outcomes(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<
         };
         for (method, _, message) in rows(number, &cluster.members[0].peer_url()) {
             lease_keys(&channel, &root).await;
-            outcomes.push((method, caller, refusal(&channel, method, message, token.as_deref()).await));
+            outcomes.push((method, caller, auth_error(&channel, method, message, token.as_deref()).await));
         }
     }
     outcomes
@@ -305,16 +305,16 @@ fn each_call_has_a_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_slips_in() {
+async fn every_rpc_enforces_its_rule() {
     let ours = outcomes(&Cluster::running(1, &["--bcrypt-cost=4"]).await).await;
     let rules = rows(0, "");
     for (method, caller, told) in &ours {
         let (_, rule, _) = rules.iter().find(|(known, ..)| known == method).expect("it is from there");
-        assert_eq!(told.as_deref(), rule.refusal(caller), "{method} by {caller}");
+        assert_eq!(told.as_deref(), rule.auth_error(caller), "{method} by {caller}");
     }
     let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
     let mut etcd = Cluster::prepare(1, &["--bcrypt-cost=4"]);
-    etcd.members[0].program = binary;
+    etcd.members[0].binary = binary;
     etcd.start_all();
     etcd.wait_all().await;
     let theirs = outcomes(&etcd).await;
@@ -332,7 +332,7 @@ async fn signing(program: Option<std::path::PathBuf>) -> Cluster {
     std::fs::write(&secret, "secret").expect("it writes");
     let it = &mut cluster.members[0];
     it.flags.push(format!("--auth-token=jwt,sign-method=HS256,ttl=10m,priv-key={}", secret.display()));
-    it.program = program.unwrap_or_else(|| it.program.clone());
+    it.binary = program.unwrap_or_else(|| it.binary.clone());
     cluster.start_all();
     cluster.wait_all().await;
     cluster
@@ -341,7 +341,7 @@ async fn signing(program: Option<std::path::PathBuf>) -> Cluster {
 /// The auth error, if any, of each RPC for users whose tokens predate the last role change.
 async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<String>)> {
     prepare(cluster);
-    let channel = channel(&cluster.members[0].client_url(), PATIENCE);
+    let channel = channel(&cluster.members[0].client_url(), TEST_TIMEOUT);
     let mut old = Vec::new();
     for caller in &CALLERS[2..] {
         old.push((*caller, token(&channel, caller).await));
@@ -352,7 +352,7 @@ async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'stati
     for (number, (caller, token)) in old.iter().enumerate() {
         for (method, _, message) in rows(number, &cluster.members[0].peer_url()) {
             lease_keys(&channel, &root).await;
-            outcomes.push((method, *caller, refusal(&channel, method, message, Some(token)).await));
+            outcomes.push((method, *caller, auth_error(&channel, method, message, Some(token)).await));
         }
     }
     outcomes
@@ -361,14 +361,14 @@ async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'stati
 /// A change to any user or role makes all signed tokens stale. They stay valid for requests that
 /// don't depend on keys, and `root` may keep renewing leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_token_is_good_for_what_etcd_takes_it() {
+async fn a_stale_token_is_accepted_where_etcd_accepts_it() {
     let ours = outcomes_of_old_tokens(&signing(None).await).await;
     let rules = rows(0, "");
     for (method, caller, told) in &ours {
         let (_, rule, _) = rules.iter().find(|(known, ..)| known == method).expect("it is from there");
         let is_root_with_leases = *caller == "root" && method.contains("/Lease");
         let depends_on_keys = matches!(rule, Rule::Readers | Rule::Writers) && !is_root_with_leases;
-        let expected = if depends_on_keys { Some(OLD) } else { rule.refusal(caller) };
+        let expected = if depends_on_keys { Some(OLD) } else { rule.auth_error(caller) };
         assert_eq!(told.as_deref(), expected, "{method} by {caller}");
     }
     let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };

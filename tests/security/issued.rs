@@ -2,8 +2,8 @@
 
 use crate::harness::client::etcdctl;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, eventually, rusd, tool};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd, tool};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,10 +12,10 @@ use std::process::Command;
 
 const OWNERS: [&str; 3] = ["--member=0=localhost,127.0.0.1,::1", "--member=1=127.0.0.1", "--client=root"];
 
-fn certs(directory: &Path, words: &[&str]) -> Ended {
+fn certs(directory: &Path, words: &[&str]) -> RunOutput {
     let mut command = Command::new(rusd());
     command.arg("certs").arg(directory).args(words);
-    run(command, PATIENCE)
+    run(command, TEST_TIMEOUT)
 }
 
 /// All files of the directory.
@@ -43,13 +43,13 @@ fn secure(cluster: &mut Cluster, pki: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_and_clients_meet_with_what_is_made() {
+async fn members_and_clients_connect_with_issued_certificates() {
     for program in [rusd(), tool("etcd")] {
         let mut cluster = Cluster::prepare(2, &[]);
         let pki: PathBuf = cluster.root().join("pki");
         let made = certs(&pki, &OWNERS);
         assert!(made.code == Some(0) && made.stdout.contains("member-0.crt: for localhost, 127.0.0.1, ::1, valid until"), "{made:?}");
-        cluster.members.iter_mut().for_each(|member| member.program = program.clone());
+        cluster.members.iter_mut().for_each(|member| member.binary = program.clone());
         secure(&mut cluster, &pki);
         cluster.start_all();
         cluster.wait_all().await;
@@ -103,7 +103,7 @@ fn no_key_is_ever_written_over() {
 
 /// A new CA has another name, so members would reject what it signs.
 #[test]
-fn a_ca_whose_certificate_is_elsewhere_is_not_made_anew() {
+fn a_ca_with_a_missing_certificate_is_not_regenerated() {
     let directory = tempfile::tempdir().expect("a directory");
     let (pki, other) = (directory.path().join("pki"), directory.path().join("other"));
     assert_eq!(certs(&pki, &OWNERS).code, Some(0));
@@ -140,6 +140,6 @@ fn a_ca_of_openssls_signs_too() {
     assert_eq!(signed.code, Some(0), "{signed:?}");
     let mut verify = Command::new("openssl");
     verify.current_dir(directory.path()).args(["verify", "-CAfile", "ca.crt", "member-a.crt"]);
-    let verified = run(verify, PATIENCE);
+    let verified = run(verify, TEST_TIMEOUT);
     assert_eq!(verified.code, Some(0), "{verified:?}");
 }

@@ -4,7 +4,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::{find_tool, skipped};
 
 /// The arguments of `etcdctl`. `@alice:pw` stands for `--user alice:pw`.
-const TYPED: &[&str] = &[
+const COMMANDS: &[&str] = &[
     "auth status",
     "auth enable",
     "user add root:secret",
@@ -72,7 +72,7 @@ const TYPED: &[&str] = &[
     "auth status",
 ];
 
-fn told(cluster: &Cluster) -> Vec<String> {
+fn transcript(cluster: &Cluster) -> Vec<String> {
     let answer = |line: &&str| {
         let words = line.split(' ').flat_map(|word| match word.strip_prefix('@') {
             Some(user) => vec!["--user", user],
@@ -83,22 +83,22 @@ fn told(cluster: &Cluster) -> Vec<String> {
         let errors: Vec<&str> = ended.stderr.lines().filter(|line| !line.starts_with('{')).collect();
         format!("{line}\n{}{}", ended.stdout, errors.join("\n"))
     };
-    TYPED.iter().map(answer).collect()
+    COMMANDS.iter().map(answer).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_roles_are_managed_as_with_etcd() {
-    let one = told(&Cluster::running(1, &["--bcrypt-cost=4"]).await);
-    let three = told(&Cluster::running(3, &["--bcrypt-cost=4"]).await);
+    let one = transcript(&Cluster::running(1, &["--bcrypt-cost=4"]).await);
+    let three = transcript(&Cluster::running(3, &["--bcrypt-cost=4"]).await);
     for (one, three) in one.iter().zip(&three) {
         assert_eq!(one, three, "a cluster of three says otherwise");
     }
     let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
     let mut etcd = Cluster::prepare(1, &["--bcrypt-cost=4"]);
-    etcd.members[0].program = binary;
+    etcd.members[0].binary = binary;
     etcd.start_all();
     etcd.wait_all().await;
-    for (theirs, ours) in told(&etcd).iter().zip(&one) {
+    for (theirs, ours) in transcript(&etcd).iter().zip(&one) {
         assert_eq!(theirs, ours, "etcd says otherwise");
     }
 }

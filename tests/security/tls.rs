@@ -2,7 +2,7 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
-use crate::harness::process::Ended;
+use crate::harness::process::RunOutput;
 use crate::security::certificates::Authority;
 
 /// Adds mTLS flags for both ports. The client port also accepts plaintext, which the harness uses.
@@ -27,7 +27,7 @@ fn secure(cluster: &mut Cluster, member: usize, authority: &Authority, name: &st
 }
 
 /// `etcdctl` over TLS, with the certificate of `name`.
-fn etcdctl(cluster: &Cluster, authority: &Authority, name: &str, arguments: &[&str]) -> Ended {
+fn etcdctl(cluster: &Cluster, authority: &Authority, name: &str, arguments: &[&str]) -> RunOutput {
     let endpoints: Vec<String> = cluster.endpoints().iter().map(|url| url.replace("http:", "https:")).collect();
     let files = [("cacert", "ca.crt".to_owned()), ("cert", format!("{name}.crt")), ("key", format!("{name}.key"))];
     let flags: Vec<String> = files.iter().map(|(flag, file)| format!("--{flag}={}", authority.path(file))).collect();
@@ -36,7 +36,7 @@ fn etcdctl(cluster: &Cluster, authority: &Authority, name: &str, arguments: &[&s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_and_clients_meet_over_tls() {
+async fn members_and_clients_connect_over_tls() {
     let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
     let authority = Authority::new(cluster.root());
     ["member", "alice"].iter().for_each(|name| authority.sign(name));
@@ -87,7 +87,7 @@ fn take(authority: &Authority, name: &str, kind: &str) {
 
 /// Quick-start guides and old corporate CAs produce such keys, and etcd accepts them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_and_clients_meet_whatever_keys_they_have() {
+async fn members_and_clients_connect_with_any_key_type() {
     let mut cluster = Cluster::prepare(3, &[]);
     let authority = Authority::new(cluster.root());
     for (member, kind) in ["RSA 1024", "P-521", "Ed25519"].into_iter().enumerate() {

@@ -10,8 +10,8 @@ use rusd::pb::etcdserverpb::DeleteRangeRequest;
 
 async fn start(cluster: &mut Cluster) -> Client {
     cluster.start(0);
-    assert!(cluster.begins_or_ends(0).await, "{}", cluster.log(0));
-    Client::patient(&cluster.members[0].client_url())
+    assert!(cluster.wait_ready_or_exit(0).await, "{}", cluster.log(0));
+    Client::long_timeout(&cluster.members[0].client_url())
 }
 
 /// The member keeps running, starts again after a kill and after a clean stop, and deletes keys.

@@ -27,7 +27,7 @@ async fn fill(client: &Client) -> usize {
 }
 
 /// Reads and deletes succeed; requests that need space are rejected.
-async fn only_makes_room(client: &Client) {
+async fn assert_only_reads_and_deletes(client: &Client) {
     let mut kv = client.kv.clone();
     let small = client.put("small", "v").await.expect_err("the alarm is on");
     assert!(is_refused(&small), "{small}");
@@ -44,7 +44,7 @@ async fn only_makes_room(client: &Client) {
 }
 
 /// Fills the quota and recovers, twice. Fewer than `puts_max` puts may fit.
-async fn story(cluster: &Cluster, puts_max: usize) {
+async fn scenario(cluster: &Cluster, puts_max: usize) {
     let clients: Vec<Client> = (0..cluster.len()).map(|member| cluster.client(member)).collect();
     let (first, last) = (&clients[0], &clients[clients.len() - 1]);
     first.put("small", vec![b'v'; 64]).await.expect("the first put has room");
@@ -62,7 +62,7 @@ async fn story(cluster: &Cluster, puts_max: usize) {
         assert_eq!(status.db_size_quota, 53_248);
         assert!(status.errors.iter().any(|error| error.contains("NOSPACE")), "{:?}", status.errors);
         for client in &clients {
-            only_makes_room(client).await;
+            assert_only_reads_and_deletes(client).await;
         }
         for client in &clients {
             compact(client).await;
@@ -78,15 +78,15 @@ async fn story(cluster: &Cluster, puts_max: usize) {
 #[tokio::test]
 async fn a_quota_is_kept_and_left_as_with_etcd() {
     let mut etcd = Cluster::prepare(1, &[QUOTA]);
-    etcd.members[0].program = tool("etcd");
+    etcd.members[0].binary = tool("etcd");
     etcd.start_all();
     etcd.wait_all().await;
     // etcd updates its size only at commits, ten times a second, so a faster machine overshoots
     // more.
-    story(&etcd, PUTS_MAX).await;
+    scenario(&etcd, PUTS_MAX).await;
     drop(etcd);
     for count in [1, 3] {
-        story(&Cluster::running(count, &[QUOTA]).await, 8 * 53_248 / VALUE_BYTES).await;
+        scenario(&Cluster::running(count, &[QUOTA]).await, 8 * 53_248 / VALUE_BYTES).await;
     }
 }
 

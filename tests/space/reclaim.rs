@@ -1,7 +1,7 @@
 //! Space reclamation: the data file shrinks after compaction and `defrag`.
 
 use super::{compact, defragment};
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use rand::SeedableRng;
@@ -48,7 +48,7 @@ fn on_disk(directory: &Path) -> u64 {
 #[tokio::test]
 async fn what_is_overwritten_and_compacted_leaves_the_disk() {
     let cluster = Cluster::running(1, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let mut random = StdRng::seed_from_u64(16);
     for round in 0..ROUNDS {
         overwrite(&client, round, &mut random).await;
@@ -63,7 +63,7 @@ async fn what_is_overwritten_and_compacted_leaves_the_disk() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(3 * PATIENCE, smaller).await.expect("a smaller file");
+    tokio::time::timeout(3 * TEST_TIMEOUT, smaller).await.expect("a smaller file");
     defragment(&client).await;
     let status = client.status().await.expect("a status");
     println!(
@@ -82,9 +82,9 @@ async fn what_is_overwritten_and_compacted_leaves_the_disk() {
 
 /// Writes continue during `defrag`, and all of them survive a kill right after it.
 #[tokio::test]
-async fn writes_go_on_during_a_defragmentation() {
+async fn writes_continue_during_defragmentation() {
     let mut cluster = Cluster::running(1, &[]).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     let mut random = StdRng::seed_from_u64(17);
     for round in 0..3 {
         overwrite(&client, round, &mut random).await;

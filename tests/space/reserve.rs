@@ -12,7 +12,7 @@ use std::process::Command;
 
 const DISK_MIB: u32 = 600;
 /// An unused user id.
-const SOMEBODY: &str = "64321";
+const OTHER_UID: &str = "64321";
 
 fn run(program: &str, arguments: &[&str], last: &Path) -> Result<String, String> {
     let output = Command::new(program).args(arguments).arg(last).output().map_err(|error| format!("{program}: {error}"))?;
@@ -36,7 +36,7 @@ fn disk(directory: &Path, options: &str) -> Result<Disk, String> {
 /// Fills the disk as an unprivileged user.
 fn fill_for_others(disk: &Disk) {
     let file = File::create(disk.path().join("others")).expect("a file");
-    let user = [format!("--reuid={SOMEBODY}"), format!("--regid={SOMEBODY}"), "--clear-groups".into()];
+    let user = [format!("--reuid={OTHER_UID}"), format!("--regid={OTHER_UID}"), "--clear-groups".into()];
     let filled = Command::new("setpriv").args(user).args(["dd", "if=/dev/zero", "bs=64k", "status=none"]).stdout(file).output();
     assert!(!filled.expect("it starts").status.success(), "the disk can't hold everything");
 }
@@ -62,7 +62,7 @@ async fn member(what: &str, options: &str, prefix: &[&str]) -> Option<(Cluster, 
 }
 
 #[tokio::test]
-async fn root_goes_on_where_others_find_the_disk_full() {
+async fn root_can_write_to_reserved_blocks() {
     let Some((cluster, disk, client)) = member("what is kept for root", "loop,resuid=0", &[]).await else { return };
     for number in 0..200 {
         client.put(format!("{number}"), vec![b'v'; 100_000]).await.expect("there is room for root");
@@ -74,7 +74,7 @@ async fn root_goes_on_where_others_find_the_disk_full() {
 /// This can't be detected in advance. The member must reject writes before the kernel does.
 #[tokio::test]
 async fn root_stops_in_time_where_the_reserve_belongs_to_another() {
-    let options = format!("loop,resuid={SOMEBODY}");
+    let options = format!("loop,resuid={OTHER_UID}");
     let Some((mut cluster, disk, client)) =
         member("a reserve of another user", &options, &["setpriv", "--bounding-set=-sys_resource"]).await
     else {
@@ -84,6 +84,6 @@ async fn root_stops_in_time_where_the_reserve_belongs_to_another() {
     eventually("a refusal", put).await;
     assert_eq!(alarms(&client).await.len(), 1);
     assert!(client.get("before").await.expect("a read").is_some());
-    assert!(cluster.members[0].process().ended().is_none(), "{}", cluster.log(0));
+    assert!(cluster.members[0].process().exit_status().is_none(), "{}", cluster.log(0));
     drop((cluster, disk));
 }

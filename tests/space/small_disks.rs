@@ -36,7 +36,7 @@ async fn on_disks(what: &str, members: usize) -> Option<(Cluster, Vec<Disk>)> {
 
 fn all_run(cluster: &mut Cluster) {
     for member in 0..cluster.len() {
-        let ended = cluster.members[member].process().ended();
+        let ended = cluster.members[member].process().exit_status();
         assert!(ended.is_none(), "member {member} has ended: {ended:?}\n{}", cluster.log(member));
     }
 }
@@ -63,7 +63,7 @@ async fn delete_all(client: &Client) {
 #[tokio::test]
 async fn full_disks_end_nobody_and_are_left_without_larger_ones() {
     let Some((mut cluster, disks)) = on_disks("members on small disks", 3).await else { return };
-    let clients: Vec<Client> = (0..3).map(|member| Client::patient(&cluster.members[member].client_url())).collect();
+    let clients: Vec<Client> = (0..3).map(|member| Client::long_timeout(&cluster.members[member].client_url())).collect();
     for round in 0..3 {
         let puts = fill(&clients[round], round).await;
         println!("round {round}: {puts} values of {VALUE_BYTES} bytes");
@@ -85,7 +85,7 @@ async fn full_disks_end_nobody_and_are_left_without_larger_ones() {
 }
 
 #[tokio::test]
-async fn a_disk_that_others_fill_costs_nobody_the_reads() {
+async fn reads_work_on_a_disk_that_others_filled() {
     let Some((mut cluster, disks)) = on_disks("a disk that others fill", 1).await else { return };
     let client = cluster.client(0);
     for number in 0..100 {

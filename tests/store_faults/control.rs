@@ -39,7 +39,7 @@ async fn control_files_that_were_cut_flipped_or_lost_are_refused() {
         });
     }
     store.restore();
-    store.whole("after all refusals").await;
+    store.assert_intact("after all refusals").await;
 }
 
 #[tokio::test]
@@ -54,7 +54,7 @@ async fn later_formats_are_refused() {
         alter(&store.file("identity.json"), later_identity);
     });
     store.restore();
-    store.whole("after all refusals").await;
+    store.assert_intact("after all refusals").await;
 }
 
 /// Without `identity.json` the store could belong to another member, or be taken for a new one.
@@ -66,5 +66,5 @@ async fn a_store_without_its_identity_is_refused() {
         std::fs::remove_file(store.file("identity.json")).expect("it is there");
     });
     store.restore();
-    store.whole("after the refusal").await;
+    store.assert_intact("after the refusal").await;
 }

@@ -14,8 +14,8 @@ fn copy_into(options: &str, from: &Path, to: &Path) {
 
 async fn start(cluster: &mut Cluster) -> Client {
     cluster.start(0);
-    assert!(cluster.begins_or_ends(0).await, "{}", cluster.log(0));
-    Client::patient(&cluster.members[0].client_url())
+    assert!(cluster.wait_ready_or_exit(0).await, "{}", cluster.log(0));
+    Client::long_timeout(&cluster.members[0].client_url())
 }
 
 /// The second pass takes only the files that are newer than their copies.

@@ -5,7 +5,7 @@ use crate::fault::disk::Disk;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, eventually, skipped};
+use crate::harness::{TEST_TIMEOUT, eventually, skipped};
 use crate::store_faults::store::{copy, refusal};
 use std::fs::{File, TryLockError};
 use std::io::Read;
@@ -28,7 +28,7 @@ async fn the_disk_of_the_log_may_change() {
         cluster.start(0);
         cluster.wait_ready(0).await;
         assert_eq!((used(&one), used(&other)), (usize::from(wal_dir == Some(&one)), usize::from(wal_dir == Some(&other))), "round {round}");
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for key in &written {
             assert_eq!(client.get(format!("{key}")).await.expect("a read"), Some(b"v".to_vec()), "{key} in round {round}");
         }
@@ -46,16 +46,16 @@ async fn a_log_that_is_away_is_waited_for() {
     cluster.members[0].flags = vec![format!("--wal-dir={}", disk.display())];
     cluster.start(0);
     cluster.wait_ready(0).await;
-    Client::patient(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
     cluster.kill(0);
     std::fs::rename(&disk, &elsewhere).expect("unmounted");
     let path = disk.display().to_string();
-    refusal("without its log", &run(cluster.command(0), PATIENCE), &[&path, "no such file", "newest writes", "--wal-dir"]);
+    refusal("without its log", &run(cluster.command(0), TEST_TIMEOUT), &[&path, "no such file", "newest writes", "--wal-dir"]);
     let _ = std::fs::remove_dir(&disk);
     std::fs::rename(&elsewhere, &disk).expect("mounted again");
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(Client::patient(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
+    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
 }
 
 /// After a power cut the WAL disk is rolled back by several writes.
@@ -71,7 +71,7 @@ async fn an_older_log_is_refused_after_a_power_cut() {
     cluster.members[0].flags = vec![format!("--wal-dir={}", log.display())];
     cluster.start(0);
     cluster.wait_ready(0).await;
-    let client = Client::patient(&cluster.members[0].client_url());
+    let client = Client::long_timeout(&cluster.members[0].client_url());
     copy(&log, &older);
     for number in 0..5 {
         client.put("k", format!("{number}")).await.expect("a put");
@@ -86,11 +86,11 @@ async fn an_older_log_is_refused_after_a_power_cut() {
     cluster.kill(0);
     disk.repower();
     let flags = std::mem::replace(&mut cluster.members[0].flags, vec![format!("--wal-dir={}", older.display())]);
-    refusal("with an older log", &run(cluster.command(0), PATIENCE), &["newest writes", "there were more"]);
+    refusal("with an older log", &run(cluster.command(0), TEST_TIMEOUT), &["newest writes", "there were more"]);
     cluster.members[0].flags = flags;
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(Client::patient(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"4".to_vec()));
+    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"4".to_vec()));
     cluster.kill(0);
 }
 
@@ -103,24 +103,24 @@ async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
     cluster.members[0].flags = flags.clone();
     cluster.start(0);
     cluster.wait_ready(0).await;
-    Client::patient(&cluster.members[0].client_url()).put("kept", "v").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("kept", "v").await.expect("a put");
     // After a clean shutdown the database has all writes.
     cluster.terminate(0).await;
     cluster.start(0);
     cluster.wait_ready(0).await;
     cluster.kill(0);
     std::fs::remove_dir_all(&disk).expect("it was there");
-    refusal("without its log", &run(cluster.command(0), PATIENCE), &["newest writes", "--force-new-cluster"]);
+    refusal("without its log", &run(cluster.command(0), TEST_TIMEOUT), &["newest writes", "--force-new-cluster"]);
     let forced = [&flags[..], &["--force-new-cluster".into()]].concat();
     cluster.members[0].flags = forced.clone();
     cluster.start(0);
     cluster.wait_ready(0).await;
-    Client::patient(&cluster.members[0].client_url()).put("later", "v").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("later", "v").await.expect("a put");
     cluster.kill(0);
     // The flag is still set, but this time the disk is merely mounted late.
     let elsewhere = cluster.root().join("elsewhere");
     std::fs::rename(&disk, &elsewhere).expect("unmounted");
-    let ended = run(cluster.command(0), PATIENCE);
+    let ended = run(cluster.command(0), TEST_TIMEOUT);
     refusal("with a late disk", &ended, &["newest writes"]);
     assert!(ended.stderr.contains("was already applied and is ignored"), "{}", ended.stderr);
     std::fs::rename(&elsewhere, &disk).expect("mounted again");
@@ -128,7 +128,7 @@ async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
         cluster.members[0].flags = flags;
         cluster.start(0);
         cluster.wait_ready(0).await;
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for key in ["kept", "later"] {
             assert_eq!(client.get(key).await.expect("a read"), Some(b"v".to_vec()), "{key}");
         }

@@ -4,8 +4,8 @@
 use crate::fault::disk::Disk;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run};
-use crate::harness::{PATIENCE, eventually, rusd, skipped};
+use crate::harness::process::{RunOutput, run};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
 use crate::store_faults::store::{Store, alter, copy, differences, tree};
 use rusd::pb::etcdserverpb::DeleteRangeRequest;
 use std::os::unix::fs::MetadataExt;
@@ -20,10 +20,10 @@ const INSPECTIONS: [&[&str]; 5] = [
     &["utl", "hashkv", "DIR"],
 ];
 
-fn offline(words: &[&str], directory: &Path) -> Ended {
+fn offline(words: &[&str], directory: &Path) -> RunOutput {
     let mut command = Command::new(rusd());
     command.args(words.iter().map(|word| if *word == "DIR" { directory.as_os_str() } else { word.as_ref() }));
-    run(command, PATIENCE)
+    run(command, TEST_TIMEOUT)
 }
 
 /// Runs every inspection, none of which may change anything.
@@ -51,7 +51,7 @@ async fn inspections_change_nothing() {
     store.cluster.wait_ready(0).await;
     store.cluster.kill(0);
     inspect("after a kill", store.data_dir(), true);
-    store.whole("after the inspections").await;
+    store.assert_intact("after the inspections").await;
 }
 
 /// Its disk benchmark uses an unnamed temporary file.
@@ -62,7 +62,7 @@ async fn the_doctor_changes_nothing() {
     let (before, then) = (tree(store.data_dir()), modified());
     let mut doctor = Command::new(rusd());
     doctor.arg("doctor").args(store.cluster.command(0).get_args());
-    let ended = run(doctor, PATIENCE);
+    let ended = run(doctor, TEST_TIMEOUT);
     assert!(ended.stdout.contains("fdatasync"), "{}{}", ended.stdout, ended.stderr);
     assert_eq!((differences(&before, &tree(store.data_dir())), modified()), (Vec::new(), then));
 }
@@ -82,7 +82,7 @@ fn keys(directory: &Path) -> String {
 #[tokio::test]
 async fn a_killed_member_shows_its_last_write_also_on_a_read_only_mount() {
     let mut cluster = Cluster::running(1, &[]).await;
-    change(&Client::patient(&cluster.members[0].client_url())).await;
+    change(&Client::long_timeout(&cluster.members[0].client_url())).await;
     cluster.kill(0);
     assert_eq!(keys(&cluster.members[0].data_dir), "k\nnew\n");
     let mut disk = match Disk::new(cluster.root(), "copy", 64) {
@@ -100,7 +100,7 @@ async fn a_killed_member_shows_its_last_write_also_on_a_read_only_mount() {
 #[tokio::test]
 async fn so_does_each_member_of_a_quiet_cluster() {
     let cluster = Cluster::running(3, &[]).await;
-    change(&Client::patient(&cluster.members[0].client_url())).await;
+    change(&Client::long_timeout(&cluster.members[0].client_url())).await;
     for member in &cluster.members {
         // The files of a quiet member are what a kill would leave.
         let left = cluster.root().join("left");

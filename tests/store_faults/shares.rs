@@ -4,7 +4,7 @@
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, skipped};
+use crate::harness::{TEST_TIMEOUT, skipped};
 use crate::store_faults::store::refusal;
 use rusd::pb::etcdserverpb::DefragmentRequest;
 use std::path::Path;
@@ -33,7 +33,7 @@ async fn a_share_is_enough_for_a_member() {
     for round in 0..3 {
         cluster.start(0);
         cluster.wait_ready(0).await;
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for before in 0..round {
             assert_eq!(client.get(format!("{before}")).await.expect("a read"), Some(b"v".to_vec()), "{before}");
         }
@@ -51,10 +51,10 @@ async fn a_share_without_locks_is_refused() {
     let Some(mut cluster) = on_a_share("a share without locks") else { return };
     cluster.members[0].environment.push(("WITHOUT_LOCKS".into(), "1".into()));
     let data_dir = cluster.members[0].data_dir.display().to_string();
-    refusal("without locks", &run(cluster.command(0), PATIENCE), &[&data_dir, "lock", "two servers", "--data-dir"]);
+    refusal("without locks", &run(cluster.command(0), TEST_TIMEOUT), &[&data_dir, "lock", "two servers", "--data-dir"]);
     // It is mounted with locks, as the advice says.
     cluster.members[0].environment.retain(|(name, _)| name != "WITHOUT_LOCKS");
     cluster.start(0);
     cluster.wait_ready(0).await;
-    Client::patient(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
 }

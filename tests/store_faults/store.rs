@@ -1,10 +1,10 @@
 //! Fixture: the member under test, an intact copy of its data dir, and assertions on how it rejects
 //! a corrupt one.
 
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{Ended, run, tail};
+use crate::harness::process::{RunOutput, run, tail};
 use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ impl Store {
     /// Fills a member, stops it, and copies its data dir.
     pub async fn filled() -> Self {
         let mut cluster = Cluster::running(1, &[]).await;
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for number in 0..KEYS {
             client.put(key(number), value(number)).await.expect("a put");
         }
@@ -52,8 +52,8 @@ impl Store {
     }
 
     /// Starts the member, and waits until it exits.
-    pub fn ends(&self) -> Ended {
-        run(self.cluster.command(0), PATIENCE)
+    pub fn run_to_exit(&self) -> RunOutput {
+        run(self.cluster.command(0), TEST_TIMEOUT)
     }
 
     /// With this damage the member must refuse to start with an error that contains all
@@ -62,15 +62,15 @@ impl Store {
         self.restore();
         damage(self);
         let before = tree(self.data_dir());
-        refusal(case, &self.ends(), words);
+        refusal(case, &self.run_to_exit(), words);
         assert_eq!(differences(&before, &tree(self.data_dir())), Vec::<String>::new(), "{case}");
     }
 
     /// Starts the member, and checks that it has all its data.
-    pub async fn whole(&mut self, case: &str) {
+    pub async fn assert_intact(&mut self, case: &str) {
         self.cluster.start(0);
         self.cluster.wait_ready(0).await;
-        let client = Client::patient(&self.cluster.members[0].client_url());
+        let client = Client::long_timeout(&self.cluster.members[0].client_url());
         for number in 0..KEYS {
             let found = client.get(key(number)).await.expect("a read");
             assert_eq!(found, Some(value(number)), "{case}: key {number}");
@@ -95,7 +95,7 @@ fn value(number: usize) -> Vec<u8> {
 
 /// Asserts exit code 1, no panic, and one error line that contains all `fragments`, ignoring case.
 /// Returns the error.
-pub fn refusal(case: &str, ended: &Ended, words: &[&str]) -> String {
+pub fn refusal(case: &str, ended: &RunOutput, words: &[&str]) -> String {
     let output = format!("{}{}", ended.stdout, ended.stderr);
     assert_eq!(ended.code, Some(1), "{case}:\n{}", tail(&output));
     for word in ["panicked at", "RUST_BACKTRACE", "stack backtrace"] {

@@ -15,7 +15,7 @@ const POOL_MIB: u32 = 160;
 const VALUE_BYTES: usize = 20_000;
 
 /// A thin-provisioned ext4 file system whose backing pool can fill up. Torn down on drop.
-struct Thin {
+struct ThinVolume {
     pool: PathBuf,
     mount: PathBuf,
     device: Option<String>,
@@ -30,7 +30,7 @@ fn run(command: &str, arguments: &[&Path]) -> Result<String, String> {
     }
 }
 
-impl Thin {
+impl ThinVolume {
     /// # Errors
     /// There are no root rights, or no loop devices.
     fn new(directory: &Path) -> Result<Self, String> {
@@ -77,7 +77,7 @@ impl Thin {
     }
 }
 
-impl Drop for Thin {
+impl Drop for ThinVolume {
     fn drop(&mut self) {
         // Some of it may never have been made.
         let _ = run("umount", &[&self.mount]);
@@ -89,9 +89,9 @@ impl Drop for Thin {
 }
 
 /// Puts that were acknowledged.
-struct Told(Vec<String>);
+struct Acknowledged(Vec<String>);
 
-impl Told {
+impl Acknowledged {
     async fn put(&mut self, client: &Client, key: String) -> bool {
         let done = client.put(key.clone(), value(&key)).await.is_ok();
         if done {
@@ -108,16 +108,16 @@ fn value(key: &str) -> Vec<u8> {
 #[tokio::test]
 async fn what_is_acknowledged_after_refused_writes_outlives_a_reboot() {
     let mut cluster = Cluster::prepare(1, &[]);
-    let disk = match Thin::new(cluster.root()) {
+    let disk = match ThinVolume::new(cluster.root()) {
         Ok(disk) => disk,
         Err(error) => return skipped("a disk that refuses writes for a while", &error),
     };
     cluster.members[0].data_dir = disk.mount.join("data");
-    let mut told = Told(Vec::new());
+    let mut told = Acknowledged(Vec::new());
     for round in 0..3 {
         cluster.start(0);
         cluster.wait_ready(0).await;
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for number in 0..60 {
             assert!(told.put(&client, format!("{round}/{number}")).await, "a healthy disk");
         }
@@ -135,7 +135,7 @@ async fn what_is_acknowledged_after_refused_writes_outlives_a_reboot() {
     for (after, reboots) in [("the last failure", true), ("a reboot", true), ("another", false)] {
         cluster.start(0);
         cluster.wait_ready(0).await;
-        let client = Client::patient(&cluster.members[0].client_url());
+        let client = Client::long_timeout(&cluster.members[0].client_url());
         for key in &told.0 {
             assert_eq!(client.get(key.clone()).await.expect("a read"), Some(value(key)), "{key} after {after}");
         }

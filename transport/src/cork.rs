@@ -19,13 +19,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 /// Beyond this many buffered bytes, waiting gains nothing.
-const ENOUGH_BYTES: usize = 16 << 10;
+const MAX_BUFFER_BYTES: usize = 16 << 10;
 /// Larger writes go directly to the socket, without a copy.
-const PIECE_BYTES_MAX: usize = 4 << 10;
+const MAX_BUFFERED_WRITE_BYTES: usize = 4 << 10;
 /// After this many useless yields in a row, the next one comes 64 flushes later.
-const USELESS_MAX: u32 = 6;
+const MAX_BACKOFF_EXPONENT: u32 = 6;
 /// The start of an HTTP/2 PING ACK frame: its length, type and flag.
-const PONG_BEGIN: [u8; 5] = [0, 0, 8, 6, 1];
+const PONG_HEADER: [u8; 5] = [0, 0, 8, 6, 1];
 /// The size of that frame.
 const PONG_BYTES: usize = 17;
 /// How long a pong waits for a response. Most requests take less, and keep-alive timeouts are
@@ -33,22 +33,22 @@ const PONG_BYTES: usize = 17;
 const PONG_DELAY: Duration = Duration::from_millis(100);
 /// A larger read contains a request. Otherwise a ping comes with at most two window updates, 43
 /// bytes in all.
-const NO_CALL_BYTES_MAX: usize = 48;
+const MAX_PING_READ_BYTES: usize = 48;
 
 /// A connection that coalesces small writes.
 #[derive(Debug)]
 pub struct Cork<I> {
     io: I,
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
     written: usize,
     /// The buffer's length when the first flush yielded.
-    waited: Option<usize>,
+    len_at_yield: Option<usize>,
     /// Number of consecutive yields that coalesced nothing.
-    useless: u32,
+    useless_yields: u32,
     /// Number of upcoming flushes that write without yielding.
-    hasty: u32,
+    immediate_flushes: u32,
     /// Whether a request has arrived since the last response.
-    is_asked: bool,
+    has_request: bool,
     /// The deadline of the delayed pong.
     pong_until: Option<Instant>,
     /// Wakes the connection when a pong is due. It is reset only after it has fired, so that busy
@@ -59,43 +59,43 @@ pub struct Cork<I> {
 impl<I> Cork<I> {
     /// Wraps a connection on which nothing was written.
     pub fn new(io: I) -> Self {
-        Self { io, gathered: Vec::new(), written: 0, waited: None, useless: 0, hasty: 0, is_asked: false, pong_until: None, timer: None }
+        Self { io, buffer: Vec::new(), written: 0, len_at_yield: None, useless_yields: 0, immediate_flushes: 0, has_request: false, pong_until: None, timer: None }
     }
 }
 
 impl<I: AsyncWrite + Unpin> Cork<I> {
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.written < self.gathered.len() {
-            match ready!(Pin::new(&mut self.io).poll_write(cx, &self.gathered[self.written..]))? {
+        while self.written < self.buffer.len() {
+            match ready!(Pin::new(&mut self.io).poll_write(cx, &self.buffer[self.written..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => self.written += written,
             }
         }
-        self.gathered.clear();
-        (self.written, self.waited, self.is_asked, self.pong_until) = (0, None, false, None);
+        self.buffer.clear();
+        (self.written, self.len_at_yield, self.has_request, self.pong_until) = (0, None, false, None);
         Poll::Ready(Ok(()))
     }
 
     /// Whether this flush should yield to the other tasks first.
-    fn takes_turn(&mut self) -> bool {
-        if let Some(before) = self.waited {
-            self.useless = if self.gathered.len() > before { 0 } else { (self.useless + 1).min(USELESS_MAX) };
+    fn should_yield(&mut self) -> bool {
+        if let Some(before) = self.len_at_yield {
+            self.useless_yields = if self.buffer.len() > before { 0 } else { (self.useless_yields + 1).min(MAX_BACKOFF_EXPONENT) };
             // Yields are an odd number of flushes apart, so that with two flushes per response they
             // don't always hit the same one.
-            self.hasty = if self.useless == 0 { 0 } else { 1 << self.useless };
+            self.immediate_flushes = if self.useless_yields == 0 { 0 } else { 1 << self.useless_yields };
             return false;
         }
-        if self.hasty > 0 {
-            self.hasty -= 1;
+        if self.immediate_flushes > 0 {
+            self.immediate_flushes -= 1;
             return false;
         }
-        self.waited = Some(self.gathered.len());
+        self.len_at_yield = Some(self.buffer.len());
         true
     }
 
     /// Whether the buffer holds only a pong that can wait for a response.
     fn holds_pong(&mut self, cx: &mut Context<'_>) -> bool {
-        if !self.is_asked || self.written > 0 || self.gathered.len() != PONG_BYTES || !self.gathered.starts_with(&PONG_BEGIN) {
+        if !self.has_request || self.written > 0 || self.buffer.len() != PONG_BYTES || !self.buffer.starts_with(&PONG_HEADER) {
             return false;
         }
         let now = Instant::now();
@@ -115,21 +115,21 @@ impl<I: AsyncRead + Unpin> AsyncRead for Cork<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, into))?;
-        self.is_asked |= into.filled().len() - before > NO_CALL_BYTES_MAX;
+        self.has_request |= into.filled().len() - before > MAX_PING_READ_BYTES;
         Poll::Ready(Ok(()))
     }
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Cork<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, piece: &[u8]) -> Poll<io::Result<usize>> {
-        if self.gathered.len() + piece.len() > ENOUGH_BYTES {
+        if self.buffer.len() + piece.len() > MAX_BUFFER_BYTES {
             ready!(self.poll_drain(cx))?;
         }
-        if piece.len() > PIECE_BYTES_MAX {
+        if piece.len() > MAX_BUFFERED_WRITE_BYTES {
             ready!(self.poll_drain(cx))?;
             return Pin::new(&mut self.io).poll_write(cx, piece);
         }
-        self.gathered.extend_from_slice(piece);
+        self.buffer.extend_from_slice(piece);
         Poll::Ready(Ok(piece.len()))
     }
 
@@ -137,8 +137,8 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Cork<I> {
         if self.holds_pong(cx) {
             return Poll::Ready(Ok(()));
         }
-        let little = !self.gathered.is_empty() && self.written == 0 && self.gathered.len() < ENOUGH_BYTES / 2;
-        if little && self.takes_turn() {
+        let little = !self.buffer.is_empty() && self.written == 0 && self.buffer.len() < MAX_BUFFER_BYTES / 2;
+        if little && self.should_yield() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_little_waits_one_turn_and_no_longer() {
+    async fn a_small_flush_yields_exactly_once() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
         let mut cork = Cork::new(near);
         assert_eq!(cork.write(b"one").await.expect("it buffers"), 3);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pong_waits_for_the_answer_to_a_call() {
+    async fn a_pong_waits_for_the_response() {
         const PONG: &[u8] = b"\0\0\x08\x06\x01\0\0\0\0abcdefgh";
         let (near, mut far) = tokio::io::duplex(1 << 20);
         let mut cork = Cork::new(near);
@@ -226,7 +226,7 @@ mod tests {
         let driven = std::future::poll_fn(|cx| {
             polls += 1;
             ready!(Pin::new(&mut cork).poll_flush(cx))?;
-            if cork.gathered.is_empty() { Poll::Ready(io::Result::Ok(())) } else { Poll::Pending }
+            if cork.buffer.is_empty() { Poll::Ready(io::Result::Ok(())) } else { Poll::Pending }
         });
         driven.await.expect("the far end lives");
         assert_eq!(received(&mut far, PONG.len()).await, PONG);
@@ -234,10 +234,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_pieces_follow_what_was_gathered() {
+    async fn large_writes_follow_the_buffered_bytes() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
         let mut cork = Cork::new(near);
-        let large = vec![7; PIECE_BYTES_MAX + 1];
+        let large = vec![7; MAX_BUFFERED_WRITE_BYTES + 1];
         cork.write_all(b"head").await.expect("it buffers");
         cork.write_all(&large).await.expect("the far end lives");
         assert_eq!(received(&mut far, 4 + large.len()).await, [&b"head"[..], &large].concat(), "without a flush");

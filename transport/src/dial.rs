@@ -3,7 +3,7 @@
 
 use crate::dns;
 use crate::stream::{Address, Socket, Stream, UNBUFFERED};
-use crate::target::{Place, Target, target};
+use crate::target::{Destination, Target, target};
 use crate::tls::{Connector, Settings};
 use std::io;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
 /// Default connect timeout per URL while others are left to try; see
 /// [`Dialer::with_connect_timeout`]. A firewall may silently drop the packets.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Read buffer size of a TLS connection. Peer traffic is heavy, snapshots above all.
 const READ_AHEAD_BYTES: usize = 64 << 10;
 
@@ -23,13 +23,13 @@ const READ_AHEAD_BYTES: usize = 64 << 10;
 pub struct Dialer {
     tls: Option<Arc<Connector>>,
     from: Option<IpAddr>,
-    patience: Option<Duration>,
+    connect_timeout: Option<Duration>,
     server_name: Option<Arc<str>>,
     is_client: bool,
 }
 
 /// TLS for dialers without their own settings. It uses the system's trust store.
-static SYSTEM: LazyLock<Option<Connector>> = LazyLock::new(|| Connector::new(&Settings::default()).ok());
+static SYSTEM_CONNECTOR: LazyLock<Option<Connector>> = LazyLock::new(|| Connector::new(&Settings::default()).ok());
 
 impl Dialer {
     /// Uses these TLS settings. The default dialer uses the system's trust store.
@@ -43,8 +43,8 @@ impl Dialer {
     }
 
     /// Sets the connect timeout per URL while others are left to try.
-    pub fn with_patience(self, patience: Duration) -> Self {
-        Self { patience: Some(patience), ..self }
+    pub fn with_connect_timeout(self, patience: Duration) -> Self {
+        Self { connect_timeout: Some(patience), ..self }
     }
 
     /// Sets the source address of connections. With `None` the kernel chooses it.
@@ -53,7 +53,7 @@ impl Dialer {
     }
 
     /// Verifies certificates against this name instead of the URL's host, unless it is `None`.
-    pub fn expecting(self, server_name: Option<&str>) -> Self {
+    pub fn with_server_name(self, server_name: Option<&str>) -> Self {
         Self { server_name: server_name.map(Into::into), ..self }
     }
 
@@ -77,7 +77,7 @@ impl Dialer {
             let outcome = match left {
                 // The last URL has no timeout here, because the caller has one for the whole call.
                 0 => connecting.await,
-                _ => tokio::time::timeout(self.patience.unwrap_or(PATIENCE), connecting)
+                _ => tokio::time::timeout(self.connect_timeout.unwrap_or(CONNECT_TIMEOUT), connecting)
                     .await
                     .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
             };
@@ -89,9 +89,9 @@ impl Dialer {
         Err(last)
     }
 
-    async fn connect(&self, Target { place, tls }: Target) -> io::Result<Stream> {
+    async fn connect(&self, Target { destination: place, tls }: Target) -> io::Result<Stream> {
         let (socket, address, host) = match place {
-            Place::Tcp(host, port) => {
+            Destination::Tcp(host, port) => {
                 let stream = match self.from {
                     Some(from) => connect_from(from, &host, port).await?,
                     None => TcpStream::connect(&dns::resolve(&host, port).await?[..]).await?,
@@ -100,7 +100,7 @@ impl Dialer {
                 let address = Address::Tcp(stream.peer_addr()?);
                 (Socket::Tcp(stream), address, host)
             }
-            Place::Unix(path) => {
+            Destination::Unix(path) => {
                 // etcd's clients use the file name as the server name.
                 let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
                 (Socket::Unix(UnixStream::connect(path).await?), Address::Unix, name)
@@ -112,7 +112,7 @@ impl Dialer {
         let no_tls = || io::Error::new(io::ErrorKind::Unsupported, "TLS can't be set up on this machine");
         self.tls
             .as_deref()
-            .or_else(|| SYSTEM.as_ref())
+            .or_else(|| SYSTEM_CONNECTOR.as_ref())
             .ok_or_else(no_tls)?
             .connect(
                 BufReader::with_capacity(READ_AHEAD_BYTES, socket),
@@ -141,12 +141,12 @@ async fn connect_from(from: IpAddr, host: &str, port: u16) -> io::Result<TcpStre
 /// the port is closed. Anything else, such as a failed lookup or a timeout, is no proof.
 pub async fn port_is_closed(urls: &[String], timeout: Duration) -> bool {
     let closed = |url: &String| {
-        let place = target(url).map(|target| target.place);
+        let place = target(url).map(|target| target.destination);
         async move {
             match place {
                 None => false,
-                Some(Place::Unix(path)) => refuses(UnixStream::connect(path), timeout).await,
-                Some(Place::Tcp(host, port)) => {
+                Some(Destination::Unix(path)) => refuses(UnixStream::connect(path), timeout).await,
+                Some(Destination::Tcp(host, port)) => {
                     let Ok(Ok(found)) = tokio::time::timeout(timeout, tokio::net::lookup_host((host, port))).await else { return false };
                     let each: Vec<_> = found.map(|address| refuses(TcpStream::connect(address), timeout)).collect();
                     !each.is_empty() && futures::future::join_all(each).await.into_iter().all(|refused| refused)
@@ -161,13 +161,13 @@ pub async fn port_is_closed(urls: &[String], timeout: Duration) -> bool {
 /// unresponsive.
 pub async fn port_is_open(urls: &[String], timeout: Duration) -> bool {
     let open = |url: &String| {
-        let place = target(url).map(|target| target.place);
+        let place = target(url).map(|target| target.destination);
         async move {
             let connecting = async {
                 match place {
                     None => false,
-                    Some(Place::Unix(path)) => UnixStream::connect(path).await.is_ok(),
-                    Some(Place::Tcp(host, port)) => TcpStream::connect((host, port)).await.is_ok(),
+                    Some(Destination::Unix(path)) => UnixStream::connect(path).await.is_ok(),
+                    Some(Destination::Tcp(host, port)) => TcpStream::connect((host, port)).await.is_ok(),
                 }
             };
             tokio::time::timeout(timeout, connecting).await.unwrap_or(false)
@@ -228,7 +228,7 @@ mod tests {
     /// A server that accepts and never responds, like one behind a broken load balancer, costs only
     /// its own connect timeout.
     #[tokio::test(start_paused = true)]
-    async fn a_url_that_leads_into_silence_is_left() {
+    async fn an_unresponsive_url_is_skipped() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let open = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = |listener: &tokio::net::TcpListener| listener.local_addr().expect("it is bound");

@@ -22,6 +22,6 @@ mod words;
 
 pub use cork::Cork;
 pub use dial::{Dialer, port_is_closed, port_is_open};
-pub use port::{Arrival, Listening, Port};
-pub use stream::{Address, Refused, Remote, Stream};
+pub use port::{AcceptedConnection, Listener, Port};
+pub use stream::{Address, RejectedConnection, RemotePeer, Stream};
 pub use target::socket_file;

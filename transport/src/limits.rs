@@ -42,29 +42,29 @@ pub const PROXY_CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 
 /// The largest HTTP/2 frame that a peer may send. Log entries and snapshots are bulk data, and at
 /// HTTP/2's default of 16 KiB each frame would cost a system call and a scheduler turn.
-pub const PEER_FRAME_BYTES_MAX: u32 = 64 << 10;
+pub const MAX_PEER_FRAME_BYTES: u32 = 64 << 10;
 
 /// Maximum size of a request's metadata or headers, as in Go's HTTP server. hyper's default of 16
 /// KiB is too small for some tokens.
-pub const HEADER_BYTES_MAX: u32 = 1 << 20;
+pub const MAX_HEADER_BYTES: u32 = 1 << 20;
 
 /// Maximum number of header fields in an HTTP/1 request. Go counts only bytes; hyper needs a
 /// number, and allocates that many for each request.
-pub const HEADER_FIELDS_MAX: usize = 2000;
+pub const MAX_HEADER_FIELDS: usize = 2000;
 
 /// Maximum size of a response's metadata, as in grpc-go. A response may echo what a client has
 /// sent.
-pub const ANSWER_HEADER_BYTES_MAX: u32 = 16 << 20;
+pub const MAX_RESPONSE_HEADER_BYTES: u32 = 16 << 20;
 
 /// Maximum number of streams that the client has reset before they were accepted. A client may
 /// cancel all its requests at once, and a proxy sends those of many clients over one connection.
 /// Each uses about 1 KiB until it is accepted.
-pub const GIVEN_UP_MAX: usize = 20_000;
+pub const MAX_PENDING_RESET_STREAMS: usize = 20_000;
 
 /// Maximum number of error resets in a connection's lifetime: unlimited. Each request that is
 /// rejected before it has fully arrived, and each response to a cancelled request, counts as one,
 /// so any limit would be reached after some weeks.
-pub const ERRORS_MAX: Option<usize> = None;
+pub const MAX_ERROR_RESETS: Option<usize> = None;
 
 /// Maximum number of concurrent requests on a peer connection or an HTTP-only one. Others wait.
-pub const CALLS_MAX: u32 = 250;
+pub const MAX_CONCURRENT_STREAMS: u32 = 250;

@@ -5,7 +5,7 @@
 //! by [`AcceptedConnection::open`] in the connection's own task, so that a stalled connection
 //! blocks no other.
 
-use crate::stream::{Address, Buffered, Refused, Socket, Stream, UNBUFFERED};
+use crate::stream::{Address, Buffered, RejectedConnection, Socket, Stream, UNBUFFERED};
 use crate::target::socket_file;
 use crate::tls::Acceptor;
 use crate::words;
@@ -24,12 +24,12 @@ use url::Url;
 /// Size of the listen backlog, where connections wait until the port is served.
 const BACKLOG: i32 = 4096;
 /// Interval between TCP keep-alive probes of an idle connection, as in Go.
-const PROBE: Duration = Duration::from_secs(15);
+const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// A connection that accepts no data for this long is dead, or its client has stopped reading, so
 /// the kernel closes it. [`Listener::with_user_timeout`] overrides this.
-const STUCK: Duration = Duration::from_secs(20);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after `accept` has failed for lack of file descriptors or memory.
-const PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Total timeout of a TLS handshake and the address check, as in etcd.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of the largest TLS record with its overhead, so that one system call reads it. rustls
@@ -41,13 +41,13 @@ const HANDSHAKE: u8 = 0x16;
 /// A bound TCP port or Unix socket.
 #[derive(Debug)]
 pub struct Port {
-    listener: Bound,
+    listener: BoundSocket,
     plain: bool,
     acceptor: Option<Arc<Acceptor>>,
 }
 
 #[derive(Debug)]
-enum Bound {
+enum BoundSocket {
     Tcp(std::net::TcpListener),
     Unix(std::os::unix::net::UnixListener),
 }
@@ -56,8 +56,8 @@ impl fmt::Display for Port {
     /// Writes the address, or the path, at which the port is bound.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.listener {
-            Bound::Tcp(port) => port.local_addr().map_or(Ok(()), |address| write!(f, "{address}")),
-            Bound::Unix(port) => {
+            BoundSocket::Tcp(port) => port.local_addr().map_or(Ok(()), |address| write!(f, "{address}")),
+            BoundSocket::Unix(port) => {
                 port.local_addr().map_or(Ok(()), |address| write!(f, "{}", address.as_pathname().unwrap_or(Path::new("")).display()))
             }
         }
@@ -72,8 +72,8 @@ impl Port {
     /// The name doesn't resolve, or `bind` fails.
     pub fn bind(url: &Url, reuse_port: bool) -> io::Result<Self> {
         let listener = match file_of(url) {
-            Some(path) => Bound::Unix(bind_unix(&path)?),
-            None => Bound::Tcp(bind_tcp(address(url)?, reuse_port)?),
+            Some(path) => BoundSocket::Unix(bind_unix(&path)?),
+            None => BoundSocket::Tcp(bind_tcp(address(url)?, reuse_port)?),
         };
         Ok(Self { listener, plain: true, acceptor: None })
     }
@@ -85,12 +85,12 @@ impl Port {
     }
 
     /// Whether it accepts connections without TLS.
-    pub fn takes_plain(&self) -> bool {
+    pub fn accepts_plaintext(&self) -> bool {
         self.plain
     }
 
     /// Whether it accepts TLS.
-    pub fn takes_tls(&self) -> bool {
+    pub fn accepts_tls(&self) -> bool {
         self.acceptor.is_some()
     }
 
@@ -98,12 +98,12 @@ impl Port {
     ///
     /// # Errors
     /// The port can't be registered with the runtime.
-    pub fn listen(self) -> io::Result<Listening> {
+    pub fn listen(self) -> io::Result<Listener> {
         let listener = match self.listener {
-            Bound::Tcp(port) => Served::Tcp(tokio::net::TcpListener::from_std(port)?),
-            Bound::Unix(port) => Served::Unix(tokio::net::UnixListener::from_std(port)?),
+            BoundSocket::Tcp(port) => AsyncSocket::Tcp(tokio::net::TcpListener::from_std(port)?),
+            BoundSocket::Unix(port) => AsyncSocket::Unix(tokio::net::UnixListener::from_std(port)?),
         };
-        Ok(Listening { listener, plain: self.plain, acceptor: self.acceptor, patience: STUCK })
+        Ok(Listener { listener, plain: self.plain, acceptor: self.acceptor, user_timeout: TCP_USER_TIMEOUT })
     }
 }
 
@@ -157,56 +157,56 @@ fn address(url: &Url) -> io::Result<SocketAddr> {
 
 /// A port that is served.
 #[derive(Debug)]
-pub struct Listening {
-    listener: Served,
+pub struct Listener {
+    listener: AsyncSocket,
     plain: bool,
     acceptor: Option<Arc<Acceptor>>,
-    patience: Duration,
+    user_timeout: Duration,
 }
 
 #[derive(Debug)]
-enum Served {
+enum AsyncSocket {
     Tcp(tokio::net::TcpListener),
     Unix(tokio::net::UnixListener),
 }
 
-impl Listening {
+impl Listener {
     /// Sets how long a connection may accept no data before the kernel closes it. etcd's keep-alive
     /// timeout sets this too.
-    pub fn with_patience(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn with_user_timeout(self, patience: Duration) -> Self {
+        Self { user_timeout: patience, ..self }
     }
 
     /// Returns the next connection. Errors of single connections are ignored; others are retried
     /// after a delay.
-    pub async fn accept(&self) -> Arrival {
+    pub async fn accept(&self) -> AcceptedConnection {
         loop {
             let accepted = match &self.listener {
-                Served::Tcp(port) => port.accept().await.map(|(stream, from)| (prepared(stream, self.patience), Address::Tcp(from))),
-                Served::Unix(port) => port.accept().await.map(|(stream, _)| (Socket::Unix(stream), Address::Unix)),
+                AsyncSocket::Tcp(port) => port.accept().await.map(|(stream, from)| (configure_socket(stream, self.user_timeout), Address::Tcp(from))),
+                AsyncSocket::Unix(port) => port.accept().await.map(|(stream, _)| (Socket::Unix(stream), Address::Unix)),
             };
             match accepted {
-                Ok((socket, address)) => return Arrival { socket, address, plain: self.plain, acceptor: self.acceptor.clone() },
-                Err(error) if is_of_one_connection(&error) => {}
+                Ok((socket, address)) => return AcceptedConnection { socket, address, plain: self.plain, acceptor: self.acceptor.clone() },
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     tracing::error!(%error, "failed to accept a connection; retrying");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
     }
 }
 
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
 /// Disables Nagle's algorithm, and enables keep-alive so that the connection doesn't outlive a
 /// vanished client.
-fn prepared(stream: TcpStream, patience: Duration) -> Socket {
+fn configure_socket(stream: TcpStream, patience: Duration) -> Socket {
     let socket = SockRef::from(&stream);
-    let probes = TcpKeepalive::new().with_time(PROBE).with_interval(PROBE);
+    let probes = TcpKeepalive::new().with_time(TCP_KEEPALIVE_INTERVAL).with_interval(TCP_KEEPALIVE_INTERVAL);
     let set = stream
         .set_nodelay(true)
         .and_then(|()| socket.set_tcp_keepalive(&probes))
@@ -219,40 +219,40 @@ fn prepared(stream: TcpStream, patience: Duration) -> Socket {
 
 /// An accepted connection from which nothing was read yet.
 #[derive(Debug)]
-pub struct Arrival {
+pub struct AcceptedConnection {
     socket: Socket,
     address: Address,
     plain: bool,
     acceptor: Option<Arc<Acceptor>>,
 }
 
-impl Arrival {
+impl AcceptedConnection {
     /// Opens the connection, after a TLS handshake if the port requires one.
     ///
     /// # Errors
     /// The connection is rejected, or the client has disconnected.
-    pub async fn open(self) -> Result<Stream, Refused> {
+    pub async fn open(self) -> Result<Stream, RejectedConnection> {
         let Some(acceptor) = self.acceptor else {
             return Ok(Stream::plain(BufReader::with_capacity(UNBUFFERED, self.socket), self.address));
         };
         let socket = BufReader::with_capacity(RECORD_BYTES, self.socket);
         let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, open(socket, self.address, &acceptor, self.plain)).await;
-        opened.unwrap_or_else(|_| Err(Refused::new(self.address, "tls: the handshake took too long")))
+        opened.unwrap_or_else(|_| Err(RejectedConnection::new(self.address, "tls: the handshake took too long")))
     }
 }
 
 /// Peeks at the first byte to detect TLS. A plaintext client of a TLS port is disconnected without
 /// a response, as in etcd, because a TLS alert would look like a garbled response to it.
-async fn open(mut socket: Buffered, address: Address, acceptor: &Acceptor, plain: bool) -> Result<Stream, Refused> {
+async fn open(mut socket: Buffered, address: Address, acceptor: &Acceptor, plain: bool) -> Result<Stream, RejectedConnection> {
     match socket.fill_buf().await.map(|bytes| bytes.first().copied()) {
         Ok(Some(HANDSHAKE)) => acceptor.accept(socket, address).await,
         Ok(Some(_)) if plain => Ok(Stream::plain(socket, address)),
         Ok(Some(_)) => {
             let why = "the client speaks without TLS; with it, its URL begins with https://".into();
-            Err(Refused { why, ..Refused::new(address, words::NO_TLS) })
+            Err(RejectedConnection { explanation: why, ..RejectedConnection::new(address, words::NO_TLS) })
         }
-        Ok(None) => Err(Refused { hung_up: true, ..Refused::new(address, "EOF") }),
-        Err(error) => Err(Refused { hung_up: true, ..Refused::new(address, error.to_string()) }),
+        Ok(None) => Err(RejectedConnection { hung_up: true, ..RejectedConnection::new(address, "EOF") }),
+        Err(error) => Err(RejectedConnection { hung_up: true, ..RejectedConnection::new(address, error.to_string()) }),
     }
 }
 

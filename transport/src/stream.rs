@@ -30,18 +30,18 @@ pub(crate) const UNBUFFERED: usize = 1;
 
 /// A connection that is ready for use.
 pub struct Stream {
-    carrier: Carrier,
-    remote: Remote,
+    transport: Transport,
+    remote: RemotePeer,
 }
 
-enum Carrier {
+enum Transport {
     Plain(Buffered),
     Tls(Box<TlsStream<Buffered>>),
 }
 
 /// The remote side of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remote {
+pub struct RemotePeer {
     /// The remote address.
     pub address: Address,
     /// The verified certificate that the remote side presented. `None` on a plaintext connection,
@@ -58,7 +58,7 @@ pub enum Address {
     Unix,
 }
 
-impl From<Address> for Remote {
+impl From<Address> for RemotePeer {
     /// The remote side before it has presented a certificate.
     fn from(address: Address) -> Self {
         Self { address, certificate: None }
@@ -68,23 +68,23 @@ impl From<Address> for Remote {
 /// Why a connection was rejected.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
-pub struct Refused {
+pub struct RejectedConnection {
     /// The remote side, with its certificate if the handshake got that far.
-    pub remote: Remote,
+    pub remote: RemotePeer,
     /// The host name that the client requested (SNI).
     pub server_name: String,
     /// The error message of Go's TLS, which runbooks search for.
     pub error: String,
     /// An explanation for the client's operator; empty if `error` is enough.
-    pub why: String,
+    pub explanation: String,
     /// Whether the remote side just disconnected, as port scanners and load balancer health checks
     /// do all the time.
     pub hung_up: bool,
 }
 
-impl Refused {
-    pub(crate) fn new(remote: impl Into<Remote>, error: impl Into<String>) -> Self {
-        Self { remote: remote.into(), server_name: String::new(), error: error.into(), why: String::new(), hung_up: false }
+impl RejectedConnection {
+    pub(crate) fn new(remote: impl Into<RemotePeer>, error: impl Into<String>) -> Self {
+        Self { remote: remote.into(), server_name: String::new(), error: error.into(), explanation: String::new(), hung_up: false }
     }
 }
 
@@ -100,22 +100,22 @@ impl fmt::Display for Address {
 
 impl Stream {
     pub(crate) fn plain(socket: Buffered, address: Address) -> Self {
-        Self { carrier: Carrier::Plain(socket), remote: address.into() }
+        Self { transport: Transport::Plain(socket), remote: address.into() }
     }
 
-    pub(crate) fn tls(stream: TlsStream<Buffered>, remote: Remote) -> Self {
-        Self { carrier: Carrier::Tls(Box::new(stream)), remote }
+    pub(crate) fn tls(stream: TlsStream<Buffered>, remote: RemotePeer) -> Self {
+        Self { transport: Transport::Tls(Box::new(stream)), remote }
     }
 
     /// The remote side.
-    pub fn remote(&self) -> &Remote {
+    pub fn remote(&self) -> &RemotePeer {
         &self.remote
     }
 
     fn tcp(&self) -> Option<&TcpStream> {
-        let socket = match &self.carrier {
-            Carrier::Plain(socket) => socket,
-            Carrier::Tls(stream) => stream.get_ref().0,
+        let socket = match &self.transport {
+            Transport::Plain(socket) => socket,
+            Transport::Tls(stream) => stream.get_ref().0,
         };
         match socket.get_ref() {
             Socket::Tcp(stream) => Some(stream),
@@ -138,7 +138,7 @@ impl Stream {
 
     /// Whether the connection is encrypted.
     pub fn is_tls(&self) -> bool {
-        matches!(self.carrier, Carrier::Tls(_))
+        matches!(self.transport, Transport::Tls(_))
     }
 }
 
@@ -157,12 +157,12 @@ impl hyper_util::client::legacy::connect::Connection for Stream {
 /// Calls the same method on the plaintext or the TLS stream.
 macro_rules! carried {
     ($self:expr, $io:ident => $call:expr) => {
-        match &mut $self.get_mut().carrier {
-            Carrier::Plain(socket) => {
+        match &mut $self.get_mut().transport {
+            Transport::Plain(socket) => {
                 let $io = Pin::new(socket);
                 $call
             }
-            Carrier::Tls(stream) => {
+            Transport::Tls(stream) => {
                 let $io = Pin::new(&mut **stream);
                 $call
             }
@@ -173,7 +173,7 @@ macro_rules! carried {
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // In TLS 1.3 a client learns only from a read that the server has rejected it.
-        carried!(self, io => io.poll_read(cx, buffer)).map_err(words::in_gos_words)
+        carried!(self, io => io.poll_read(cx, buffer)).map_err(words::to_go_error)
     }
 }
 
@@ -191,9 +191,9 @@ impl AsyncWrite for Stream {
         carried!(self, io => io.poll_write_vectored(cx, pieces))
     }
     fn is_write_vectored(&self) -> bool {
-        match &self.carrier {
-            Carrier::Plain(socket) => socket.is_write_vectored(),
-            Carrier::Tls(stream) => stream.is_write_vectored(),
+        match &self.transport {
+            Transport::Plain(socket) => socket.is_write_vectored(),
+            Transport::Tls(stream) => stream.is_write_vectored(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// An address to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Destination {
     /// Host and port.
     Tcp(String, u16),
     /// A Unix socket; a relative path is relative to the working directory.
@@ -15,7 +15,7 @@ pub(crate) enum Place {
 /// A destination, and whether it uses TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
-    pub place: Place,
+    pub destination: Destination,
     pub tls: bool,
 }
 
@@ -30,7 +30,7 @@ pub fn socket_file(text: &str) -> PathBuf {
 pub(crate) fn target(url: &str) -> Option<Target> {
     // Peers use plaintext on Unix sockets, as in etcd, whether the scheme is `unix` or `unixs`.
     if let Some(path) = url.strip_prefix("unix:").or_else(|| url.strip_prefix("unixs:")) {
-        return Some(Target { place: Place::Unix(socket_file(path.strip_prefix("//").unwrap_or(path))), tls: false });
+        return Some(Target { destination: Destination::Unix(socket_file(path.strip_prefix("//").unwrap_or(path))), tls: false });
     }
     // A stricter URL parser would reject hosts that etcd accepts, such as IPv6 addresses with a
     // zone.
@@ -47,7 +47,7 @@ pub(crate) fn target(url: &str) -> Option<Target> {
         port => port.parse().ok()?,
     };
     let host = percent_encoding::percent_decode_str(host).decode_utf8().ok().filter(|host| !host.is_empty())?;
-    Some(Target { place: Place::Tcp(host.into(), port), tls })
+    Some(Target { destination: Destination::Tcp(host.into(), port), tls })
 }
 
 #[cfg(test)]
@@ -55,9 +55,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_leads_to_a_host_or_a_file() {
-        let tcp = |host: &str, port| Some(Target { place: Place::Tcp(host.into(), port), tls: false });
-        let unix = |path: &str| Some(Target { place: Place::Unix(path.into()), tls: false });
+    fn a_url_is_parsed_to_a_host_or_a_socket_path() {
+        let tcp = |host: &str, port| Some(Target { destination: Destination::Tcp(host.into(), port), tls: false });
+        let unix = |path: &str| Some(Target { destination: Destination::Unix(path.into()), tls: false });
         for (url, leads) in [
             ("http://a", tcp("a", 80)),
             ("http://a:", tcp("a", 80)),
@@ -72,8 +72,8 @@ mod tests {
             ("http://[fe80::1%25eth0]:2380", tcp("fe80::1%eth0", 2380)),
             ("http://user:a@b:2380?x#y", tcp("b", 2380)),
             ("a:2379", tcp("a", 2379)),
-            ("https://a:2380", Some(Target { place: Place::Tcp("a".into(), 2380), tls: true })),
-            ("https://a", Some(Target { place: Place::Tcp("a".into(), 443), tls: true })),
+            ("https://a:2380", Some(Target { destination: Destination::Tcp("a".into(), 2380), tls: true })),
+            ("https://a", Some(Target { destination: Destination::Tcp("a".into(), 443), tls: true })),
             ("unix://peer:1", unix("peer:1")),
             ("unix:peer", unix("peer")),
             ("unix:///run/peer", unix("/run/peer")),

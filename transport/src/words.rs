@@ -18,9 +18,9 @@ pub(crate) fn system(error: &io::Error) -> String {
 /// Translates a rustls error to Go's message.
 pub(crate) fn of(error: &Error) -> String {
     match error {
-        Error::AlertReceived(alert) => format!("remote error: tls: {}", alerted(*alert)),
+        Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_message(*alert)),
         Error::NoCertificatesPresented => "tls: client didn't provide a certificate".into(),
-        Error::InvalidCertificate(error) => format!("tls: failed to verify certificate: {}", refused(error)),
+        Error::InvalidCertificate(error) => format!("tls: failed to verify certificate: {}", certificate_message(error)),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => NO_TLS.into(),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
             "tls: no cipher suite supported by both client and server".into()
@@ -32,7 +32,7 @@ pub(crate) fn of(error: &Error) -> String {
 }
 
 /// Returns the same error, with Go's message if it came from TLS.
-pub(crate) fn in_gos_words(error: io::Error) -> io::Error {
+pub(crate) fn to_go_error(error: io::Error) -> io::Error {
     match error.get_ref().is_some_and(|inner| inner.is::<Error>()) {
         true => io::Error::new(error.kind(), of_io(&error)),
         false => error,
@@ -48,7 +48,7 @@ pub(crate) fn of_io(error: &io::Error) -> String {
     }
 }
 
-fn refused(error: &CertificateError) -> String {
+fn certificate_message(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => "x509: certificate signed by unknown authority".into(),
         CertificateError::Expired => "x509: certificate has expired or is not yet valid".into(),
@@ -62,7 +62,7 @@ fn refused(error: &CertificateError) -> String {
 }
 
 /// Go's messages for TLS alerts.
-fn alerted(alert: AlertDescription) -> String {
+fn alert_message(alert: AlertDescription) -> String {
     let text = match alert {
         AlertDescription::UnexpectedMessage => "unexpected message",
         AlertDescription::BadRecordMac => "bad record MAC",

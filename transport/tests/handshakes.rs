@@ -4,8 +4,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SerialNumber,
 };
-use rusd_transport::tls::{self, Acceptor, Allowed, Connector, Owner, PairFiles, PrivateKey, Settings, Versions, generate};
-use rusd_transport::{Dialer, Listening, Port, Refused, Stream};
+use rusd_transport::tls::{self, Acceptor, Allowed, Connector, Subject, PairFiles, PrivateKey, Settings, Versions, generate};
+use rusd_transport::{Dialer, Listener, Port, RejectedConnection, Stream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -61,7 +61,7 @@ impl Authority {
     }
 }
 
-fn listen(settings: &Settings, plain: bool) -> (Listening, String) {
+fn listen(settings: &Settings, plain: bool) -> (Listener, String) {
     let port = Port::bind(&Url::parse("https://127.0.0.1:0").expect("a URL"), false).expect("a free port");
     let address = port.to_string();
     let port = port.with_tls(Arc::new(Acceptor::new(settings).expect("the settings are good")), plain);
@@ -73,7 +73,7 @@ fn dialer(settings: &Settings) -> Dialer {
 }
 
 /// Makes one connection, and returns the outcome on the server and on the client.
-async fn meet(server: &Listening, address: &str, client: &Settings) -> (Result<Stream, Refused>, Result<String, String>) {
+async fn handshake(server: &Listener, address: &str, client: &Settings) -> (Result<Stream, RejectedConnection>, Result<String, String>) {
     let urls = [format!("https://{address}")];
     let calling = async {
         let mut stream = dialer(client).dial(&urls).await.map_err(|error| error.to_string())?;
@@ -91,25 +91,25 @@ async fn meet(server: &Listening, address: &str, client: &Settings) -> (Result<S
 }
 
 #[tokio::test]
-async fn who_has_a_good_certificate_gets_in() {
+async fn a_valid_certificate_is_accepted() {
     let authority = Authority::new();
     let settings = authority.settings(authority.sign("member", |_| {}));
     for (tls12, tls13) in [(true, true), (true, false), (false, true)] {
         let settings = Settings { versions: Versions { tls12, tls13 }, ..settings.clone() };
         let (server, address) = listen(&settings, false);
-        let (stream, heard) = meet(&server, &address, &settings).await;
+        let (stream, heard) = handshake(&server, &address, &settings).await;
         let stream = stream.expect("it is let in");
         assert_eq!((heard.as_deref(), stream.is_tls()), (Ok("hello"), true));
         assert_eq!(stream.remote().certificate.as_ref().expect("it was asked for").common_name, "member");
     }
     let (only12, only13) = (Versions { tls12: true, tls13: false }, Versions { tls12: false, tls13: true });
     let (server, address) = listen(&Settings { versions: only13, ..settings.clone() }, false);
-    let (_, heard) = meet(&server, &address, &Settings { versions: only12, ..settings }).await;
+    let (_, heard) = handshake(&server, &address, &Settings { versions: only12, ..settings }).await;
     assert_eq!(heard, Err("remote error: tls: protocol version not supported".into()));
 }
 
 #[tokio::test]
-async fn who_has_none_or_a_bad_one_does_not() {
+async fn a_missing_or_invalid_certificate_is_rejected() {
     let authority = Authority::new();
     let settings = authority.settings(authority.sign("member", |_| {}));
     let (server, address) = listen(&settings, false);
@@ -129,11 +129,11 @@ async fn who_has_none_or_a_bad_one_does_not() {
         ),
         (Some(strangers), "tls: failed to verify certificate: x509: certificate signed by unknown authority", "CN=stranger", "ca.pem"),
     ] {
-        let (stream, heard) = meet(&server, &address, &with(pair)).await;
+        let (stream, heard) = handshake(&server, &address, &with(pair)).await;
         let refused = stream.expect_err(reason);
         let shown = refused.remote.certificate.map(|certificate| certificate.subject()).unwrap_or_default();
         assert_eq!((refused.error.as_str(), shown.as_str()), (reason, whose));
-        assert!(refused.why.contains(why), "{}", refused.why);
+        assert!(refused.explanation.contains(why), "{}", refused.explanation);
         assert!(heard.expect_err("the connection was closed").starts_with("remote error: tls: "), "{reason}");
     }
 }
@@ -149,7 +149,7 @@ async fn only_some_of_a_ca_may_be_allowed() {
         (Allowed::Hosts(vec!["elsewhere".into()]), false),
     ] {
         let (server, address) = listen(&Settings { allowed: allowed.clone(), ..settings.clone() }, false);
-        let (stream, heard) = meet(&server, &address, &settings).await;
+        let (stream, heard) = handshake(&server, &address, &settings).await;
         assert_eq!(heard.is_ok(), enters, "{allowed:?}");
         if let Err(refused) = stream {
             assert!(!enters && refused.error.ends_with("client certificate authentication failed"), "{allowed:?} {refused}");
@@ -157,7 +157,7 @@ async fn only_some_of_a_ca_may_be_allowed() {
         }
         // A member that dials a peer applies the same check.
         let (server, address) = listen(&settings, false);
-        let (_, heard) = meet(&server, &address, &Settings { allowed, ..settings.clone() }).await;
+        let (_, heard) = handshake(&server, &address, &Settings { allowed, ..settings.clone() }).await;
         assert_eq!(heard.is_ok(), enters);
     }
 }
@@ -182,13 +182,13 @@ async fn a_revocation_list_counts_as_soon_as_it_is_written() {
     };
     let path = authority.write("crl", list(vec![]).der());
     let (server, address) = listen(&Settings { revoked: Some(path), ..settings.clone() }, false);
-    assert!(meet(&server, &address, &settings).await.0.is_ok());
+    assert!(handshake(&server, &address, &settings).await.0.is_ok());
     for content in [list(vec![serial.clone()]).der().to_vec(), list(vec![serial.clone()]).pem().expect("PEM").into_bytes()] {
         authority.write("crl", &content);
-        let refused = meet(&server, &address, &settings).await.0.expect_err("it is revoked");
+        let refused = handshake(&server, &address, &settings).await.0.expect_err("it is revoked");
         assert!(refused.error.ends_with("certificate revoked"), "{refused}");
         authority.write("crl", list(vec![]).der());
-        assert!(meet(&server, &address, &settings).await.0.is_ok());
+        assert!(handshake(&server, &address, &settings).await.0.is_ok());
     }
 }
 
@@ -201,18 +201,18 @@ async fn a_self_signed_certificate_is_trusted_where_it_is_named() {
     let settings = Settings { pair: Some(pair.clone()), ..Settings::default() };
     let (server, address) = listen(&settings, false);
     let trusting = |trusted_ca: Option<&Path>| Settings { trusted_ca: trusted_ca.map(Path::to_owned), ..Settings::default() };
-    let (stream, heard) = meet(&server, &address, &trusting(Some(&pair.certificate))).await;
+    let (stream, heard) = handshake(&server, &address, &trusting(Some(&pair.certificate))).await;
     assert_eq!(heard.as_deref(), Ok("hello"));
     assert!(stream.expect("no client certificate is requested").remote().certificate.is_none());
-    let (_, heard) = meet(&server, &address, &trusting(None)).await;
+    let (_, heard) = handshake(&server, &address, &trusting(None)).await;
     assert_eq!(heard, Err("tls: failed to verify certificate: x509: certificate signed by unknown authority".into()));
-    let anybody = Settings { trusts_anybody: true, ..Settings::default() };
-    assert_eq!(meet(&server, &address, &anybody).await.1.as_deref(), Ok("hello"));
+    let anybody = Settings { insecure_skip_verify: true, ..Settings::default() };
+    assert_eq!(handshake(&server, &address, &anybody).await.1.as_deref(), Ok("hello"));
 }
 
 /// rustls treats every certificate in a CA file as a CA.
 #[tokio::test]
-async fn who_is_trusted_for_itself_can_sign_nobody() {
+async fn a_trusted_leaf_certificate_cannot_sign_others() {
     let authority = Authority::new();
     let member = authority.sign("member", |_| {});
     // A client whose own certificate is in the CA file signs one in another name.
@@ -232,9 +232,9 @@ async fn who_is_trusted_for_itself_can_sign_nobody() {
         key: write("shown.key", key.serialize_pem()),
     };
     let alices = Settings { client_pair: Some(files(alice.pem(), alice.key())), ..settings.clone() };
-    assert_eq!(meet(&server, &address, &alices).await.1.as_deref(), Ok("hello"), "the file names her certificate");
+    assert_eq!(handshake(&server, &address, &alices).await.1.as_deref(), Ok("hello"), "the file names her certificate");
     let forgers = Settings { client_pair: Some(files(forged.pem(), &key)), ..settings };
-    let refused = meet(&server, &address, &forgers).await.0.expect_err("she is no CA");
+    let refused = handshake(&server, &address, &forgers).await.0.expect_err("she is no CA");
     assert!(refused.error.ends_with("certificate signed by unknown authority"), "{refused}");
 }
 
@@ -243,32 +243,32 @@ async fn renewed_files_count_from_the_next_connection_on() {
     let (authority, next) = (Authority::new(), Authority::new());
     let settings = authority.settings(authority.sign("a", |_| {}));
     let (server, address) = listen(&settings, false);
-    assert!(meet(&server, &address, &settings).await.0.is_ok());
+    assert!(handshake(&server, &address, &settings).await.0.is_ok());
 
     // The new CA is added beside the old one, then the pair is replaced in place.
     let both = [authority.issuer.pem(), next.issuer.pem()].concat();
     authority.write("ca.pem", both.as_bytes());
     let renewed = next.sign("b", |_| {});
     let of_next = Settings { pair: Some(renewed.clone()), ..settings.clone() };
-    let (stream, _) = meet(&server, &address, &of_next).await;
+    let (stream, _) = handshake(&server, &address, &of_next).await;
     assert_eq!(stream.expect("its CA is trusted now").remote().certificate.as_ref().expect("a certificate").common_name, "b");
     // A half-replaced pair is ignored: the old one is presented until both files match.
     let shown = settings.pair.clone().expect("it has one");
     std::fs::copy(&renewed.certificate, &shown.certificate).expect("it copies");
     let trusts_next = Settings { trusted_ca: Some(next.bundle()), ..of_next.clone() };
-    assert!(meet(&server, &address, &of_next).await.1.is_ok());
-    assert!(meet(&server, &address, &trusts_next).await.1.is_err(), "the server shows the old certificate");
+    assert!(handshake(&server, &address, &of_next).await.1.is_ok());
+    assert!(handshake(&server, &address, &trusts_next).await.1.is_err(), "the server shows the old certificate");
     std::fs::copy(&renewed.key, &shown.key).expect("it copies");
-    assert!(meet(&server, &address, &trusts_next).await.1.is_ok());
+    assert!(handshake(&server, &address, &trusts_next).await.1.is_ok());
 }
 
 #[tokio::test]
-async fn a_port_tells_plain_connections_from_tls() {
+async fn a_port_distinguishes_plaintext_from_tls() {
     let authority = Authority::new();
     let settings = Settings { pair: Some(authority.sign("a", |_| {})), ..Settings::default() };
     let client = Settings { trusted_ca: Some(authority.bundle()), ..Settings::default() };
     let (server, address) = listen(&settings, true);
-    assert_eq!(meet(&server, &address, &client).await.1.as_deref(), Ok("hello"));
+    assert_eq!(handshake(&server, &address, &client).await.1.as_deref(), Ok("hello"));
     let mut plain = tokio::net::TcpStream::connect(&address).await.expect("it listens");
     plain.write_all(b"PRI").await.expect("it is open");
     let mut stream = server.accept().await.open().await.expect("plain ones are welcome");
@@ -306,7 +306,7 @@ async fn a_certificate_may_be_for_another_name_than_the_host() {
     let (server, address) = listen(&settings, false);
     let urls = [format!("https://{address}")];
     for (name, gets_in) in [(None, false), (Some("other.test"), false), (Some("rusd.test"), true)] {
-        let calling = dialer(&settings).expecting(name);
+        let calling = dialer(&settings).with_server_name(name);
         let (called, _) = tokio::join!(calling.dial(&urls), async { server.accept().await.open().await.is_ok() });
         assert_eq!(called.is_ok(), gets_in, "{name:?}");
     }
@@ -337,8 +337,8 @@ async fn members_come_from_where_their_certificate_says() {
     let settings = authority.settings(authority.sign("a", |_| {}));
     let elsewhere = authority.sign("b", |params| params.subject_alt_names = vec![rcgen::SanType::IpAddress([10, 0, 0, 1].into())]);
     let (server, address) = listen(&Settings { check_addresses: true, ..settings.clone() }, false);
-    assert!(meet(&server, &address, &settings).await.0.is_ok());
-    let (stream, _) = meet(&server, &address, &Settings { client_pair: Some(elsewhere), ..settings }).await;
+    assert!(handshake(&server, &address, &settings).await.0.is_ok());
+    let (stream, _) = handshake(&server, &address, &Settings { client_pair: Some(elsewhere), ..settings }).await;
     let refused = stream.expect_err("it comes from 127.0.0.1");
     assert_eq!(refused.error, "x509: certificate is valid for 10.0.0.1, not 127.0.0.1");
     assert_eq!(refused.remote.certificate.expect("it was shown").common_name, "b");
@@ -355,13 +355,13 @@ async fn a_clients_certificate_makes_no_member_of_it() {
         files
     };
     let key = PrivateKey::new().expect("a key");
-    let ca = write("ca", tls::Authority::create(&key, 2).expect("a CA"), &key);
-    let authority = tls::Authority::open(&ca).expect("it reads");
+    let ca = write("ca", tls::CertificateAuthority::create(&key, 2).expect("a CA"), &key);
+    let authority = tls::CertificateAuthority::open(&ca).expect("it reads");
     let pair = |name: &str, hosts: &[&str]| {
         let (key, hosts) = (PrivateKey::new().expect("a key"), hosts.iter().map(ToString::to_string).collect());
-        let owner = Owner { name: name.into(), hosts };
+        let owner = Subject { name: name.into(), hosts };
         let files = write(name, authority.issue(&owner, &key, 1).expect("a certificate"), &key);
-        assert_eq!(Owner::of(&tls::Certificate::of_file(&files.certificate).expect("it reads")), owner);
+        assert_eq!(Subject::of(&tls::Certificate::of_file(&files.certificate).expect("it reads")), owner);
         files
     };
     let (member, client) = (pair("member", &["127.0.0.1"]), pair("client", &[]));
@@ -369,15 +369,15 @@ async fn a_clients_certificate_makes_no_member_of_it() {
     let as_client = Settings { client_pair: Some(client), ..settings.clone() };
     for (check_addresses, gets_in) in [(false, true), (true, false)] {
         let (server, address) = listen(&Settings { check_addresses, ..settings.clone() }, false);
-        assert!(meet(&server, &address, &settings).await.0.is_ok());
-        assert_eq!(meet(&server, &address, &as_client).await.0.is_ok(), gets_in, "at the port of members: {check_addresses}");
+        assert!(handshake(&server, &address, &settings).await.0.is_ok());
+        assert_eq!(handshake(&server, &address, &as_client).await.0.is_ok(), gets_in, "at the port of members: {check_addresses}");
     }
 }
 
 /// Certificates with each key type, presented by both sides. `tests/rules` has the results of Go's
 /// TLS for two such members.
 #[tokio::test]
-async fn members_with_any_kind_of_key_meet_as_in_go() {
+async fn members_with_any_key_type_connect_as_in_go() {
     let read = |path: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).expect("it reads");
     let answers: Vec<serde_json::Value> = serde_json::from_str(&read("tests/rules/certificates-handshakes.json")).expect("it is JSON");
     let (authority, documented) = (Authority::new(), read("docs/security.md"));
@@ -397,7 +397,7 @@ async fn members_with_any_kind_of_key_meet_as_in_go() {
             continue;
         }
         let (server, address) = listen(&settings, false);
-        let (stream, heard) = meet(&server, &address, &settings).await;
+        let (stream, heard) = handshake(&server, &address, &settings).await;
         let ours = (stream.is_ok(), heard.as_deref() == Ok("hello"));
         let goes = answer["error"].is_null();
         assert_eq!(ours, (goes, goes), "{name} {heard:?}");
@@ -407,22 +407,22 @@ async fn members_with_any_kind_of_key_meet_as_in_go() {
 /// An unreadable CRL could revoke any certificate, so all clients are rejected until it is
 /// readable. As in etcd, the member keeps running.
 #[tokio::test]
-async fn a_broken_revocation_list_keeps_all_out_until_it_is_mended() {
+async fn a_broken_crl_rejects_all_clients_until_it_is_fixed() {
     let authority = Authority::new();
     let path = authority.write("crl", b"no list");
     let settings = Settings { revoked: Some(path.clone()), ..authority.settings(authority.sign("a", |_| {})) };
     let client = Settings { revoked: None, ..settings.clone() };
     let (server, address) = listen(&settings, false);
-    assert!(meet(&server, &address, &client).await.0.is_err());
+    assert!(handshake(&server, &address, &client).await.0.is_err());
     std::fs::remove_file(&path).expect("it is there");
-    assert!(meet(&server, &address, &client).await.0.is_err());
+    assert!(handshake(&server, &address, &client).await.0.is_err());
     // An empty CRL. Its signature isn't checked.
     authority.write("crl", b"0\x150\x130\x000\x00\x17\x0d260101000000Z");
-    assert!(meet(&server, &address, &client).await.0.is_ok());
+    assert!(handshake(&server, &address, &client).await.0.is_ok());
 }
 
 #[tokio::test]
-async fn mistakes_are_told_at_the_start() {
+async fn configuration_errors_are_reported_at_startup() {
     let authority = Authority::new();
     let (one, other) = (authority.sign("a", |_| {}), authority.sign("b", |_| {}));
     let refusal = |settings: Settings| Acceptor::new(&settings).expect_err("a mistake").to_string();

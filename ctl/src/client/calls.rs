@@ -1,6 +1,6 @@
 //! The table of RPCs with their retry policy, and typed wrappers for the common ones.
 
-use super::{Connected, Failure, Until};
+use super::{ClientInner, RpcError, Deadline};
 use crate::pb::{
     DeleteRangeRequest, DeleteRangeResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse, StatusRequest,
     StatusResponse, TxnRequest, TxnResponse,
@@ -11,13 +11,13 @@ use crate::pb::{
 pub struct Method {
     pub path: &'static str,
     /// Whether it is safe to retry after it may have been applied.
-    pub repeatable: bool,
+    pub is_retryable: bool,
 }
 
 impl Method {
     /// Marks the method retryable, for a request that is known to be idempotent.
     pub const fn idempotent(self) -> Self {
-        Self { repeatable: true, ..self }
+        Self { is_retryable: true, ..self }
     }
 }
 
@@ -25,84 +25,84 @@ impl Method {
 pub mod method {
     use super::Method;
 
-    const fn once(path: &'static str) -> Method {
-        Method { path, repeatable: false }
+    const fn non_retryable(path: &'static str) -> Method {
+        Method { path, is_retryable: false }
     }
 
-    const fn again(path: &'static str) -> Method {
-        Method { path, repeatable: true }
+    const fn retryable(path: &'static str) -> Method {
+        Method { path, is_retryable: true }
     }
 
-    pub const RANGE: Method = again("/etcdserverpb.KV/Range");
-    pub const RANGE_STREAM: Method = again("/etcdserverpb.KV/RangeStream");
-    pub const PUT: Method = once("/etcdserverpb.KV/Put");
-    pub const DELETE_RANGE: Method = once("/etcdserverpb.KV/DeleteRange");
-    pub const TXN: Method = once("/etcdserverpb.KV/Txn");
-    pub const COMPACT: Method = once("/etcdserverpb.KV/Compact");
-    pub const WATCH: Method = again("/etcdserverpb.Watch/Watch");
-    pub const LEASE_GRANT: Method = again("/etcdserverpb.Lease/LeaseGrant");
-    pub const LEASE_REVOKE: Method = again("/etcdserverpb.Lease/LeaseRevoke");
-    pub const LEASE_KEEP_ALIVE: Method = again("/etcdserverpb.Lease/LeaseKeepAlive");
-    pub const LEASE_TIME_TO_LIVE: Method = again("/etcdserverpb.Lease/LeaseTimeToLive");
-    pub const LEASE_LEASES: Method = again("/etcdserverpb.Lease/LeaseLeases");
-    pub const MEMBER_LIST: Method = again("/etcdserverpb.Cluster/MemberList");
-    pub const MEMBER_ADD: Method = once("/etcdserverpb.Cluster/MemberAdd");
-    pub const MEMBER_REMOVE: Method = once("/etcdserverpb.Cluster/MemberRemove");
-    pub const MEMBER_UPDATE: Method = once("/etcdserverpb.Cluster/MemberUpdate");
-    pub const MEMBER_PROMOTE: Method = once("/etcdserverpb.Cluster/MemberPromote");
-    pub const ALARM: Method = again("/etcdserverpb.Maintenance/Alarm");
-    pub const STATUS: Method = again("/etcdserverpb.Maintenance/Status");
-    pub const HASH_KV: Method = again("/etcdserverpb.Maintenance/HashKV");
-    pub const SNAPSHOT: Method = again("/etcdserverpb.Maintenance/Snapshot");
-    pub const MOVE_LEADER: Method = again("/etcdserverpb.Maintenance/MoveLeader");
-    pub const DEFRAGMENT: Method = once("/etcdserverpb.Maintenance/Defragment");
-    pub const DOWNGRADE: Method = once("/etcdserverpb.Maintenance/Downgrade");
-    pub const AUTHENTICATE: Method = again("/etcdserverpb.Auth/Authenticate");
-    pub const AUTH_ENABLE: Method = once("/etcdserverpb.Auth/AuthEnable");
-    pub const AUTH_DISABLE: Method = once("/etcdserverpb.Auth/AuthDisable");
-    pub const AUTH_STATUS: Method = once("/etcdserverpb.Auth/AuthStatus");
-    pub const USER_ADD: Method = once("/etcdserverpb.Auth/UserAdd");
-    pub const USER_GET: Method = again("/etcdserverpb.Auth/UserGet");
-    pub const USER_LIST: Method = again("/etcdserverpb.Auth/UserList");
-    pub const USER_DELETE: Method = once("/etcdserverpb.Auth/UserDelete");
-    pub const USER_CHANGE_PASSWORD: Method = once("/etcdserverpb.Auth/UserChangePassword");
-    pub const USER_GRANT_ROLE: Method = once("/etcdserverpb.Auth/UserGrantRole");
-    pub const USER_REVOKE_ROLE: Method = once("/etcdserverpb.Auth/UserRevokeRole");
-    pub const ROLE_ADD: Method = once("/etcdserverpb.Auth/RoleAdd");
-    pub const ROLE_GET: Method = again("/etcdserverpb.Auth/RoleGet");
-    pub const ROLE_LIST: Method = again("/etcdserverpb.Auth/RoleList");
-    pub const ROLE_DELETE: Method = once("/etcdserverpb.Auth/RoleDelete");
-    pub const ROLE_GRANT_PERMISSION: Method = once("/etcdserverpb.Auth/RoleGrantPermission");
-    pub const ROLE_REVOKE_PERMISSION: Method = once("/etcdserverpb.Auth/RoleRevokePermission");
+    pub const RANGE: Method = retryable("/etcdserverpb.KV/Range");
+    pub const RANGE_STREAM: Method = retryable("/etcdserverpb.KV/RangeStream");
+    pub const PUT: Method = non_retryable("/etcdserverpb.KV/Put");
+    pub const DELETE_RANGE: Method = non_retryable("/etcdserverpb.KV/DeleteRange");
+    pub const TXN: Method = non_retryable("/etcdserverpb.KV/Txn");
+    pub const COMPACT: Method = non_retryable("/etcdserverpb.KV/Compact");
+    pub const WATCH: Method = retryable("/etcdserverpb.Watch/Watch");
+    pub const LEASE_GRANT: Method = retryable("/etcdserverpb.Lease/LeaseGrant");
+    pub const LEASE_REVOKE: Method = retryable("/etcdserverpb.Lease/LeaseRevoke");
+    pub const LEASE_KEEP_ALIVE: Method = retryable("/etcdserverpb.Lease/LeaseKeepAlive");
+    pub const LEASE_TIME_TO_LIVE: Method = retryable("/etcdserverpb.Lease/LeaseTimeToLive");
+    pub const LEASE_LEASES: Method = retryable("/etcdserverpb.Lease/LeaseLeases");
+    pub const MEMBER_LIST: Method = retryable("/etcdserverpb.Cluster/MemberList");
+    pub const MEMBER_ADD: Method = non_retryable("/etcdserverpb.Cluster/MemberAdd");
+    pub const MEMBER_REMOVE: Method = non_retryable("/etcdserverpb.Cluster/MemberRemove");
+    pub const MEMBER_UPDATE: Method = non_retryable("/etcdserverpb.Cluster/MemberUpdate");
+    pub const MEMBER_PROMOTE: Method = non_retryable("/etcdserverpb.Cluster/MemberPromote");
+    pub const ALARM: Method = retryable("/etcdserverpb.Maintenance/Alarm");
+    pub const STATUS: Method = retryable("/etcdserverpb.Maintenance/Status");
+    pub const HASH_KV: Method = retryable("/etcdserverpb.Maintenance/HashKV");
+    pub const SNAPSHOT: Method = retryable("/etcdserverpb.Maintenance/Snapshot");
+    pub const MOVE_LEADER: Method = retryable("/etcdserverpb.Maintenance/MoveLeader");
+    pub const DEFRAGMENT: Method = non_retryable("/etcdserverpb.Maintenance/Defragment");
+    pub const DOWNGRADE: Method = non_retryable("/etcdserverpb.Maintenance/Downgrade");
+    pub const AUTHENTICATE: Method = retryable("/etcdserverpb.Auth/Authenticate");
+    pub const AUTH_ENABLE: Method = non_retryable("/etcdserverpb.Auth/AuthEnable");
+    pub const AUTH_DISABLE: Method = non_retryable("/etcdserverpb.Auth/AuthDisable");
+    pub const AUTH_STATUS: Method = non_retryable("/etcdserverpb.Auth/AuthStatus");
+    pub const USER_ADD: Method = non_retryable("/etcdserverpb.Auth/UserAdd");
+    pub const USER_GET: Method = retryable("/etcdserverpb.Auth/UserGet");
+    pub const USER_LIST: Method = retryable("/etcdserverpb.Auth/UserList");
+    pub const USER_DELETE: Method = non_retryable("/etcdserverpb.Auth/UserDelete");
+    pub const USER_CHANGE_PASSWORD: Method = non_retryable("/etcdserverpb.Auth/UserChangePassword");
+    pub const USER_GRANT_ROLE: Method = non_retryable("/etcdserverpb.Auth/UserGrantRole");
+    pub const USER_REVOKE_ROLE: Method = non_retryable("/etcdserverpb.Auth/UserRevokeRole");
+    pub const ROLE_ADD: Method = non_retryable("/etcdserverpb.Auth/RoleAdd");
+    pub const ROLE_GET: Method = retryable("/etcdserverpb.Auth/RoleGet");
+    pub const ROLE_LIST: Method = retryable("/etcdserverpb.Auth/RoleList");
+    pub const ROLE_DELETE: Method = non_retryable("/etcdserverpb.Auth/RoleDelete");
+    pub const ROLE_GRANT_PERMISSION: Method = non_retryable("/etcdserverpb.Auth/RoleGrantPermission");
+    pub const ROLE_REVOKE_PERMISSION: Method = non_retryable("/etcdserverpb.Auth/RoleRevokePermission");
     /// rusd's extensions.
-    pub const PREFIXES: Method = again("/rusd.inspect.Inspect/Prefixes");
-    pub const CLIENTS: Method = again("/rusd.inspect.Inspect/Clients");
-    pub const LIMITS_SET: Method = again("/rusd.limits.Limits/Set");
-    pub const LIMITS_REMOVE: Method = once("/rusd.limits.Limits/Remove");
-    pub const LIMITS_LIST: Method = again("/rusd.limits.Limits/List");
+    pub const PREFIXES: Method = retryable("/rusd.inspect.Inspect/Prefixes");
+    pub const CLIENTS: Method = retryable("/rusd.inspect.Inspect/Clients");
+    pub const LIMITS_SET: Method = retryable("/rusd.limits.Limits/Set");
+    pub const LIMITS_REMOVE: Method = non_retryable("/rusd.limits.Limits/Remove");
+    pub const LIMITS_LIST: Method = retryable("/rusd.limits.Limits/List");
 }
 
-impl Connected {
-    pub async fn range(&self, request: RangeRequest, until: Until) -> Result<RangeResponse, Failure> {
+impl ClientInner {
+    pub async fn range(&self, request: RangeRequest, until: Deadline) -> Result<RangeResponse, RpcError> {
         self.call(method::RANGE, request, until).await
     }
 
-    pub async fn delete(&self, request: DeleteRangeRequest, until: Until) -> Result<DeleteRangeResponse, Failure> {
+    pub async fn delete(&self, request: DeleteRangeRequest, until: Deadline) -> Result<DeleteRangeResponse, RpcError> {
         self.call(method::DELETE_RANGE, request, until).await
     }
 
     /// Read-only txns are retried like other reads.
-    pub async fn txn(&self, request: TxnRequest, until: Until) -> Result<TxnResponse, Failure> {
+    pub async fn txn(&self, request: TxnRequest, until: Deadline) -> Result<TxnResponse, RpcError> {
         use crate::pb::request_op::Request;
         let reads = request.success.iter().chain(&request.failure).all(|op| matches!(op.request, Some(Request::RequestRange(_))));
-        self.call(Method { repeatable: reads, ..method::TXN }, request, until).await
+        self.call(Method { is_retryable: reads, ..method::TXN }, request, until).await
     }
 
-    pub async fn status(&self, until: Until) -> Result<StatusResponse, Failure> {
+    pub async fn status(&self, until: Deadline) -> Result<StatusResponse, RpcError> {
         self.call(method::STATUS, StatusRequest {}, until).await
     }
 
-    pub async fn members(&self, linearizable: bool, until: Until) -> Result<MemberListResponse, Failure> {
+    pub async fn members(&self, linearizable: bool, until: Deadline) -> Result<MemberListResponse, RpcError> {
         self.call(method::MEMBER_LIST, MemberListRequest { linearizable }, until).await
     }
 }

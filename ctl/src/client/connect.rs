@@ -1,9 +1,9 @@
 //! Connection setup and failover: parses endpoints, configures TLS, and races the endpoints for the
 //! first connection.
 
-use super::Connected;
-use crate::exit::{BAD_WORDS, Outcome, refuse};
-use crate::settings::Secure;
+use super::ClientInner;
+use crate::exit::{BAD_ARGS, Outcome, fail};
+use crate::settings::TlsSettings;
 use futures::future::select_ok;
 use hyper_util::rt::TokioIo;
 use rusd_transport::tls::{Connector, PairFiles, Settings as Tls};
@@ -17,14 +17,14 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 /// Initial and maximum backoff after all endpoints have failed.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// grpc-go's minimum too: members close connections that ping too often.
-const SILENCE_MIN: Duration = Duration::from_secs(10);
+const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control window for responses.
 const WINDOW_BYTES: u32 = 4 << 20;
 /// In a failover each endpoint is dialled this much earlier than the next one in the list. The one
 /// that failed comes last, since a member without a leader may be the first to accept connections.
-const HEAD_START: Duration = Duration::from_millis(100);
+const FAILOVER_STAGGER: Duration = Duration::from_millis(100);
 
 /// A connection to one endpoint. It never reconnects: the client chooses the next endpoint.
 pub(super) struct Connection {
@@ -52,75 +52,75 @@ pub(super) fn was_never_sent(status: &tonic::Status) -> bool {
 
 /// Opens connections to endpoints, with or without TLS.
 #[derive(Clone, Debug)]
-pub struct Way {
+pub struct EndpointConnector {
     dialer: Dialer,
     /// For HTTP/1 rather than gRPC.
-    plain_dialer: Dialer,
+    http_dialer: Dialer,
     /// Whether the flags require TLS. Applies to endpoints without a scheme.
-    is_secret: bool,
+    defaults_to_tls: bool,
 }
 
-impl Way {
+impl EndpointConnector {
     /// Loads the TLS files named by the flags.
-    pub fn new(secure: &Secure) -> Outcome<Self> {
+    pub fn new(secure: &TlsSettings) -> Outcome<Self> {
         let (certificate, key) = (&secure.certificate, &secure.key);
         if certificate.is_empty() != key.is_empty() {
-            return refuse(BAD_WORDS, format!("KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"));
+            return fail(BAD_ARGS, format!("KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"));
         }
         let name = Some(secure.server_name.as_str()).filter(|name| !name.is_empty());
         let tls = Tls {
             client_pair: (!key.is_empty()).then(|| PairFiles { certificate: certificate.into(), key: key.into() }),
-            trusted_ca: (!secure.authority.is_empty()).then(|| secure.authority.as_str().into()),
-            trusts_anybody: secure.trusts_anybody,
+            trusted_ca: (!secure.ca_file.is_empty()).then(|| secure.ca_file.as_str().into()),
+            insecure_skip_verify: secure.skips_verification,
             ..Tls::default()
         };
-        let is_secret = tls != Tls::default() || name.is_some() || !secure.is_plain;
+        let is_secret = tls != Tls::default() || name.is_some() || !secure.is_plaintext;
         let dialer = if tls == Tls::default() {
             Dialer::default()
         } else {
             match Connector::new(&tls) {
                 Ok(connector) => Dialer::new(Arc::new(connector)),
-                Err(error) => return refuse(BAD_WORDS, error),
+                Err(error) => return fail(BAD_ARGS, error),
             }
         };
-        let plain_dialer = dialer.expecting(name);
-        Ok(Self { dialer: plain_dialer.clone().for_clients(), plain_dialer, is_secret })
+        let plain_dialer = dialer.with_server_name(name);
+        Ok(Self { dialer: plain_dialer.clone().for_clients(), http_dialer: plain_dialer, defaults_to_tls: is_secret })
     }
 
     /// Whether to use TLS. As in etcd's client, the first endpoint decides for all.
-    fn speaks_tls(&self, first: &str) -> bool {
+    fn uses_tls(&self, first: &str) -> bool {
         match first.split_once(':').map(|(scheme, _)| scheme) {
             Some("https" | "unixs") => true,
             Some("http") if first.starts_with("http://") => false,
-            _ => self.is_secret,
+            _ => self.defaults_to_tls,
         }
     }
 
     /// Returns the URL of an endpoint, with a scheme that reflects TLS.
     pub fn url(&self, endpoint: &str) -> String {
-        let secret = if self.speaks_tls(endpoint) { "s" } else { "" };
-        match place(endpoint) {
-            Place::File(file) => format!("unix{secret}:{file}"),
-            Place::Host(host) => format!("http{secret}://{host}"),
+        let secret = if self.uses_tls(endpoint) { "s" } else { "" };
+        match address(endpoint) {
+            Address::UnixSocket(file) => format!("unix{secret}:{file}"),
+            Address::Host(host) => format!("http{secret}://{host}"),
         }
     }
 
     /// Connects to an endpoint for HTTP/1.
     pub async fn dial_http(&self, endpoint: &str) -> io::Result<Stream> {
-        self.plain_dialer.dial(&[self.url(endpoint)]).await
+        self.http_dialer.dial(&[self.url(endpoint)]).await
     }
 
     async fn connect(&self, endpoint: &str, with_tls: bool, keep_alive: (Duration, Duration)) -> Result<Channel, String> {
-        let place = place(endpoint);
+        let place = address(endpoint);
         let (url, authority) = match &place {
-            Place::File(file) => (format!("{}:{file}", if with_tls { "unixs" } else { "unix" }), "localhost"),
-            Place::Host(host) if has_port(host) => (format!("{}://{host}", if with_tls { "https" } else { "http" }), *host),
-            Place::Host(host) => return Err(dialling(&format!("dial tcp: address {host}: missing port in address"))),
+            Address::UnixSocket(file) => (format!("{}:{file}", if with_tls { "unixs" } else { "unix" }), "localhost"),
+            Address::Host(host) if has_port(host) => (format!("{}://{host}", if with_tls { "https" } else { "http" }), *host),
+            Address::Host(host) => return Err(dial_error(&format!("dial tcp: address {host}: missing port in address"))),
         };
-        let builder = Endpoint::from_shared(format!("http://{authority}")).map_err(|error| dialling(&error.to_string()))?;
+        let builder = Endpoint::from_shared(format!("http://{authority}")).map_err(|error| dial_error(&error.to_string()))?;
         let mut builder = builder.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         if !keep_alive.0.is_zero() {
-            builder = builder.http2_keep_alive_interval(keep_alive.0.max(SILENCE_MIN)).keep_alive_timeout(keep_alive.1);
+            builder = builder.http2_keep_alive_interval(keep_alive.0.max(MIN_KEEPALIVE_INTERVAL)).keep_alive_timeout(keep_alive.1);
         }
         let mut once = Some((self.dialer.clone(), url));
         let connector = service_fn(move |_: http::Uri| {
@@ -134,27 +134,27 @@ impl Way {
     }
 }
 
-impl Connected {
+impl ClientInner {
     /// Connects to whichever endpoint accepts first, retrying forever. The last error is kept for
     /// callers that time out.
     pub(super) async fn connect(&self, failed: Option<&Connection>) -> Connection {
-        let (with_tls, count) = (self.way.speaks_tls(&self.endpoints[0]), self.endpoints.len());
+        let (with_tls, count) = (self.connector.uses_tls(&self.endpoints[0]), self.endpoints.len());
         let dial = |endpoint: usize| async move {
             if let Some(failed) = failed {
                 let ahead = (endpoint + count - failed.endpoint - 1) % count;
-                tokio::time::sleep(HEAD_START * ahead as u32).await;
+                tokio::time::sleep(FAILOVER_STAGGER * ahead as u32).await;
             }
-            let channel = self.way.connect(&self.endpoints[endpoint], with_tls, self.keep_alive).await?;
+            let channel = self.connector.connect(&self.endpoints[endpoint], with_tls, self.keep_alive).await?;
             Ok::<_, String>(Connection { channel, endpoint, is_abandoned: AtomicBool::new(false) })
         };
-        let mut pause = PAUSES.0;
+        let mut pause = BACKOFF_RANGE.0;
         loop {
             match select_ok((0..count).map(|endpoint| Box::pin(dial(endpoint)))).await {
                 Ok((connection, _)) => return connection,
                 Err(error) => *self.last_error.lock() = Some(error),
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSES.1);
+            pause = (pause * 2).min(BACKOFF_RANGE.1);
         }
     }
 
@@ -166,22 +166,22 @@ impl Connected {
     /// Connects to an endpoint for HTTP/1.
     pub async fn dial_http_at(&self, endpoint: &str) -> io::Result<Stream> {
         let host = endpoint.split_once("://").map_or(endpoint, |(_, host)| host);
-        let scheme = if self.way.speaks_tls(&self.endpoints[0]) { "https" } else { "http" };
-        self.way.plain_dialer.dial(&[format!("{scheme}://{host}")]).await
+        let scheme = if self.connector.uses_tls(&self.endpoints[0]) { "https" } else { "http" };
+        self.connector.http_dialer.dial(&[format!("{scheme}://{host}")]).await
     }
 }
 
-enum Place<'a> {
-    File(&'a str),
+enum Address<'a> {
+    UnixSocket(&'a str),
     Host(&'a str),
 }
 
-fn place(endpoint: &str) -> Place<'_> {
+fn address(endpoint: &str) -> Address<'_> {
     match endpoint.split_once(':') {
-        Some(("unix" | "unixs", file)) => Place::File(file),
+        Some(("unix" | "unixs", file)) => Address::UnixSocket(file),
         _ => {
             let host = endpoint.split_once("://").map_or(endpoint, |(_, host)| host);
-            Place::Host(host.split('/').next().unwrap_or_default())
+            Address::Host(host.split('/').next().unwrap_or_default())
         }
     }
 }
@@ -190,7 +190,7 @@ fn has_port(host: &str) -> bool {
     host.rsplit(']').next().is_some_and(|end| end.contains(':'))
 }
 
-fn dialling(what: &str) -> String {
+fn dial_error(what: &str) -> String {
     format!("connection error: desc = \"transport: Error while dialing: {what}\"")
 }
 
@@ -203,10 +203,10 @@ fn cause(error: &tonic::transport::Error, authority: &str) -> String {
             let text = error.to_string();
             let text = text.split(" (os error").next().unwrap_or_default();
             return match error.raw_os_error() {
-                Some(_) => dialling(&format!("dial tcp {authority}: connect: {}", text.to_lowercase())),
+                Some(_) => dial_error(&format!("dial tcp {authority}: connect: {}", text.to_lowercase())),
                 None => format!("connection error: desc = \"transport: authentication handshake failed: {text}\""),
             };
         }
     }
-    dialling(&format!("dial tcp {authority}: {cause}"))
+    dial_error(&format!("dial tcp {authority}: {cause}"))
 }

@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 /// Errors that the Go client recognizes by message. It prints them without a gRPC code, and all
 /// others with one.
-const KNOWN: &str = "\
+const KNOWN_ERRORS: &str = "\
 etcdserver: key is not provided
 etcdserver: key not found
 etcdserver: value is provided
@@ -73,18 +73,18 @@ pub const NO_LEADER: &str = "etcdserver: no leader";
 pub const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 pub const ROOT_ROLE_NOT_GRANTED: &str = "etcdserver: root user does not have root role";
 /// Go's message for an expired deadline.
-pub const LATE: &str = "context deadline exceeded";
+pub const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 
 /// Why an RPC failed.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct RpcError {
     pub code: Code,
     pub text: String,
     /// Whether the caller's own deadline expired.
-    pub is_late: bool,
+    pub is_timeout: bool,
 }
 
-impl Failure {
+impl RpcError {
     /// The full gRPC status, as logged.
     pub fn status(&self) -> String {
         format!("rpc error: code = {} desc = {}", code(self.code), self.text)
@@ -95,32 +95,32 @@ impl Failure {
     }
 
     /// The caller's deadline expired; `cause` is what it was waiting for.
-    pub fn late(cause: String) -> Self {
-        Self { code: Code::DeadlineExceeded, text: cause, is_late: true }
+    pub fn timed_out(cause: String) -> Self {
+        Self { code: Code::DeadlineExceeded, text: cause, is_timeout: true }
     }
 }
 
-impl From<Status> for Failure {
+impl From<Status> for RpcError {
     fn from(status: Status) -> Self {
         // A transport error has a source, and no status code from a server.
         let was_dropped = status.code() == Code::Cancelled && status.message().starts_with("operation was canceled");
         let is_broken = std::error::Error::source(&status).is_some() && (status.code() == Code::Unknown || was_dropped);
         let code = if is_broken { Code::Unavailable } else { status.code() };
-        Self { code, text: status.message().to_owned(), is_late: false }
+        Self { code, text: status.message().to_owned(), is_timeout: false }
     }
 }
 
-impl From<Failure> for Exit {
-    fn from(failure: Failure) -> Self {
-        Self::Because(FAILED, failure.to_string())
+impl From<RpcError> for Exit {
+    fn from(failure: RpcError) -> Self {
+        Self::Error(FAILED, failure.to_string())
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for RpcError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match () {
-            () if KNOWN.lines().any(|known| known == self.text) => f.write_str(&self.text),
-            () if self.is_late => f.write_str(LATE),
+            () if KNOWN_ERRORS.lines().any(|known| known == self.text) => f.write_str(&self.text),
+            () if self.is_timeout => f.write_str(DEADLINE_EXCEEDED),
             () => f.write_str(&self.status()),
         }
     }
@@ -136,7 +136,7 @@ fn code(code: Code) -> String {
 
 #[test]
 fn only_known_errors_are_shown_without_a_code() {
-    assert_eq!(Failure::from(Status::out_of_range(COMPACTED)).to_string(), COMPACTED);
-    assert_eq!(Failure::from(Status::cancelled("x")).to_string(), "rpc error: code = Canceled desc = x");
-    assert_eq!(Failure::late("x".into()).to_string(), LATE);
+    assert_eq!(RpcError::from(Status::out_of_range(COMPACTED)).to_string(), COMPACTED);
+    assert_eq!(RpcError::from(Status::cancelled("x")).to_string(), "rpc error: code = Canceled desc = x");
+    assert_eq!(RpcError::timed_out("x".into()).to_string(), DEADLINE_EXCEEDED);
 }

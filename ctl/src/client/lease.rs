@@ -1,6 +1,6 @@
 //! Lease keep-alive, and sessions built on it.
 
-use super::{Client, Failure, method};
+use super::{Client, RpcError, method};
 use crate::pb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
@@ -10,43 +10,43 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Delay before a broken stream is reopened.
-const PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// Responses buffered for the reader. Further ones are dropped.
-const WAITING_MAX: usize = 16;
+const CHANNEL_CAPACITY: usize = 16;
 
 /// A lease that is kept alive for this client, and expires once it no longer is.
 pub struct Session {
     pub lease: i64,
-    answers: Receiver<LeaseKeepAliveResponse>,
+    responses: Receiver<LeaseKeepAliveResponse>,
 }
 
 impl Session {
-    pub async fn new(client: &Client, ttl_secs: i64) -> Result<Self, Failure> {
+    pub async fn new(client: &Client, ttl_secs: i64) -> Result<Self, RpcError> {
         let request = LeaseGrantRequest { ttl: ttl_secs, ..LeaseGrantRequest::default() };
         let granted: LeaseGrantResponse = client.call(method::LEASE_GRANT, request, None).await?;
-        Ok(Self { lease: granted.id, answers: keep_alive(client, granted.id) })
+        Ok(Self { lease: granted.id, responses: keep_alive(client, granted.id) })
     }
 
     /// Revokes the lease and so deletes its keys, including one whose put is still in flight.
-    pub async fn revoke(&self, client: &Client) -> Result<LeaseRevokeResponse, Failure> {
+    pub async fn revoke(&self, client: &Client) -> Result<LeaseRevokeResponse, RpcError> {
         client.call(method::LEASE_REVOKE, LeaseRevokeRequest { id: self.lease }, None).await
     }
 
     /// Waits until the lease is lost.
     pub async fn lost(&mut self) {
-        while self.answers.recv().await.is_some() {}
+        while self.responses.recv().await.is_some() {}
     }
 }
 
 /// Keeps a lease alive until it is lost, which closes the channel.
 pub fn keep_alive(client: &Client, id: i64) -> Receiver<LeaseKeepAliveResponse> {
-    let (answers, received) = mpsc::channel(WAITING_MAX);
+    let (answers, received) = mpsc::channel(CHANNEL_CAPACITY);
     let client = client.clone();
-    tokio::spawn(async move { keep(&client, id, &answers).await });
+    tokio::spawn(async move { keep_alive_loop(&client, id, &answers).await });
     received
 }
 
-async fn keep(client: &Client, id: i64, out: &Sender<LeaseKeepAliveResponse>) {
+async fn keep_alive_loop(client: &Client, id: i64, out: &Sender<LeaseKeepAliveResponse>) {
     // The TTL is unknown until the first response.
     let mut deadline = Instant::now() + client.dial_timeout + Duration::from_secs(1);
     while Instant::now() < deadline && !out.is_closed() {
@@ -66,6 +66,6 @@ async fn keep(client: &Client, id: i64, out: &Sender<LeaseKeepAliveResponse>) {
                 }
             }
         }
-        sleep(PAUSE).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }

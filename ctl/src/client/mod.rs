@@ -17,13 +17,13 @@ mod page;
 mod watch;
 
 pub use calls::{method, prefix_end};
-pub use connect::Way;
-pub use failure::{COMPACTED, Failure, LATE, LEASE_NOT_FOUND, PERMISSION_DENIED, ROOT_ROLE_NOT_GRANTED, TOO_LARGE, TOO_MANY_OPS};
+pub use connect::EndpointConnector;
+pub use failure::{COMPACTED, RpcError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, PERMISSION_DENIED, ROOT_ROLE_NOT_GRANTED, TOO_LARGE, TOO_MANY_OPS};
 pub use lease::{Session, keep_alive};
-pub use page::{Page, page};
-pub use watch::{Watcher, Watching};
+pub use page::{HttpResponse, http_get};
+pub use watch::{Watcher, WatchStream};
 
-use crate::exit::{NO_CONNECTION, Outcome, refuse};
+use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::log::{self, Logger};
 use crate::pb::{AuthenticateRequest, AuthenticateResponse};
 use crate::settings::{Settings, User};
@@ -42,19 +42,19 @@ use tonic_prost::ProstCodec;
 /// The API version sent to servers, which count requests by it.
 const API_VERSION: &str = "3.7";
 /// Maximum attempts of a retryable RPC, and the delay between them.
-const TRIES_MAX: u32 = 100;
-const PAUSE: Duration = Duration::from_millis(25);
+const MAX_ATTEMPTS: u32 = 100;
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// A client. Clones share the connection.
-pub type Client = Arc<Connected>;
+pub type Client = Arc<ClientInner>;
 
 /// The client's state. It connects lazily and reconnects after a failure.
-pub struct Connected {
+pub struct ClientInner {
     pub endpoints: Vec<String>,
-    way: Way,
+    connector: EndpointConnector,
     keep_alive: (Duration, Duration),
     dial_timeout: Duration,
-    sizes_max: (usize, usize),
+    max_message_bytes: (usize, usize),
     user: User,
     connection: tokio::sync::Mutex<Option<Arc<Connection>>>,
     token: Mutex<Option<String>>,
@@ -63,7 +63,7 @@ pub struct Connected {
 }
 
 /// The deadline of an RPC; `None` for no timeout.
-pub type Until = Option<Instant>;
+pub type Deadline = Option<Instant>;
 
 /// Creates a client and authenticates.
 pub async fn client(settings: &Settings) -> Outcome<Client> {
@@ -72,16 +72,16 @@ pub async fn client(settings: &Settings) -> Outcome<Client> {
 
 /// Creates a client for specific endpoints.
 pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger) -> Outcome<Client> {
-    let way = Way::new(&settings.secure)?;
+    let way = EndpointConnector::new(&settings.secure)?;
     if endpoints.is_empty() {
-        return refuse(NO_CONNECTION, "etcdclient: no available endpoints");
+        return fail(NO_CONNECTION, "etcdclient: no available endpoints");
     }
-    let client = Arc::new(Connected {
+    let client = Arc::new(ClientInner {
         endpoints: endpoints.to_vec(),
-        way,
+        connector: way,
         keep_alive: settings.keep_alive,
         dial_timeout: settings.dial_timeout,
-        sizes_max: settings.sizes_max,
+        max_message_bytes: settings.max_message_bytes,
         user: settings.user.clone(),
         connection: tokio::sync::Mutex::default(),
         token: Mutex::default(),
@@ -91,17 +91,17 @@ pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger
     let until = Some(settings.dial_timeout).filter(|timeout| !timeout.is_zero()).map(|timeout| Instant::now() + timeout);
     match client.authenticate(until).await {
         Ok(()) => Ok(client),
-        Err(failure) => refuse(NO_CONNECTION, failure),
+        Err(failure) => fail(NO_CONNECTION, failure),
     }
 }
 
-impl Connected {
+impl ClientInner {
     /// Obtains an auth token from any endpoint that can issue one.
-    async fn authenticate(&self, until: Until) -> Result<(), Failure> {
+    async fn authenticate(&self, until: Deadline) -> Result<(), RpcError> {
         let mut attempt = 0;
         loop {
             match self.try_authenticate(until, attempt, false).await {
-                Err(failure) if self.is_unavailable(&failure) && attempt + 1 < TRIES_MAX => sleep(PAUSE).await,
+                Err(failure) if self.is_unavailable(&failure) && attempt + 1 < MAX_ATTEMPTS => sleep(RETRY_DELAY).await,
                 outcome => return outcome,
             }
             attempt += 1;
@@ -109,7 +109,7 @@ impl Connected {
     }
 
     /// Requests an auth token from one endpoint. None is needed if authentication is disabled.
-    async fn try_authenticate(&self, until: Until, attempt: u32, needs_leader: bool) -> Result<(), Failure> {
+    async fn try_authenticate(&self, until: Deadline, attempt: u32, needs_leader: bool) -> Result<(), RpcError> {
         let token = match &self.user {
             User::Token(token) => Some(token.clone()),
             User::Password(name, password) if !name.is_empty() && !password.is_empty() => {
@@ -128,26 +128,26 @@ impl Connected {
 
     /// Sends a unary RPC. If the endpoint is unavailable, fails over, provided that the request was
     /// not sent yet or is idempotent.
-    pub async fn call<Q, A>(&self, method: Method, request: Q, until: Until) -> Result<A, Failure>
+    pub async fn call<Q, A>(&self, method: Method, request: Q, until: Deadline) -> Result<A, RpcError>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
         let mut last = None;
-        for attempt in 0..TRIES_MAX {
+        for attempt in 0..MAX_ATTEMPTS {
             if attempt > 0 {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
             let failure = match self.try_call(method, &request, until, attempt, false).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
-            if failure.is_late {
+            if failure.is_timeout {
                 return Err(failure);
             }
-            if self.is_token_old(&failure) {
+            if self.is_token_stale(&failure) {
                 self.authenticate(until).await?;
-            } else if !(self.is_from_learner(&failure) || method.repeatable && failure.code == Code::Unavailable) {
+            } else if !(self.is_from_learner(&failure) || method.is_retryable && failure.code == Code::Unavailable) {
                 return Err(failure);
             }
             last = Some(failure);
@@ -156,16 +156,16 @@ impl Connected {
     }
 
     /// Whether a learner rejected the RPC and there are other endpoints.
-    fn is_from_learner(&self, failure: &Failure) -> bool {
+    fn is_from_learner(&self, failure: &RpcError) -> bool {
         failure.is("etcdserver: rpc not supported for learner") && self.endpoints.len() > 1
     }
 
     /// Whether this endpoint cannot serve the RPC, though another might.
-    fn is_unavailable(&self, failure: &Failure) -> bool {
+    fn is_unavailable(&self, failure: &RpcError) -> bool {
         failure.code == Code::Unavailable || self.is_from_learner(failure)
     }
 
-    fn is_token_old(&self, failure: &Failure) -> bool {
+    fn is_token_stale(&self, failure: &RpcError) -> bool {
         let has_password = matches!(&self.user, User::Password(..));
         match &failure.text[..] {
             "etcdserver: user name is empty" => has_password && self.token.lock().is_some(),
@@ -175,15 +175,15 @@ impl Connected {
     }
 
     /// Makes one attempt. If the endpoint is unavailable or times out, the next RPC fails over.
-    async fn try_call<Q, A>(&self, method: Method, request: &Q, until: Until, attempt: u32, needs_leader: bool) -> Result<A, Failure>
+    async fn try_call<Q, A>(&self, method: Method, request: &Q, until: Deadline, attempt: u32, needs_leader: bool) -> Result<A, RpcError>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let (size, limit) = (request.encoded_len(), self.sizes_max.0);
+        let (size, limit) = (request.encoded_len(), self.max_message_bytes.0);
         if size > limit {
             let text = format!("trying to send message larger than max ({size} vs. {limit})");
-            return Err(self.report(method, attempt, Failure { code: Code::ResourceExhausted, text, is_late: false }));
+            return Err(self.report(method, attempt, RpcError { code: Code::ResourceExhausted, text, is_timeout: false }));
         }
         let mut used = None;
         let calling = async {
@@ -194,27 +194,27 @@ impl Connected {
                     request.set_timeout(until.saturating_duration_since(Instant::now()));
                 }
                 let grpc = tonic::client::Grpc::new(connection.channel.clone());
-                let mut grpc = grpc.max_decoding_message_size(self.sizes_max.1).max_encoding_message_size(usize::MAX);
+                let mut grpc = grpc.max_decoding_message_size(self.max_message_bytes.1).max_encoding_message_size(usize::MAX);
                 grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
                 match grpc.unary(request, PathAndQuery::from_static(method.path), ProstCodec::<Q, A>::default()).await {
                     Err(status) if connect::was_never_sent(&status) => connection.abandon(),
                     outcome => return outcome,
                 }
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         };
-        let outcome = within(until, calling).await;
+        let outcome = with_deadline(until, calling).await;
         let failure = match outcome {
             Ok(Ok(answer)) => return Ok(answer.into_inner()),
             // tonic enforces the deadline too.
-            Ok(Err(status)) if until.is_some_and(|until| Instant::now() + PAUSE >= until) => match Failure::from(status) {
-                failure if matches!(failure.code, Code::DeadlineExceeded | Code::Cancelled) => Failure::late(self.waited_for()),
+            Ok(Err(status)) if until.is_some_and(|until| Instant::now() + RETRY_DELAY >= until) => match RpcError::from(status) {
+                failure if matches!(failure.code, Code::DeadlineExceeded | Code::Cancelled) => RpcError::timed_out(self.waited_for()),
                 failure => failure,
             },
             Ok(Err(status)) => status.into(),
-            Err(_) => Failure::late(self.waited_for()),
+            Err(_) => RpcError::timed_out(self.waited_for()),
         };
-        if let Some(connection) = used.filter(|_| failure.is_late || self.is_unavailable(&failure)) {
+        if let Some(connection) = used.filter(|_| failure.is_timeout || self.is_unavailable(&failure)) {
             connection.abandon();
         }
         Err(self.report(method, attempt, failure))
@@ -223,10 +223,10 @@ impl Connected {
     /// What an RPC was waiting for when its deadline expired.
     fn waited_for(&self) -> String {
         let last = self.last_error.lock().clone();
-        last.map_or_else(|| failure::LATE.to_owned(), |error| format!("latest balancer error: {error}"))
+        last.map_or_else(|| failure::DEADLINE_EXCEEDED.to_owned(), |error| format!("latest balancer error: {error}"))
     }
 
-    fn report(&self, method: Method, attempt: u32, failure: Failure) -> Failure {
+    fn report(&self, method: Method, attempt: u32, failure: RpcError) -> RpcError {
         let target = self.endpoints[0].split_once("://").map_or(&self.endpoints[0][..], |(_, place)| place);
         let fields = [
             ("target", format!("etcd-endpoints:///{target}").into()),
@@ -270,13 +270,13 @@ impl Connected {
         method: Method,
         requests: impl Stream<Item = Q> + Send + 'static,
         needs_leader: bool,
-    ) -> Result<Streaming<A>, Failure>
+    ) -> Result<Streaming<A>, RpcError>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let retryable = |failure: Failure| match failure.is_late || self.is_unavailable(&failure) {
-            true => Failure { code: Code::Unavailable, ..failure },
+        let retryable = |failure: RpcError| match failure.is_timeout || self.is_unavailable(&failure) {
+            true => RpcError { code: Code::Unavailable, ..failure },
             false => failure,
         };
         // The token may have expired while the previous stream was open.
@@ -284,7 +284,7 @@ impl Connected {
         self.try_authenticate(Some(until), 0, needs_leader).await.map_err(retryable)?;
         let connection = self.connection().await;
         let request = self.prepare(Request::new(requests), needs_leader);
-        let mut grpc = tonic::client::Grpc::new(connection.channel.clone()).max_decoding_message_size(self.sizes_max.1);
+        let mut grpc = tonic::client::Grpc::new(connection.channel.clone()).max_decoding_message_size(self.max_message_bytes.1);
         let opened = match grpc.ready().await {
             Ok(()) => grpc.streaming(request, PathAndQuery::from_static(method.path), ProstCodec::<Q, A>::default()).await,
             Err(error) => Err(tonic::Status::unavailable(error.to_string())),
@@ -298,7 +298,7 @@ impl Connected {
 }
 
 /// Runs a future with an optional deadline.
-pub async fn within<T>(until: Until, work: impl Future<Output = T>) -> Result<T, tokio::time::error::Elapsed> {
+pub async fn with_deadline<T>(until: Deadline, work: impl Future<Output = T>) -> Result<T, tokio::time::error::Elapsed> {
     match until {
         Some(until) => timeout_at(until, work).await,
         None => future::FutureExt::map(work, Ok).await,

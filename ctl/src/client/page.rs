@@ -6,11 +6,11 @@ use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// With many histograms, a member's metrics take a few hundred KiB.
-const PAGE_BYTES_MAX: u64 = 16 << 20;
+const MAX_RESPONSE_BYTES: u64 = 16 << 20;
 
 /// An HTTP/1 response.
 #[derive(Clone, Debug, Default)]
-pub struct Page {
+pub struct HttpResponse {
     /// The `Date` header, in Unix seconds.
     pub date_secs: Option<i64>,
     /// The body. Empty unless the status is 200.
@@ -18,19 +18,19 @@ pub struct Page {
 }
 
 /// Sends a GET request. The server closes the connection after responding.
-pub async fn page(stream: &mut Stream, path: &str) -> io::Result<Page> {
+pub async fn http_get(stream: &mut Stream, path: &str) -> io::Result<HttpResponse> {
     // An HTTP/1.0 response is not chunked and ends with the connection.
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
     let mut answer = Vec::new();
-    match stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await {
+    match stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut answer).await {
         // Some servers close a TLS connection without `close_notify`.
         Err(error) if error.kind() != io::ErrorKind::UnexpectedEof || answer.is_empty() => return Err(error),
         _ => {}
     }
-    Ok(Page::read(&String::from_utf8_lossy(&answer)))
+    Ok(HttpResponse::read(&String::from_utf8_lossy(&answer)))
 }
 
-impl Page {
+impl HttpResponse {
     fn read(answer: &str) -> Self {
         let (head, text) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
         let is_there = head.split(' ').nth(1) == Some("200");
@@ -62,16 +62,16 @@ impl Page {
 }
 
 #[test]
-fn a_page_tells_time_and_metrics() {
-    let metrics = Page::read(
+fn parses_date_and_metrics() {
+    let metrics = HttpResponse::read(
         "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\ndate: Thu, 01 Jan 1970 00:01:00 GMT\r\n\r\n\
          # HELP a b\na_more 1\na 2.5e+01\nb{side=\"peer\"} -3\nv{server_version=\"3.7.4\"} 1\n",
     );
     assert_eq!((metrics.date_secs, metrics.metric("a"), metrics.metric("b{side=\"peer\"}")), (Some(60), Some(25.0), Some(-3.0)));
     assert_eq!((metrics.label("v"), metrics.label("a"), metrics.metric("v")), (Some("3.7.4"), None, None));
-    let peers = Page::read("HTTP/1.1 200 OK\r\n\r\np{Local=\"1\",Remote=\"2\"} 1\np{Local=\"1\",Remote=\"3\"} 0\np 1\n");
+    let peers = HttpResponse::read("HTTP/1.1 200 OK\r\n\r\np{Local=\"1\",Remote=\"2\"} 1\np{Local=\"1\",Remote=\"3\"} 0\np 1\n");
     assert_eq!(peers.labels("p", "Remote").collect::<Vec<_>>(), ["2"]);
-    let refused = Page::read("HTTP/1.0 404 Not Found\r\nDate: nonsense\r\n\r\na 1\n");
+    let refused = HttpResponse::read("HTTP/1.0 404 Not Found\r\nDate: nonsense\r\n\r\na 1\n");
     assert_eq!((refused.date_secs, refused.metric("a")), (None, None));
-    assert_eq!(Page::read("").text, "");
+    assert_eq!(HttpResponse::read("").text, "");
 }

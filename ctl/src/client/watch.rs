@@ -1,36 +1,36 @@
 //! Resumable watches. All watches of a `Watcher` are multiplexed on one stream, and resume at their
 //! next revision after a reconnect.
 
-use super::failure::{COMPACTED, Failure, NO_LEADER};
+use super::failure::{COMPACTED, RpcError, NO_LEADER};
 use super::{Client, method};
 use crate::pb::watch_request::RequestUnion;
 use crate::pb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
-use crate::print::Watched;
+use crate::print::WatchUpdate;
 use std::time::Duration;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 /// Responses buffered for the reader before backpressure reaches the server.
-const WAITING_MAX: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 /// Delay before a broken stream is reopened.
-const PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// The watch ID of responses that are for all watches of a stream, or for none.
 const NO_ID: i64 = -1;
 
 /// Creates watches. They outlive it.
-pub struct Watcher(Sender<Order>);
+pub struct Watcher(Sender<WatchCommand>);
 
-enum Order {
-    Watch(WatchCreateRequest, Sender<Watched>),
+enum WatchCommand {
+    Watch(WatchCreateRequest, Sender<WatchUpdate>),
     Progress,
 }
 
 /// The updates of one watch. It has ended when `next` returns `None`.
-pub struct Watching(Receiver<Watched>);
+pub struct WatchStream(Receiver<WatchUpdate>);
 
-impl Watching {
-    pub async fn next(&mut self) -> Option<Watched> {
+impl WatchStream {
+    pub async fn next(&mut self) -> Option<WatchUpdate> {
         self.0.recv().await
     }
 }
@@ -38,21 +38,21 @@ impl Watching {
 impl Watcher {
     /// With `needs_leader`, watches are cancelled when the server has no leader.
     pub fn new(client: &Client, needs_leader: bool) -> Self {
-        let (orders, received) = mpsc::channel(WAITING_MAX);
+        let (orders, received) = mpsc::channel(CHANNEL_CAPACITY);
         tokio::spawn(run(client.clone(), needs_leader, received));
         Self(orders)
     }
 
-    pub async fn watch(&self, request: WatchCreateRequest) -> Watching {
-        let (answers, watching) = mpsc::channel(WAITING_MAX);
+    pub async fn watch(&self, request: WatchCreateRequest) -> WatchStream {
+        let (answers, watching) = mpsc::channel(CHANNEL_CAPACITY);
         // The task lives at least as long as the watcher.
-        let _ = self.0.send(Order::Watch(request, answers)).await;
-        Watching(watching)
+        let _ = self.0.send(WatchCommand::Watch(request, answers)).await;
+        WatchStream(watching)
     }
 
     /// Requests a progress notification for all watches.
     pub async fn progress(&self) {
-        let _ = self.0.send(Order::Progress).await;
+        let _ = self.0.send(WatchCommand::Progress).await;
     }
 }
 
@@ -62,10 +62,10 @@ struct Watch {
     /// `None` until the server has created it. Watches are created one at a time, so that responses
     /// can be matched to them.
     id: Option<i64>,
-    answers: Sender<Watched>,
+    responses: Sender<WatchUpdate>,
 }
 
-async fn run(client: Client, needs_leader: bool, mut orders: Receiver<Order>) {
+async fn run(client: Client, needs_leader: bool, mut orders: Receiver<WatchCommand>) {
     let mut watches: Vec<Watch> = Vec::new();
     let mut next = None;
     loop {
@@ -77,9 +77,9 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<Order>) {
             }
         }
         watches.iter_mut().for_each(|watch| watch.id = None);
-        let (requests, sent) = mpsc::channel(WAITING_MAX);
+        let (requests, sent) = mpsc::channel(CHANNEL_CAPACITY);
         let mut answers = open(client.clone(), needs_leader, sent);
-        ask(&watches, &requests).await;
+        create_next(&watches, &requests).await;
         let failure = loop {
             let order = match next.take() {
                 Some(order) => order,
@@ -89,7 +89,7 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<Order>) {
                     Some(order) = orders.recv() => order,
                     answer = answers.recv() => match answer {
                         Some(Ok(answer)) => {
-                            take(&mut watches, answer, &requests).await;
+                            dispatch(&mut watches, answer, &requests).await;
                             if watches.is_empty() && orders.is_closed() {
                                 return;
                             }
@@ -101,36 +101,36 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<Order>) {
                 },
             };
             match order {
-                Order::Watch(request, answers) => {
-                    watches.push(Watch { request, id: None, answers });
+                WatchCommand::Watch(request, answers) => {
+                    watches.push(Watch { request, id: None, responses: answers });
                     if watches.iter().filter(|watch| watch.id.is_none()).count() == 1 {
-                        ask(&watches, &requests).await;
+                        create_next(&watches, &requests).await;
                     }
                 }
-                Order::Progress => {
+                WatchCommand::Progress => {
                     let _ = requests.send(request(RequestUnion::ProgressRequest(WatchProgressRequest {}))).await;
                 }
             }
         };
-        let ends = |failure: &Failure| !matches!(failure.code, Code::Unavailable | Code::Internal) || failure.is(NO_LEADER);
+        let ends = |failure: &RpcError| !matches!(failure.code, Code::Unavailable | Code::Internal) || failure.is(NO_LEADER);
         if let Some(failure) = failure.filter(ends) {
             for watch in watches.drain(..) {
-                let _ = watch.answers.send(Watched { canceled: true, error: Some(failure.to_string()), ..Watched::default() }).await;
+                let _ = watch.responses.send(WatchUpdate { canceled: true, error: Some(failure.to_string()), ..WatchUpdate::default() }).await;
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
 /// Opens the stream in its own task, since a server responds only after the first request.
-fn open(client: Client, needs_leader: bool, requests: Receiver<WatchRequest>) -> Receiver<Result<WatchResponse, Failure>> {
+fn open(client: Client, needs_leader: bool, requests: Receiver<WatchRequest>) -> Receiver<Result<WatchResponse, RpcError>> {
     let (answers, received) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut stream = match client.stream(method::WATCH, ReceiverStream::new(requests), needs_leader).await {
             Ok(stream) => stream,
             Err(failure) => return answers.send(Err(failure)).await.unwrap_or_default(),
         };
-        while let Some(answer) = stream.message().await.map_err(Failure::from).transpose() {
+        while let Some(answer) = stream.message().await.map_err(RpcError::from).transpose() {
             let is_last = answer.is_err();
             if answers.send(answer).await.is_err() || is_last {
                 return;
@@ -145,19 +145,19 @@ fn request(union: RequestUnion) -> WatchRequest {
 }
 
 /// Sends the create request of the first watch that has no ID yet.
-async fn ask(watches: &[Watch], requests: &Sender<WatchRequest>) {
+async fn create_next(watches: &[Watch], requests: &Sender<WatchRequest>) {
     if let Some(watch) = watches.iter().find(|watch| watch.id.is_none()) {
         let _ = requests.send(request(RequestUnion::CreateRequest(watch.request.clone()))).await;
     }
 }
 
-async fn take(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Sender<WatchRequest>) {
+async fn dispatch(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Sender<WatchRequest>) {
     let revision = answer.header.map_or(0, |header| header.revision);
     if answer.created {
         if let Some(place) = watches.iter().position(|watch| watch.id.is_none()) {
             if answer.watch_id == NO_ID || (answer.canceled && !answer.cancel_reason.is_empty()) {
-                let refused = Watched { canceled: true, error: Some(answer.cancel_reason), ..Watched::default() };
-                let _ = watches.remove(place).answers.send(refused).await;
+                let refused = WatchUpdate { canceled: true, error: Some(answer.cancel_reason), ..WatchUpdate::default() };
+                let _ = watches.remove(place).responses.send(refused).await;
             } else {
                 let watch = &mut watches[place];
                 watch.id = Some(answer.watch_id);
@@ -166,11 +166,11 @@ async fn take(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Sender
                 }
             }
         }
-        return ask(watches, requests).await;
+        return create_next(watches, requests).await;
     }
     let (id, is_over) = (answer.watch_id, answer.canceled);
     let is_silent = is_over && answer.compact_revision == 0;
-    let said = Watched {
+    let said = WatchUpdate {
         header: answer.header.unwrap_or_default(),
         events: Some(answer.events).filter(|events| !events.is_empty()),
         compact_revision: answer.compact_revision,
@@ -187,7 +187,7 @@ async fn take(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Sender
         }
         let last = said.events().last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
         watch.request.start_revision = last.unwrap_or(revision).max(watch.request.start_revision - 1) + 1;
-        let is_read = is_silent || watch.answers.send(said.clone()).await.is_ok();
+        let is_read = is_silent || watch.responses.send(said.clone()).await.is_ok();
         if !is_read {
             let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: id });
             let _ = requests.send(request(cancel)).await;
@@ -198,7 +198,7 @@ async fn take(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Sender
     *watches = left;
 }
 
-impl Watched {
+impl WatchUpdate {
     /// Why the watch was cancelled.
     pub fn reason(&self) -> String {
         match &self.error {

@@ -1,9 +1,9 @@
 //! Authentication and user management: the `auth` and `user` commands.
 
 use super::role;
-use crate::Call;
+use crate::Invocation;
 use crate::client::{ROOT_ROLE_NOT_GRANTED, method};
-use crate::exit::{BAD_WORDS, Outcome, refuse};
+use crate::exit::{BAD_ARGS, Outcome, fail};
 use crate::pb::authpb::UserAddOptions;
 use crate::pb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleAddResponse,
@@ -12,12 +12,12 @@ use crate::pb::{
     AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthUserRevokeRoleResponse,
 };
-use crate::print::{Text, stdout};
-use crate::settings::ask;
+use crate::print::{OutputBuffer, stdout};
+use crate::settings::prompt_password;
 use std::io::BufRead;
 
-pub async fn status(mut call: Call) -> Outcome {
-    call.expect_words(0, "auth status command does not accept any arguments")?;
+pub async fn status(mut call: Invocation) -> Outcome {
+    call.expect_args(0, "auth status command does not accept any arguments")?;
     let (client, printer, until) = call.connect().await?;
     let answer: AuthStatusResponse = client.call(method::AUTH_STATUS, AuthStatusRequest {}, until).await?;
     let simple = format!("Authentication Status: {}\nAuthRevision: {}", answer.enabled, answer.auth_revision);
@@ -25,8 +25,8 @@ pub async fn status(mut call: Call) -> Outcome {
 }
 
 /// Grants the `root` role to the `root` user first, if only that is missing.
-pub async fn enable(mut call: Call) -> Outcome {
-    call.expect_words(0, "auth enable command does not accept any arguments")?;
+pub async fn enable(mut call: Invocation) -> Outcome {
+    call.expect_args(0, "auth enable command does not accept any arguments")?;
     let (client, _, until) = call.connect().await?;
     let enable = || client.call::<_, AuthEnableResponse>(method::AUTH_ENABLE, AuthEnableRequest {}, until);
     match enable().await {
@@ -45,8 +45,8 @@ pub async fn enable(mut call: Call) -> Outcome {
     Ok(())
 }
 
-pub async fn disable(mut call: Call) -> Outcome {
-    call.expect_words(0, "auth disable command does not accept any arguments")?;
+pub async fn disable(mut call: Invocation) -> Outcome {
+    call.expect_args(0, "auth disable command does not accept any arguments")?;
     let (client, _, until) = call.connect().await?;
     let _: AuthDisableResponse = client.call(method::AUTH_DISABLE, AuthDisableRequest {}, until).await?;
     stdout(b"Authentication Disabled\n");
@@ -54,30 +54,30 @@ pub async fn disable(mut call: Call) -> Outcome {
 }
 
 /// Prompts twice for the password, or reads the first word of stdin.
-fn password(call: &Call, user: &str) -> Outcome<String> {
+fn password(call: &Invocation, user: &str) -> Outcome<String> {
     if !call.flags.bool("interactive") {
         let mut line = String::new();
         let _ = std::io::stdin().lock().read_line(&mut line);
         return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
     }
-    let ask = |prompt: String| ask(&prompt).or_else(|error| refuse(BAD_WORDS, format!("failed to ask password: {error}")));
+    let ask = |prompt: String| prompt_password(&prompt).or_else(|error| fail(BAD_ARGS, format!("failed to ask password: {error}")));
     let password = ask(format!("Password of {user}: "))?;
     if password.is_empty() {
-        return refuse(BAD_WORDS, "empty password");
+        return fail(BAD_ARGS, "empty password");
     }
     if password != ask(format!("Type password of {user} again for confirmation: "))? {
-        return refuse(BAD_WORDS, "given passwords are different");
+        return fail(BAD_ARGS, "given passwords are different");
     }
     Ok(password)
 }
 
-pub async fn add_user(mut call: Call) -> Outcome {
-    call.expect_words(1, "user add command requires user name as its argument")?;
-    let (word, given, no_password) = (call.word(0), call.flags.text("new-user-password"), call.flags.bool("no-password"));
+pub async fn add_user(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "user add command requires user name as its argument")?;
+    let (word, given, no_password) = (call.arg(0), call.flags.text("new-user-password"), call.flags.bool("no-password"));
     let (name, password) = match word.split_once(':') {
         _ if no_password => (word, String::new()),
         _ if !given.is_empty() => (word, given),
-        Some(("", _)) => return refuse(BAD_WORDS, "empty user name is not allowed"),
+        Some(("", _)) => return fail(BAD_ARGS, "empty user name is not allowed"),
         Some((name, password)) => (name.to_owned(), password.to_owned()),
         None => {
             let password = password(&call, &word)?;
@@ -88,22 +88,22 @@ pub async fn add_user(mut call: Call) -> Outcome {
     let options = Some(UserAddOptions { no_password });
     let request = AuthUserAddRequest { name: name.clone(), password, options, ..AuthUserAddRequest::default() };
     let answer: AuthUserAddResponse = client.call(method::USER_ADD, request, None).await?;
-    let simple = |text: &mut Text| text.line(format!("User {name} created"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("User {name} created"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
-pub async fn delete_user(mut call: Call) -> Outcome {
-    call.expect_words(1, "user delete command requires user name as its argument")?;
-    let name = call.word(0);
+pub async fn delete_user(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "user delete command requires user name as its argument")?;
+    let name = call.arg(0);
     let (client, printer, _) = call.connect().await?;
     let answer: AuthUserDeleteResponse = client.call(method::USER_DELETE, AuthUserDeleteRequest { name: name.clone() }, None).await?;
-    let simple = |text: &mut Text| text.line(format!("User {name} deleted"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("User {name} deleted"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
-pub async fn get_user(mut call: Call) -> Outcome {
-    call.expect_words(1, "user get command requires user name as its argument")?;
-    let name = call.word(0);
+pub async fn get_user(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "user get command requires user name as its argument")?;
+    let name = call.arg(0);
     let (client, printer, _) = call.connect().await?;
     let answer: AuthUserGetResponse = client.call(method::USER_GET, AuthUserGetRequest { name: name.clone() }, None).await?;
     if !call.flags.bool("detail") {
@@ -118,16 +118,16 @@ pub async fn get_user(mut call: Call) -> Outcome {
     Ok(())
 }
 
-pub async fn users(mut call: Call) -> Outcome {
-    call.expect_words(0, "user list command requires no arguments")?;
+pub async fn users(mut call: Invocation) -> Outcome {
+    call.expect_args(0, "user list command requires no arguments")?;
     let (client, printer, _) = call.connect().await?;
     let answer: AuthUserListResponse = client.call(method::USER_LIST, AuthUserListRequest {}, None).await?;
     printer.show_without_fields(&answer, |text| answer.users.iter().for_each(|user| text.line(user)))
 }
 
-pub async fn change_password(mut call: Call) -> Outcome {
-    call.expect_words(1, "user passwd command requires user name as its argument")?;
-    let name = call.word(0);
+pub async fn change_password(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "user passwd command requires user name as its argument")?;
+    let name = call.arg(0);
     let password = password(&call, &name)?;
     let (client, printer, _) = call.connect().await?;
     let request = AuthUserChangePasswordRequest { name, password, ..AuthUserChangePasswordRequest::default() };
@@ -135,22 +135,22 @@ pub async fn change_password(mut call: Call) -> Outcome {
     printer.show(&answer, |text| text.line("Password updated"), |fields| fields.header(answer.header.as_ref()))
 }
 
-pub async fn grant_role(mut call: Call) -> Outcome {
-    call.expect_words(2, "user grant command requires user name and role name as its argument")?;
-    let (user, role) = (call.word(0), call.word(1));
+pub async fn grant_role(mut call: Invocation) -> Outcome {
+    call.expect_args(2, "user grant command requires user name and role name as its argument")?;
+    let (user, role) = (call.arg(0), call.arg(1));
     let (client, printer, _) = call.connect().await?;
     let request = AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
     let answer: AuthUserGrantRoleResponse = client.call(method::USER_GRANT_ROLE, request, None).await?;
-    let simple = |text: &mut Text| text.line(format!("Role {role} is granted to user {user}"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("Role {role} is granted to user {user}"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
-pub async fn revoke_role(mut call: Call) -> Outcome {
-    call.expect_words(2, "user revoke-role requires user name and role name as its argument")?;
-    let (name, role) = (call.word(0), call.word(1));
+pub async fn revoke_role(mut call: Invocation) -> Outcome {
+    call.expect_args(2, "user revoke-role requires user name and role name as its argument")?;
+    let (name, role) = (call.arg(0), call.arg(1));
     let (client, printer, _) = call.connect().await?;
     let request = AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
     let answer: AuthUserRevokeRoleResponse = client.call(method::USER_REVOKE_ROLE, request, None).await?;
-    let simple = |text: &mut Text| text.line(format!("Role {role} is revoked from user {name}"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("Role {role} is revoked from user {name}"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }

@@ -1,23 +1,23 @@
 //! Cluster maintenance commands: `alarm`, `move-leader`, `downgrade`.
 
-use super::member::meant;
-use crate::Call;
+use super::member::resolve_member;
+use crate::Invocation;
 use crate::client::{client, client_of, method};
-use crate::exit::{BAD_WORDS, Exit, Outcome, refuse};
+use crate::exit::{BAD_ARGS, Exit, Outcome, fail};
 use crate::log;
 use crate::pb::alarm_request::AlarmAction;
 use crate::pb::downgrade_request::DowngradeAction;
 use crate::pb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse,
 };
-use crate::print::{Fields, Printer, Text};
+use crate::print::{Fields, Printer, OutputBuffer};
 
 fn alarm_name(alarm: &AlarmMember) -> String {
     AlarmType::try_from(alarm.alarm).map_or_else(|_| alarm.alarm.to_string(), |known| known.as_str_name().to_owned())
 }
 
 fn print_alarms(printer: Printer, answer: &AlarmResponse) -> Outcome {
-    let simple = |text: &mut Text| {
+    let simple = |text: &mut OutputBuffer| {
         for alarm in &answer.alarms {
             let member = (alarm.member_id != 0).then(|| format!("memberID:{}", alarm.member_id));
             let kind = (alarm.alarm != 0).then(|| format!("alarm:{}", alarm_name(alarm)));
@@ -35,14 +35,14 @@ fn print_alarms(printer: Printer, answer: &AlarmResponse) -> Outcome {
     printer.show(answer, simple, fields)
 }
 
-pub async fn alarms(mut call: Call) -> Outcome {
-    call.expect_words(0, "alarm list command accepts no arguments")?;
+pub async fn alarms(mut call: Invocation) -> Outcome {
+    call.expect_args(0, "alarm list command accepts no arguments")?;
     let (client, printer, until) = call.connect().await?;
     print_alarms(printer, &client.call(method::ALARM, AlarmRequest::default(), until).await?)
 }
 
-pub async fn disarm(mut call: Call) -> Outcome {
-    call.expect_words(0, "alarm disarm command accepts no arguments")?;
+pub async fn disarm(mut call: Invocation) -> Outcome {
+    call.expect_args(0, "alarm disarm command accepts no arguments")?;
     let (client, printer, until) = call.connect().await?;
     let raised: AlarmResponse = client.call(method::ALARM, AlarmRequest::default(), until).await?;
     // The printed response merges several, so it has no header.
@@ -55,12 +55,12 @@ pub async fn disarm(mut call: Call) -> Outcome {
     print_alarms(printer, &disarmed)
 }
 
-pub async fn move_leader(mut call: Call) -> Outcome {
-    call.expect_words(1, "move-leader command needs 1 argument")?;
+pub async fn move_leader(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "move-leader command needs 1 argument")?;
     let settings = call.settings().await?;
     // Authenticate before looking for the leader.
-    let (whoever, until) = (client(&settings).await?, settings.until());
-    let target_id = meant(&whoever, &call.word(0), until).await.map_err(|sentence| Exit::Because(BAD_WORDS, sentence))?;
+    let (whoever, until) = (client(&settings).await?, settings.deadline());
+    let target_id = resolve_member(&whoever, &call.arg(0), until).await.map_err(|sentence| Exit::Error(BAD_ARGS, sentence))?;
     for endpoint in &settings.endpoints {
         let client = client_of(&settings, std::slice::from_ref(endpoint), log::CLIENT).await?;
         let status = client.status(until).await?;
@@ -70,10 +70,10 @@ pub async fn move_leader(mut call: Call) -> Outcome {
             return settings.printer.show_without_fields(&moved, |text| text.line(simple));
         }
     }
-    refuse(BAD_WORDS, format!("no leader endpoint given at [{}]", settings.endpoints.join(" ")))
+    fail(BAD_ARGS, format!("no leader endpoint given at [{}]", settings.endpoints.join(" ")))
 }
 
-async fn downgrade(mut call: Call, action: DowngradeAction, version: String, name: &str) -> Outcome {
+async fn downgrade(mut call: Invocation, action: DowngradeAction, version: String, name: &str) -> Outcome {
     let (client, printer, until) = call.connect().await?;
     let answer: DowngradeResponse = client.call(method::DOWNGRADE, DowngradeRequest { action: action.into(), version }, until).await?;
     let simple = format!("Downgrade {name} success, cluster version {}", answer.version);
@@ -81,25 +81,25 @@ async fn downgrade(mut call: Call, action: DowngradeAction, version: String, nam
 }
 
 /// The target version of a downgrade.
-fn version(call: &Call) -> Outcome<String> {
-    match &call.words[..] {
-        [] => refuse(BAD_WORDS, "TARGET_VERSION not provided"),
-        [version] if version.is_empty() => refuse(BAD_WORDS, "target version not provided"),
-        [_] => Ok(call.word(0)),
-        _ => refuse(BAD_WORDS, "too many arguments"),
+fn version(call: &Invocation) -> Outcome<String> {
+    match &call.args[..] {
+        [] => fail(BAD_ARGS, "TARGET_VERSION not provided"),
+        [version] if version.is_empty() => fail(BAD_ARGS, "target version not provided"),
+        [_] => Ok(call.arg(0)),
+        _ => fail(BAD_ARGS, "too many arguments"),
     }
 }
 
-pub async fn validate_downgrade(call: Call) -> Outcome {
+pub async fn validate_downgrade(call: Invocation) -> Outcome {
     let version = version(&call)?;
     downgrade(call, DowngradeAction::Validate, version, "validate").await
 }
 
-pub async fn enable_downgrade(call: Call) -> Outcome {
+pub async fn enable_downgrade(call: Invocation) -> Outcome {
     let version = version(&call)?;
     downgrade(call, DowngradeAction::Enable, version, "enable").await
 }
 
-pub async fn cancel_downgrade(call: Call) -> Outcome {
+pub async fn cancel_downgrade(call: Invocation) -> Outcome {
     downgrade(call, DowngradeAction::Cancel, String::new(), "cancel").await
 }

@@ -1,35 +1,35 @@
 //! Leader election, `elect`: the lock recipe, with the holder as leader and its proposal as the
 //! key's value.
 
-use super::lock::{Own, is_created_at, oldest, step};
-use super::stop::Stop;
-use crate::Call;
+use super::lock::{LockKey, is_created_at, oldest, run_or_revoke};
+use super::stop::StopSignal;
+use crate::Invocation;
 use crate::client::{Client, Session, Watcher, method, prefix_end};
-use crate::exit::{BAD_WORDS, FAILED, Outcome, refuse};
+use crate::exit::{BAD_ARGS, FAILED, Outcome, fail};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
 use crate::pb::{DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest};
-use crate::print::{Keys, Printer};
+use crate::print::{PrintKv, Printer};
 
 /// Session TTL: how long the key outlives a dead leader.
 const TTL_SECS: i64 = 60;
 
-pub async fn elect(mut call: Call) -> Outcome {
+pub async fn elect(mut call: Invocation) -> Outcome {
     let listen = call.flags.bool("listen");
-    match call.words.len() {
+    match call.args.len() {
         1 | 2 => {}
-        _ => return refuse(BAD_WORDS, "elect takes one election name argument and an optional proposal argument"),
+        _ => return fail(BAD_ARGS, "elect takes one election name argument and an optional proposal argument"),
     }
     let (client, printer, _) = call.connect().await?;
-    let prefix = [&call.words[0][..], b"/"].concat();
-    match call.words.get(1) {
-        None if !listen => refuse(BAD_WORDS, "no proposal argument but -l not set"),
-        Some(_) if listen => refuse(BAD_WORDS, "proposal given but -l is set"),
+    let prefix = [&call.args[0][..], b"/"].concat();
+    match call.args.get(1) {
+        None if !listen => fail(BAD_ARGS, "no proposal argument but -l not set"),
+        Some(_) if listen => fail(BAD_ARGS, "proposal given but -l is set"),
         Some(proposal) => campaign(&client, printer, &prefix, proposal).await,
         None => {
-            let mut stop = Stop::listen();
+            let mut stop = StopSignal::listen();
             tokio::select! {
-                () = stop.came() => Ok(()),
+                () = stop.received() => Ok(()),
                 outcome = observe(&client, printer, &prefix) => outcome,
             }
         }
@@ -38,22 +38,22 @@ pub async fn elect(mut call: Call) -> Outcome {
 
 async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[u8]) -> Outcome {
     let mut session = Session::new(client, TTL_SECS).await?;
-    let mut stop = Stop::listen();
+    let mut stop = StopSignal::listen();
     let elected = async {
-        let (own, _) = Own::create(client, prefix, &session, proposal.to_vec()).await?;
+        let (own, _) = LockKey::create(client, prefix, &session, proposal.to_vec()).await?;
         own.wait(client, prefix).await?;
         Ok((own.get(client).await?, own))
     };
-    let (kept, own) = step(&mut stop, client, &session, elected).await?;
+    let (kept, own) = run_or_revoke(&mut stop, client, &session, elected).await?;
     kept.print(printer)?;
     tokio::select! {
-        () = stop.came() => stop.clean_up(resign(client, &own)).await,
-        () = session.lost() => refuse(FAILED, "elect: session expired"),
+        () = stop.received() => stop.clean_up(resign(client, &own)).await,
+        () = session.lost() => fail(FAILED, "elect: session expired"),
     }
 }
 
 /// Deletes the key, unless it has been recreated.
-async fn resign(client: &Client, own: &Own) -> Outcome {
+async fn resign(client: &Client, own: &LockKey) -> Outcome {
     let delete = DeleteRangeRequest { key: own.key.clone(), ..DeleteRangeRequest::default() };
     let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
     let request = TxnRequest { compare: vec![is_created_at(&own.key, own.revision)], success, failure: Vec::new() };
@@ -63,7 +63,7 @@ async fn resign(client: &Client, own: &Own) -> Outcome {
 
 /// Prints each new leader or proposal.
 async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
-    let lost = || refuse(FAILED, "elect: observer lost");
+    let lost = || fail(FAILED, "elect: observer lost");
     let print =
         |header: Option<ResponseHeader>, kv: KeyValue| RangeResponse { header, kvs: vec![kv], ..RangeResponse::default() }.print(printer);
     let watcher = Watcher::new(client, false);

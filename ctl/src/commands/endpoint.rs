@@ -1,15 +1,15 @@
 //! Per-endpoint commands: `endpoint health`, `endpoint status`, `endpoint hashkv`, `defrag`.
 
-use crate::Call;
-use crate::client::{Client, Failure, PERMISSION_DENIED, client, client_of, method};
-use crate::exit::{Exit, FAILED, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{Client, RpcError, PERMISSION_DENIED, client, client_of, method};
+use crate::exit::{Exit, FAILED, Outcome, fail};
 use rusd_gocompat::{format_size, format_duration};
 use crate::log;
 use crate::pb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, RangeRequest,
     StatusResponse,
 };
-use crate::print::{Fields, Format, Printer, Text, stdout, table, tell};
+use crate::print::{Fields, Format, Printer, OutputBuffer, stdout, table, stderr_line};
 use crate::settings::Settings;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -17,20 +17,20 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 /// The key that the health check reads. It need not exist.
-const ANY_KEY: &[u8] = b"health";
+const HEALTH_KEY: &[u8] = b"health";
 
 /// Returns the given endpoints, or with `--cluster` the client URLs of all members.
-pub async fn endpoints(call: &Call, settings: &Settings) -> Outcome<Vec<String>> {
+pub async fn endpoints(call: &Invocation, settings: &Settings) -> Outcome<Vec<String>> {
     if !call.flags.bool("cluster") {
         return Ok(settings.endpoints.clone());
     }
-    let failed = |error: String| Exit::Because(FAILED, format!("failed to fetch endpoints from etcd cluster member list: {error}"));
-    let members = client(settings).await?.members(true, settings.until()).await.map_err(|failure| failed(failure.to_string()))?;
+    let failed = |error: String| Exit::Error(FAILED, format!("failed to fetch endpoints from etcd cluster member list: {error}"));
+    let members = client(settings).await?.members(true, settings.deadline()).await.map_err(|failure| failed(failure.to_string()))?;
     Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
 /// Formats one endpoint's result for the simple format.
-type Simple<T> = dyn Fn(&mut Text, &T);
+type Simple<T> = dyn Fn(&mut OutputBuffer, &T);
 
 /// Prints the result of each endpoint. An empty result is `null` in JSON, and just the header in a
 /// table.
@@ -46,7 +46,7 @@ fn print<T: Serialize>(
         table(head, &found.iter().map(row).collect::<Vec<_>>());
         return Ok(());
     }
-    let list = |text: &mut Text| {
+    let list = |text: &mut OutputBuffer| {
         for one in found {
             match simple {
                 Some(simple) => simple(text, one),
@@ -67,16 +67,16 @@ struct Health {
     error: String,
 }
 
-pub async fn health(mut call: Call) -> Outcome {
+pub async fn health(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let endpoints = endpoints(&call, &settings).await?;
     let asked: FuturesUnordered<_> = endpoints.iter().map(|endpoint| health_of(&settings, endpoint)).collect();
     let found: Vec<Health> = asked.collect::<Vec<_>>().await.into_iter().collect::<Outcome<_>>()?;
-    let simple = |text: &mut Text, one: &Health| {
+    let simple = |text: &mut OutputBuffer, one: &Health| {
         if one.error.is_empty() {
             text.line(format!("{} is healthy: successfully committed proposal: took = {}", one.endpoint, one.took));
         } else {
-            tell(format_args!("{} is unhealthy: failed to commit proposal: {}", one.endpoint, one.error));
+            stderr_line(format_args!("{} is unhealthy: failed to commit proposal: {}", one.endpoint, one.error));
         }
     };
     let row = |one: &Health| vec![one.endpoint.clone(), one.health.to_string(), one.took.clone(), one.error.clone()];
@@ -88,19 +88,19 @@ pub async fn health(mut call: Call) -> Outcome {
         fields.gap();
     };
     print(settings.printer, &found, &["endpoint", "health", "took", "error"], row, fields, Some(&simple))?;
-    if found.iter().any(|one| !one.error.is_empty()) { refuse(FAILED, "unhealthy cluster") } else { Ok(()) }
+    if found.iter().any(|one| !one.error.is_empty()) { fail(FAILED, "unhealthy cluster") } else { Ok(()) }
 }
 
 /// A member is healthy if it serves a linearizable read and there is no alarm.
 async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
     let sick = |error: String| Health { endpoint: endpoint.to_owned(), health: false, took: String::new(), error };
-    let client = match client_of(settings, &[endpoint.to_owned()], log::ONE).await {
+    let client = match client_of(settings, &[endpoint.to_owned()], log::ENDPOINT_CLIENT).await {
         Ok(client) => client,
-        Err(Exit::Because(crate::exit::NO_CONNECTION, error)) => return Ok(sick(error)),
+        Err(Exit::Error(crate::exit::NO_CONNECTION, error)) => return Ok(sick(error)),
         Err(other) => return Err(other),
     };
-    let (start, until) = (Instant::now(), settings.until());
-    let read = client.range(RangeRequest { key: ANY_KEY.to_vec(), ..RangeRequest::default() }, until).await;
+    let (start, until) = (Instant::now(), settings.deadline());
+    let read = client.range(RangeRequest { key: HEALTH_KEY.to_vec(), ..RangeRequest::default() }, until).await;
     let took = format_duration(start.elapsed());
     let error = match read {
         Err(failure) if !failure.is(PERMISSION_DENIED) => failure.to_string(),
@@ -129,14 +129,14 @@ struct Status {
     status: StatusResponse,
 }
 
-pub async fn status(mut call: Call) -> Outcome {
+pub async fn status(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let (mut found, mut is_whole) = (Vec::new(), true);
     for endpoint in endpoints(&call, &settings).await? {
-        match one(&settings, &endpoint).await?.status(settings.until()).await {
+        match one(&settings, &endpoint).await?.status(settings.deadline()).await {
             Ok(status) => found.push(Status { endpoint, status }),
             Err(failure) => {
-                tell(format_args!("Failed to get the status of endpoint {endpoint} ({failure})"));
+                stderr_line(format_args!("Failed to get the status of endpoint {endpoint} ({failure})"));
                 is_whole = false;
             }
         }
@@ -160,7 +160,7 @@ pub async fn status(mut call: Call) -> Outcome {
         "downgrade enabled",
     ];
     print(settings.printer, &found, &head, status_row, status_fields, None)?;
-    if is_whole { Ok(()) } else { Err(Exit::Told(FAILED)) }
+    if is_whole { Ok(()) } else { Err(Exit::Reported(FAILED)) }
 }
 
 async fn one(settings: &Settings, endpoint: &str) -> Outcome<Client> {
@@ -218,15 +218,15 @@ struct Hash {
     hash: HashKvResponse,
 }
 
-pub async fn hash_kv(mut call: Call) -> Outcome {
+pub async fn hash_kv(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let (mut found, mut last) = (Vec::new(), None);
     let request = HashKvRequest { revision: call.flags.int("rev") };
     for endpoint in endpoints(&call, &settings).await? {
-        match one(&settings, &endpoint).await?.call(method::HASH_KV, request, settings.until()).await {
+        match one(&settings, &endpoint).await?.call(method::HASH_KV, request, settings.deadline()).await {
             Ok(hash) => found.push(Hash { endpoint, hash }),
             Err(failure) => {
-                tell(format_args!("Failed to get the hash of endpoint {endpoint} ({failure})"));
+                stderr_line(format_args!("Failed to get the hash of endpoint {endpoint} ({failure})"));
                 last = Some(failure);
             }
         }
@@ -240,24 +240,24 @@ pub async fn hash_kv(mut call: Call) -> Outcome {
         fields.gap();
     };
     print(settings.printer, &found, &["endpoint", "hash", "hash_revision"], row, fields, None)?;
-    last.map_or(Ok(()), |failure: Failure| Err(failure.into()))
+    last.map_or(Ok(()), |failure: RpcError| Err(failure.into()))
 }
 
-pub async fn defrag(mut call: Call) -> Outcome {
+pub async fn defrag(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let mut is_whole = true;
     for endpoint in endpoints(&call, &settings).await? {
         let client = one(&settings, &endpoint).await?;
         let start = Instant::now();
-        let done = client.call::<_, DefragmentResponse>(method::DEFRAGMENT, DefragmentRequest {}, settings.until()).await;
+        let done = client.call::<_, DefragmentResponse>(method::DEFRAGMENT, DefragmentRequest {}, settings.deadline()).await;
         let took = format_duration(start.elapsed());
         match done {
             Ok(_) => stdout(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes()),
             Err(failure) => {
-                tell(format_args!("Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})"));
+                stderr_line(format_args!("Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})"));
                 is_whole = false;
             }
         }
     }
-    if is_whole { Ok(()) } else { Err(Exit::Told(FAILED)) }
+    if is_whole { Ok(()) } else { Err(Exit::Reported(FAILED)) }
 }

@@ -1,36 +1,36 @@
 //! The key-value commands: `get`, `put`, `del`, `compaction`.
 
 use super::is_serializable;
-use crate::Call;
-use crate::client::{COMPACTED, Client, Failure, method, prefix_end, within};
-use crate::exit::{BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{COMPACTED, Client, RpcError, method, prefix_end, with_deadline};
+use crate::exit::{BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
 use rusd_gocompat::{parse_int, quote};
-use crate::line::{Flags, Word, text};
+use crate::line::{Flags, Arg, text};
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
 };
-use crate::print::{Format, Keys, tell};
+use crate::print::{Format, PrintKv, stderr_line};
 use std::io::Read;
 use std::time::Duration;
 
 /// Time to cancel before a range is deleted without `--range`.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 
-pub async fn get(mut call: Call) -> Outcome {
-    let request = range_request(&call.flags, &call.words)?;
+pub async fn get(mut call: Invocation) -> Outcome {
+    let request = range_request(&call.flags, &call.args)?;
     let (client, mut printer, until) = call.connect().await?;
     let answer = if call.flags.bool("stream") {
-        within(until, stream(&client, request)).await.unwrap_or_else(|_| Err(Failure::late(String::new())))?
+        with_deadline(until, stream(&client, request)).await.unwrap_or_else(|_| Err(RpcError::timed_out(String::new())))?
     } else {
         client.range(request, until).await?
     };
     if call.flags.bool("count-only") && printer.format != Format::Fields {
-        return refuse(BAD_WORDS, "--count-only is only for `--write-out=fields`");
+        return fail(BAD_ARGS, "--count-only is only for `--write-out=fields`");
     }
     if call.flags.bool("print-value-only") {
         if printer.format != Format::Simple {
-            return refuse(BAD_WORDS, "print-value-only is only for `--write-out=simple`");
+            return fail(BAD_ARGS, "print-value-only is only for `--write-out=simple`");
         }
         printer.value_only = true;
     }
@@ -38,7 +38,7 @@ pub async fn get(mut call: Call) -> Outcome {
 }
 
 /// Fetches a range in chunks, so that neither side has to hold it in a single message.
-async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, Failure> {
+async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, RpcError> {
     let mut pieces = client.stream::<_, RangeStreamResponse>(method::RANGE_STREAM, futures::stream::iter([request]), false).await?;
     let mut whole = RangeResponse::default();
     while let Some(piece) = pieces.message().await?.and_then(|piece| piece.range_response) {
@@ -51,20 +51,20 @@ async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse,
 }
 
 /// The error for a `put` without a value.
-pub const TOO_FEW: &str = "put command needs 1 argument and input from stdin or 2 arguments";
+pub const MISSING_VALUE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
 /// The `range_end` that extends to the last key.
-const TO_THE_END: &[u8] = b"\0";
+const UNBOUNDED_END: &[u8] = b"\0";
 
 /// Builds the request of `get`, on the command line or in a txn.
-pub fn range_request(flags: &Flags, words: &[Word]) -> Outcome<RangeRequest> {
+pub fn range_request(flags: &Flags, words: &[Arg]) -> Outcome<RangeRequest> {
     let Some(key) = words.first() else {
-        return refuse(BAD_WORDS, "get command needs one argument as key and an optional argument as range_end");
+        return fail(BAD_ARGS, "get command needs one argument as key and an optional argument as range_end");
     };
     if flags.bool("prefix") && flags.bool("from-key") {
-        return refuse(BAD_WORDS, "`--prefix` and `--from-key` cannot be set at the same time, choose one");
+        return fail(BAD_ARGS, "`--prefix` and `--from-key` cannot be set at the same time, choose one");
     }
     if flags.bool("keys-only") && flags.bool("count-only") {
-        return refuse(BAD_WORDS, "`--keys-only` and `--count-only` cannot be set at the same time, choose one");
+        return fail(BAD_ARGS, "`--keys-only` and `--count-only` cannot be set at the same time, choose one");
     }
     let serializable = is_serializable(&flags.text("consistency"), &flags.text("consistency"))?;
     let (key, range_end) = range(flags, key, words.get(1))?;
@@ -73,7 +73,7 @@ pub fn range_request(flags: &Flags, words: &[Word]) -> Outcome<RangeRequest> {
         "" => SortOrder::None,
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
-        _ => return refuse(BAD_VALUE, format!("bad sort order {order}")),
+        _ => return fail(BAD_VALUE, format!("bad sort order {order}")),
     };
     let sort_target = match &target.to_uppercase()[..] {
         "" | "KEY" => SortTarget::Key,
@@ -81,12 +81,12 @@ pub fn range_request(flags: &Flags, words: &[Word]) -> Outcome<RangeRequest> {
         "MODIFY" => SortTarget::Mod,
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
-        _ => return refuse(BAD_VALUE, format!("bad sort target {target}")),
+        _ => return fail(BAD_VALUE, format!("bad sort target {target}")),
     };
     let between = |what: &str, min: &str, max: &str| {
         let (min, max) = (flags.int(min).max(0), flags.int(max).max(0));
         let is_empty = max > 0 && min > max;
-        if is_empty { refuse(BAD_VALUE, format!("getMin{what}Rev(={min}) > getMax{what}Rev(={max})")) } else { Ok((min, max)) }
+        if is_empty { fail(BAD_VALUE, format!("getMin{what}Rev(={min}) > getMax{what}Rev(={max})")) } else { Ok((min, max)) }
     };
     let (min_create_revision, max_create_revision) = between("Create", "min-create-rev", "max-create-rev")?;
     let (min_mod_revision, max_mod_revision) = between("Mod", "min-mod-rev", "max-mod-rev")?;
@@ -110,71 +110,71 @@ pub fn range_request(flags: &Flags, words: &[Word]) -> Outcome<RangeRequest> {
 }
 
 /// Builds a key range: a single key, an explicit range, a prefix, or everything from a key on.
-fn range(flags: &Flags, key: &Word, end: Option<&Word>) -> Outcome<(Word, Word)> {
+fn range(flags: &Flags, key: &Arg, end: Option<&Arg>) -> Outcome<(Arg, Arg)> {
     let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
     Ok(match end {
         Some(_) if prefix || from_key => {
-            return refuse(BAD_WORDS, "too many arguments, only accept one argument when `--prefix` or `--from-key` is set");
+            return fail(BAD_ARGS, "too many arguments, only accept one argument when `--prefix` or `--from-key` is set");
         }
         Some(end) => (key.clone(), end.clone()),
-        None if (prefix || from_key) && key.is_empty() => (TO_THE_END.to_vec(), TO_THE_END.to_vec()),
+        None if (prefix || from_key) && key.is_empty() => (UNBOUNDED_END.to_vec(), UNBOUNDED_END.to_vec()),
         None if prefix => (key.clone(), prefix_end(key)),
-        None if from_key => (key.clone(), TO_THE_END.to_vec()),
-        None => (key.clone(), Word::new()),
+        None if from_key => (key.clone(), UNBOUNDED_END.to_vec()),
+        None => (key.clone(), Arg::new()),
     })
 }
 
-pub async fn put(mut call: Call) -> Outcome {
-    let request = put_request(&call.flags, &call.words)?;
+pub async fn put(mut call: Invocation) -> Outcome {
+    let request = put_request(&call.flags, &call.args)?;
     let (client, printer, until) = call.connect().await?;
     let answer: PutResponse = client.call(method::PUT, request, until).await?;
     answer.print(printer)
 }
 
 /// Builds the request of `put`. Without a value argument, the value is read from stdin.
-pub fn put_request(flags: &Flags, words: &[Word]) -> Outcome<PutRequest> {
-    let (Some(key), ignore_value) = (words.first(), flags.bool("ignore-value")) else { return refuse(BAD_WORDS, TOO_FEW) };
+pub fn put_request(flags: &Flags, words: &[Arg]) -> Outcome<PutRequest> {
+    let (Some(key), ignore_value) = (words.first(), flags.bool("ignore-value")) else { return fail(BAD_ARGS, MISSING_VALUE) };
     let value = match words.get(1) {
-        Some(_) if ignore_value => return refuse(BAD_WORDS, "put command needs only 1 argument when 'ignore-value' is set"),
+        Some(_) if ignore_value => return fail(BAD_ARGS, "put command needs only 1 argument when 'ignore-value' is set"),
         Some(value) => value.clone(),
-        None if ignore_value => Word::new(),
+        None if ignore_value => Arg::new(),
         None => {
-            let mut value = Word::new();
+            let mut value = Arg::new();
             if std::io::stdin().lock().read_to_end(&mut value).is_err() || value.is_empty() {
-                return refuse(BAD_WORDS, TOO_FEW);
+                return fail(BAD_ARGS, MISSING_VALUE);
             }
             value
         }
     };
     let lease = parse_int(&flags.text("lease"), 16)
-        .or_else(|sentence| refuse(BAD_WORDS, format!("bad lease ID ({sentence}), expecting ID in Hex")))?;
+        .or_else(|sentence| fail(BAD_ARGS, format!("bad lease ID ({sentence}), expecting ID in Hex")))?;
     let (prev_kv, ignore_lease) = (flags.bool("prev-kv"), flags.bool("ignore-lease"));
     Ok(PutRequest { key: key.clone(), value, lease, prev_kv, ignore_value, ignore_lease })
 }
 
-pub async fn del(mut call: Call) -> Outcome {
-    let request = delete_request(&call.flags, &call.words)?;
+pub async fn del(mut call: Invocation) -> Outcome {
+    let request = delete_request(&call.flags, &call.args)?;
     let (client, printer, until) = call.connect().await?;
     client.delete(request, until).await?.print(printer)
 }
 
 /// Builds the request of `del`. An explicit range without `--range` prints a warning and waits.
-pub fn delete_request(flags: &Flags, words: &[Word]) -> Outcome<DeleteRangeRequest> {
+pub fn delete_request(flags: &Flags, words: &[Arg]) -> Outcome<DeleteRangeRequest> {
     let ([key] | [key, _]) = words else {
-        return refuse(BAD_WORDS, "del command needs one argument as key and an optional argument as range_end");
+        return fail(BAD_ARGS, "del command needs one argument as key and an optional argument as range_end");
     };
     if flags.bool("prefix") && flags.bool("from-key") {
-        return refuse(BAD_WORDS, "`--prefix` and `--from-key` cannot be set at the same time, choose one");
+        return fail(BAD_ARGS, "`--prefix` and `--from-key` cannot be set at the same time, choose one");
     }
     let (key, range_end) = range(flags, key, words.get(1))?;
     if let (Some(end), false) = (words.get(1), flags.bool("range")) {
-        tell(format_args!(
+        stderr_line(format_args!(
             "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. \
              You can provide `--range` flag to avoid the delay.",
             quote(&key),
             quote(end)
         ));
-        std::thread::sleep(SECOND_THOUGHTS);
+        std::thread::sleep(RANGE_DELETE_DELAY);
     }
     Ok(DeleteRangeRequest { key, range_end, prev_kv: flags.bool("prev-kv") })
 }
@@ -182,11 +182,11 @@ pub fn delete_request(flags: &Flags, words: &[Word]) -> Outcome<DeleteRangeReque
 /// The argument that means the current revision.
 const NOW: &str = "now";
 
-pub async fn compaction(mut call: Call) -> Outcome {
-    call.expect_words(1, "compaction command needs 1 argument")?;
-    let is_now = call.word(0) == NOW;
-    let asked = if is_now { Ok(0) } else { parse_int(&text(&call.words[0]), 10) };
-    let asked = asked.map_err(|error| Exit::Because(FAILED, error.to_string()))?;
+pub async fn compaction(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "compaction command needs 1 argument")?;
+    let is_now = call.arg(0) == NOW;
+    let asked = if is_now { Ok(0) } else { parse_int(&text(&call.args[0]), 10) };
+    let asked = asked.map_err(|error| Exit::Error(FAILED, error.to_string()))?;
     let (client, _, until) = call.connect().await?;
     let revision = match is_now {
         true => client.range(RangeRequest { key: vec![0], limit: 1, count_only: true, ..RangeRequest::default() }, until).await?.header,

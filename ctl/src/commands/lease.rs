@@ -1,8 +1,8 @@
 //! The `lease` commands: grant, revoke, timetolive, list, keep-alive.
 
-use crate::Call;
-use crate::client::{Failure, LEASE_NOT_FOUND, keep_alive, method};
-use crate::exit::{BAD_WORDS, Exit, FAILED, NO_CONNECTION, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{RpcError, LEASE_NOT_FOUND, keep_alive, method};
+use crate::exit::{BAD_ARGS, Exit, FAILED, NO_CONNECTION, Outcome, fail};
 use rusd_gocompat::parse_int;
 use crate::pb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
@@ -13,13 +13,13 @@ use serde::Serialize;
 use tonic::Code;
 
 /// Parses a lease ID in hex, as all commands print it.
-fn id(call: &Call) -> Outcome<i64> {
-    parse_int(&call.word(0), 16).or_else(|sentence| refuse(BAD_WORDS, format!("bad lease ID arg ({sentence}), expecting ID in Hex")))
+fn id(call: &Invocation) -> Outcome<i64> {
+    parse_int(&call.arg(0), 16).or_else(|sentence| fail(BAD_ARGS, format!("bad lease ID arg ({sentence}), expecting ID in Hex")))
 }
 
 /// These commands have no timeout, and fail with `NO_CONNECTION`.
-fn no_connection(failure: Failure) -> Exit {
-    Exit::Because(NO_CONNECTION, failure.to_string())
+fn no_connection(failure: RpcError) -> Exit {
+    Exit::Error(NO_CONNECTION, failure.to_string())
 }
 
 #[derive(Serialize)]
@@ -34,15 +34,15 @@ struct Granted {
     error: String,
 }
 
-pub async fn grant(mut call: Call) -> Outcome {
-    call.expect_words(1, "lease grant command needs TTL argument")?;
-    let ttl = parse_int(&call.word(0), 10).or_else(|sentence| refuse(BAD_WORDS, format!("bad TTL ({sentence})")))?;
+pub async fn grant(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "lease grant command needs TTL argument")?;
+    let ttl = parse_int(&call.arg(0), 10).or_else(|sentence| fail(BAD_ARGS, format!("bad TTL ({sentence})")))?;
     let (client, printer, until) = call.connect().await?;
     let request = LeaseGrantRequest { ttl, ..LeaseGrantRequest::default() };
     let granted: LeaseGrantResponse = client
         .call(method::LEASE_GRANT, request, until)
         .await
-        .or_else(|failure| refuse(FAILED, format!("failed to grant lease ({failure})")))?;
+        .or_else(|failure| fail(FAILED, format!("failed to grant lease ({failure})")))?;
     let json = Granted { header: granted.header, id: granted.id, ttl: granted.ttl, error: granted.error };
     let simple = format!("lease {} granted with TTL({}s)", hex(json.id), json.ttl);
     printer.show_flat(
@@ -59,15 +59,15 @@ fn ttl_fields(fields: &mut Fields, header: Option<&ResponseHeader>, id: i64, ttl
     fields.field("TTL", ttl);
 }
 
-pub async fn revoke(mut call: Call) -> Outcome {
-    call.expect_words(1, "lease revoke command needs 1 argument")?;
+pub async fn revoke(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "lease revoke command needs 1 argument")?;
     let id = id(&call)?;
     let (client, printer, until) = call.connect().await?;
     let revoked: LeaseRevokeResponse = client
         .call(method::LEASE_REVOKE, LeaseRevokeRequest { id }, until)
         .await
-        .or_else(|failure| refuse(FAILED, format!("failed to revoke lease ({failure})")))?;
-    let binary = || refuse(crate::exit::BAD_VALUE, "marshal unsupported for type *clientv3.LeaseRevokeResponse");
+        .or_else(|failure| fail(FAILED, format!("failed to revoke lease ({failure})")))?;
+    let binary = || fail(crate::exit::BAD_VALUE, "marshal unsupported for type *clientv3.LeaseRevokeResponse");
     let fields = |fields: &mut Fields| fields.header(revoked.header.as_ref());
     printer.print(&revoked, binary, |text| text.line(format!("lease {} revoked", hex(id))), Some(fields))
 }
@@ -91,8 +91,8 @@ impl Serialize for Base64 {
     }
 }
 
-pub async fn time_to_live(mut call: Call) -> Outcome {
-    call.expect_words(1, "lease timetolive command needs lease ID as argument")?;
+pub async fn time_to_live(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "lease timetolive command needs lease ID as argument")?;
     let keys = call.flags.bool("keys");
     // Connect first, so that a conflict of flags and variables is reported before a bad ID.
     let (client, printer, _) = call.connect().await?;
@@ -105,7 +105,7 @@ pub async fn time_to_live(mut call: Call) -> Outcome {
         granted_ttl: answer.granted_ttl,
         keys: (!answer.keys.is_empty()).then(|| answer.keys.iter().cloned().map(Base64).collect()),
     };
-    let simple = |text: &mut crate::print::Text| {
+    let simple = |text: &mut crate::print::OutputBuffer| {
         let id = hex(answer.id);
         if answer.granted_ttl == 0 && answer.ttl == -1 {
             return text.line(format!("lease {id} already expired"));
@@ -138,11 +138,11 @@ struct Lease {
     id: i64,
 }
 
-pub async fn list(mut call: Call) -> Outcome {
+pub async fn list(mut call: Invocation) -> Outcome {
     let (client, printer, _) = call.connect().await?;
     let answer: LeaseLeasesResponse = client.call(method::LEASE_LEASES, LeaseLeasesRequest {}, None).await.map_err(no_connection)?;
     let json = Leases { header: answer.header, leases: answer.leases.iter().map(|lease| Lease { id: lease.id }).collect() };
-    let simple = |text: &mut crate::print::Text| {
+    let simple = |text: &mut crate::print::OutputBuffer| {
         text.line(format!("found {} leases", json.leases.len()));
         json.leases.iter().for_each(|lease| text.line(hex(lease.id)));
     };
@@ -154,7 +154,7 @@ pub async fn list(mut call: Call) -> Outcome {
 }
 
 #[derive(Serialize)]
-struct Kept {
+struct KeptAlive {
     #[serde(flatten)]
     header: Option<ResponseHeader>,
     #[serde(rename = "ID")]
@@ -164,7 +164,7 @@ struct Kept {
 }
 
 fn print_kept(printer: Printer, answer: &LeaseKeepAliveResponse) -> Outcome {
-    let json = Kept { header: answer.header, id: answer.id, ttl: answer.ttl };
+    let json = KeptAlive { header: answer.header, id: answer.id, ttl: answer.ttl };
     let simple = format!("lease {} keepalived with TTL({})", hex(json.id), json.ttl);
     printer.show_flat(
         json.header.as_ref(),
@@ -174,8 +174,8 @@ fn print_kept(printer: Printer, answer: &LeaseKeepAliveResponse) -> Outcome {
     )
 }
 
-pub async fn keep(mut call: Call) -> Outcome {
-    call.expect_words(1, "lease keep-alive command needs lease ID as argument")?;
+pub async fn keep(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "lease keep-alive command needs lease ID as argument")?;
     let id = id(&call)?;
     let (client, printer, _) = call.connect().await?;
     if !call.flags.bool("once") {
@@ -191,12 +191,12 @@ pub async fn keep(mut call: Call) -> Outcome {
     loop {
         let once = futures::stream::iter([LeaseKeepAliveRequest { id }]);
         let answer = match client.stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, once, false).await {
-            Ok(mut answers) => answers.message().await.map_err(Failure::from),
+            Ok(mut answers) => answers.message().await.map_err(RpcError::from),
             Err(failure) => Err(failure),
         };
         match answer {
             Ok(Some(answer)) if answer.ttl > 0 => return print_kept(printer, &answer),
-            Ok(Some(_)) => return refuse(NO_CONNECTION, LEASE_NOT_FOUND),
+            Ok(Some(_)) => return fail(NO_CONNECTION, LEASE_NOT_FOUND),
             Err(failure) if !matches!(failure.code, Code::Unavailable | Code::Internal) => return Err(no_connection(failure)),
             // Retry until the server is back.
             Ok(None) | Err(_) => tokio::time::sleep(std::time::Duration::from_millis(100)).await,

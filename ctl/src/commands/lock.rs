@@ -1,12 +1,12 @@
 //! The distributed lock recipe, `lock`: each contender creates a key under the lock's prefix, and
 //! the lowest create revision holds the lock.
 
-use super::stop::Stop;
-use super::watch::failure;
-use crate::Call;
-use crate::client::{Client, Failure, Session, Watcher, method};
-use crate::exit::{BAD_WORDS, Exit, FAILED, Outcome, refuse};
-use crate::line::Word;
+use super::stop::StopSignal;
+use super::watch::exec_error;
+use crate::Invocation;
+use crate::client::{Client, RpcError, Session, Watcher, method};
+use crate::exit::{BAD_ARGS, Exit, FAILED, Outcome, fail};
+use crate::line::Arg;
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::event::EventType;
 use crate::pb::range_request::{SortOrder, SortTarget};
@@ -16,7 +16,7 @@ use crate::pb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
     TxnResponse, WatchCreateRequest,
 };
-use crate::print::Keys;
+use crate::print::PrintKv;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::Stdio;
@@ -25,15 +25,15 @@ use std::process::Stdio;
 const TTL_SECS: i64 = 60;
 
 /// This client's key under the lock's prefix. The lease ID makes it unique.
-pub struct Own {
-    pub key: Word,
+pub struct LockKey {
+    pub key: Arg,
     /// Its create revision.
     pub revision: i64,
 }
 
-impl Own {
+impl LockKey {
     /// Creates the key unless it exists. Returns it with the txn response.
-    pub async fn create(client: &Client, prefix: &[u8], session: &Session, value: Word) -> Result<(Self, TxnResponse), Failure> {
+    pub async fn create(client: &Client, prefix: &[u8], session: &Session, value: Arg) -> Result<(Self, TxnResponse), RpcError> {
         let id = session.lease;
         let id = if id < 0 { format!("-{:x}", id.unsigned_abs()) } else { format!("{id:x}") };
         let key = [prefix, id.as_bytes()].concat();
@@ -63,22 +63,22 @@ impl Own {
             let mut watching = Watcher::new(client, false).watch(request).await;
             loop {
                 match watching.next().await {
-                    Some(said) if said.canceled => return refuse(FAILED, said.reason()),
+                    Some(said) if said.canceled => return fail(FAILED, said.reason()),
                     Some(said) if said.events().iter().any(|event| event.r#type() == EventType::Delete) => break,
                     Some(_) => {}
-                    None => return refuse(FAILED, "lost watcher waiting for delete"),
+                    None => return fail(FAILED, "lost watcher waiting for delete"),
                 }
             }
         }
     }
 
     /// Reads the key.
-    pub async fn get(&self, client: &Client) -> Result<RangeResponse, Failure> {
+    pub async fn get(&self, client: &Client) -> Result<RangeResponse, RpcError> {
         client.range(RangeRequest { key: self.key.clone(), ..RangeRequest::default() }, None).await
     }
 
     /// Deletes the key. No other client creates it, so the request is idempotent.
-    pub async fn delete(&self, client: &Client) -> Result<(), Failure> {
+    pub async fn delete(&self, client: &Client) -> Result<(), RpcError> {
         let request = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         client.call::<_, DeleteRangeResponse>(method::DELETE_RANGE.idempotent(), request, None).await.map(drop)
     }
@@ -113,37 +113,37 @@ fn found(answers: &[ResponseOp], place: usize) -> Option<&RangeResponse> {
     }
 }
 
-pub async fn lock(mut call: Call) -> Outcome {
-    if call.words.is_empty() {
-        return refuse(BAD_WORDS, "lock takes a lock name argument and an optional command to execute");
+pub async fn lock(mut call: Invocation) -> Outcome {
+    if call.args.is_empty() {
+        return fail(BAD_ARGS, "lock takes a lock name argument and an optional command to execute");
     }
     let (client, printer, _) = call.connect().await?;
     let ttl = Some(call.flags.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(TTL_SECS);
     let mut session = Session::new(&client, ttl).await?;
-    let prefix = [&call.words[0][..], b"/"].concat();
-    let mut stop = Stop::listen();
+    let prefix = [&call.args[0][..], b"/"].concat();
+    let mut stop = StopSignal::listen();
     let taking = async {
-        let (own, created) = Own::create(&client, &prefix, &session, Word::new()).await?;
-        Ok((turn(&client, &own, &prefix, &created).await?, own))
+        let (own, created) = LockKey::create(&client, &prefix, &session, Arg::new()).await?;
+        Ok((wait_for_lock(&client, &own, &prefix, &created).await?, own))
     };
-    let (revision, own) = step(&mut stop, &client, &session, taking).await?;
-    if call.words.len() > 1 {
-        return run(&client, &own, revision, &call.words[1..], stop).await;
+    let (revision, own) = run_or_revoke(&mut stop, &client, &session, taking).await?;
+    if call.args.len() > 1 {
+        return run(&client, &own, revision, &call.args[1..], stop).await;
     }
-    let kept = step(&mut stop, &client, &session, async { Ok(own.get(&client).await?) }).await?;
+    let kept = run_or_revoke(&mut stop, &client, &session, async { Ok(own.get(&client).await?) }).await?;
     if kept.kvs.is_empty() {
-        return refuse(FAILED, "lock lost on init");
+        return fail(FAILED, "lock lost on init");
     }
     kept.print(printer)?;
     tokio::select! {
-        () = stop.came() => stop.clean_up(own.delete(&client)).await,
-        () = session.lost() => refuse(FAILED, "session expired"),
+        () = stop.received() => stop.clean_up(own.delete(&client)).await,
+        () = session.lost() => fail(FAILED, "session expired"),
     }
 }
 
 /// Waits until the key from the `created` response holds the lock. Returns the revision at that
 /// point.
-async fn turn(client: &Client, own: &Own, prefix: &[u8], created: &TxnResponse) -> Result<i64, Exit> {
+async fn wait_for_lock(client: &Client, own: &LockKey, prefix: &[u8], created: &TxnResponse) -> Result<i64, Exit> {
     let owner = found(&created.responses, 1).and_then(|owner| owner.kvs.first());
     if owner.is_none_or(|owner| owner.create_revision == own.revision) {
         return Ok(created.header.map_or(0, |header| header.revision));
@@ -151,15 +151,15 @@ async fn turn(client: &Client, own: &Own, prefix: &[u8], created: &TxnResponse) 
     own.wait(client, prefix).await?;
     let kept = own.get(client).await?;
     if kept.kvs.is_empty() {
-        return refuse(FAILED, "mutex: session is expired");
+        return fail(FAILED, "mutex: session is expired");
     }
     Ok(kept.header.map_or(0, |header| header.revision))
 }
 
 /// Runs one step of acquiring a lock. On an error or a signal, revokes the session, so that other
 /// contenders need not wait for its lease to expire.
-pub async fn step<T>(stop: &mut Stop, client: &Client, session: &Session, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    let outcome = stop.unless(work).await;
+pub async fn run_or_revoke<T>(stop: &mut StopSignal, client: &Client, session: &Session, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let outcome = stop.run_cancellable(work).await;
     if outcome.is_err() {
         // Report the original error, not this one.
         let _ = stop.clean_up(session.revoke(client)).await;
@@ -169,15 +169,15 @@ pub async fn step<T>(stop: &mut Stop, client: &Client, session: &Session, work: 
 
 /// Runs a command with the lock in its environment, and exits with its status. Signals are left to
 /// the command, so that the lock is released only after it exits.
-async fn run(client: &Client, own: &Own, revision: i64, words: &[Word], mut stop: Stop) -> Outcome {
+async fn run(client: &Client, own: &LockKey, revision: i64, words: &[Arg], mut stop: StopSignal) -> Outcome {
     let words: Vec<OsString> = words.iter().cloned().map(OsString::from_vec).collect();
     let mut command = tokio::process::Command::new(&words[0]);
     command.args(&words[1..]).stdin(Stdio::null());
     command.env("ETCD_LOCK_KEY", OsString::from_vec(own.key.clone())).env("ETCD_LOCK_REV", revision.to_string());
     let ended = command.status().await;
     let unlocked = stop.clean_up(own.delete(client)).await;
-    match failure(&words[0], ended) {
-        Some((code, why)) => refuse(code, why),
+    match exec_error(&words[0], ended) {
+        Some((code, why)) => fail(code, why),
         None => unlocked,
     }
 }

@@ -1,9 +1,9 @@
 //! The `member` commands: list, add, remove, update, promote.
 
 use super::is_serializable;
-use crate::Call;
-use crate::client::{Connected, Until, method};
-use crate::exit::{BAD_WORDS, FAILED, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{ClientInner, Deadline, method};
+use crate::exit::{BAD_ARGS, FAILED, Outcome, fail};
 use rusd_gocompat::{parse_uint, quote};
 use crate::line::text;
 use crate::pb::{
@@ -11,11 +11,11 @@ use crate::pb::{
     MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use crate::print::json::HexMembers;
-use crate::print::{Fields, Format, Printer, Text, json, stdout, table};
+use crate::print::{Fields, Format, Printer, OutputBuffer, json, stdout, table};
 use prost::Message;
 use serde::Serialize;
 
-const HEAD: [&str; 6] = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
+const HEADER: [&str; 6] = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
 
 fn row(member: &Member) -> Vec<String> {
     let status = if member.name.is_empty() { "unstarted" } else { "started" };
@@ -23,12 +23,12 @@ fn row(member: &Member) -> Vec<String> {
     vec![format!("{:x}", member.id), status.into(), member.name.clone(), peers, clients, member.is_learner.to_string()]
 }
 
-pub async fn list(mut call: Call) -> Outcome {
+pub async fn list(mut call: Invocation) -> Outcome {
     let is_serializable = is_serializable(&call.flags.text("consistency"), "l")?;
     let (client, printer, until) = call.connect().await?;
     let answer: MemberListResponse = client.members(!is_serializable, until).await?;
     if printer.format == Format::Table {
-        table(&HEAD, &answer.members.iter().map(row).collect::<Vec<_>>());
+        table(&HEADER, &answer.members.iter().map(row).collect::<Vec<_>>());
         return Ok(());
     }
     let fields = |fields: &mut Fields| {
@@ -42,7 +42,7 @@ pub async fn list(mut call: Call) -> Outcome {
             fields.gap();
         }
     };
-    let simple = |text: &mut Text| answer.members.iter().for_each(|member| text.line(row(member).join(", ")));
+    let simple = |text: &mut OutputBuffer| answer.members.iter().for_each(|member| text.line(row(member).join(", ")));
     let hex = HexMembers::new(answer.header.as_ref(), None, &answer.members);
     show(printer, &answer, &hex, simple, Some(fields))
 }
@@ -52,7 +52,7 @@ fn show<M: Message + Serialize>(
     printer: Printer,
     answer: &M,
     hex: &HexMembers,
-    simple: impl FnOnce(&mut Text),
+    simple: impl FnOnce(&mut OutputBuffer),
     fields: Option<impl FnOnce(&mut Fields)>,
 ) -> Outcome {
     if printer.hex && printer.format == Format::Json {
@@ -71,13 +71,13 @@ fn changed<M: Message + Serialize>(
     (header, member, members): (Option<&ResponseHeader>, Option<&Member>, &[Member]),
     sentence: &str,
 ) -> Outcome {
-    let simple = |text: &mut Text| text.line(format!("{sentence} cluster {:16x}", header.map_or(0, |header| header.cluster_id)));
+    let simple = |text: &mut OutputBuffer| text.line(format!("{sentence} cluster {:16x}", header.map_or(0, |header| header.cluster_id)));
     show(printer, answer, &HexMembers::new(header, member, members), simple, None::<fn(&mut Fields)>)
 }
 
 /// Resolves an argument to a member ID: a hex ID as in etcdctl, or else a name or peer URL. If
 /// nothing matches, returns the result of parsing it as an ID.
-pub async fn meant(client: &Connected, word: &str, until: Until) -> Result<u64, String> {
+pub async fn resolve_member(client: &ClientInner, word: &str, until: Deadline) -> Result<u64, String> {
     // A serializable read, so that this also works without quorum.
     let members = client.members(false, until).await.map(|answer| answer.members).unwrap_or_default();
     let id = parse_uint(word, 16).map_err(|error| error.to_string());
@@ -93,24 +93,24 @@ pub async fn meant(client: &Connected, word: &str, until: Until) -> Result<u64, 
     }
 }
 
-async fn id(call: &Call, client: &Connected, until: Until) -> Outcome<u64> {
-    let meant = meant(client, &call.word(0), until).await;
-    meant.or_else(|sentence| refuse(BAD_WORDS, format!("bad member ID arg ({sentence}), expecting ID in Hex")))
+async fn id(call: &Invocation, client: &ClientInner, until: Deadline) -> Outcome<u64> {
+    let meant = resolve_member(client, &call.arg(0), until).await;
+    meant.or_else(|sentence| fail(BAD_ARGS, format!("bad member ID arg ({sentence}), expecting ID in Hex")))
 }
 
-pub async fn add(mut call: Call) -> Outcome {
-    match &call.words[..] {
-        [] => return refuse(BAD_WORDS, "member name not provided"),
+pub async fn add(mut call: Invocation) -> Outcome {
+    match &call.args[..] {
+        [] => return fail(BAD_ARGS, "member name not provided"),
         [_] => {}
         words => {
             let urls = words.iter().map(|word| text(word)).filter(|word| word.to_lowercase().starts_with("http"));
             let advice: String = urls.map(|url| format!(", did you mean --peer-urls={url}")).collect();
-            return refuse(BAD_WORDS, format!("too many arguments{advice}"));
+            return fail(BAD_ARGS, format!("too many arguments{advice}"));
         }
     }
-    let (name, urls, is_learner) = (call.word(0), call.flags.text("peer-urls"), call.flags.bool("learner"));
+    let (name, urls, is_learner) = (call.arg(0), call.flags.text("peer-urls"), call.flags.bool("learner"));
     if urls.is_empty() {
-        return refuse(BAD_WORDS, "member peer urls not provided");
+        return fail(BAD_ARGS, "member peer urls not provided");
     }
     let (client, printer, until) = call.connect().await?;
     let request = MemberAddRequest { peer_ur_ls: peer_urls(&urls)?, is_learner };
@@ -122,7 +122,7 @@ pub async fn add(mut call: Call) -> Outcome {
     if printer.format != Format::Simple {
         return Ok(());
     }
-    let mut text = Text::default();
+    let mut text = OutputBuffer::default();
     text.line("");
     settings(&name, &urls, member.id, &answer.members).iter().for_each(|line| text.line(line));
     text.print();
@@ -163,31 +163,31 @@ pub fn peer_urls(urls: &str) -> Outcome<Vec<String>> {
                 }
             }
             "unix" | "unixs" => continue,
-            "" if url.starts_with(':') => return refuse(FAILED, format!("parse {}: missing protocol scheme", quote(url.as_bytes()))),
+            "" if url.starts_with(':') => return fail(FAILED, format!("parse {}: missing protocol scheme", quote(url.as_bytes()))),
             scheme if !scheme.is_empty() && !is_scheme(scheme) => {
                 let why = "first path segment in URL cannot contain colon";
-                return refuse(FAILED, format!("parse {}: {why}", quote(url.as_bytes())));
+                return fail(FAILED, format!("parse {}: {why}", quote(url.as_bytes())));
             }
             _ => "URL scheme must be http, https, unix, or unixs",
         };
-        return refuse(FAILED, format!("{wrong}: {url}"));
+        return fail(FAILED, format!("{wrong}: {url}"));
     }
     Ok(urls)
 }
 
-pub async fn remove(mut call: Call) -> Outcome {
-    call.expect_words(1, "member ID is not provided")?;
+pub async fn remove(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "member ID is not provided")?;
     let (client, printer, until) = call.connect().await?;
     let id = id(&call, &client, until).await?;
     let answer: MemberRemoveResponse = client.call(method::MEMBER_REMOVE, MemberRemoveRequest { id }, until).await?;
     changed(printer, &answer, (answer.header.as_ref(), None, &answer.members), &format!("Member {id:16x} removed from"))
 }
 
-pub async fn update(mut call: Call) -> Outcome {
-    call.expect_words(1, "member ID is not provided")?;
+pub async fn update(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "member ID is not provided")?;
     let urls = call.flags.text("peer-urls");
     if urls.is_empty() {
-        return refuse(BAD_WORDS, "member peer urls not provided");
+        return fail(BAD_ARGS, "member peer urls not provided");
     }
     let (client, printer, until) = call.connect().await?;
     let id = id(&call, &client, until).await?;
@@ -196,8 +196,8 @@ pub async fn update(mut call: Call) -> Outcome {
     changed(printer, &answer, (answer.header.as_ref(), None, &answer.members), &format!("Member {id:16x} updated in"))
 }
 
-pub async fn promote(mut call: Call) -> Outcome {
-    call.expect_words(1, "member ID is not provided")?;
+pub async fn promote(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "member ID is not provided")?;
     let (client, printer, until) = call.connect().await?;
     let id = id(&call, &client, until).await?;
     let answer: MemberPromoteResponse = client.call(method::MEMBER_PROMOTE, MemberPromoteRequest { id }, until).await?;

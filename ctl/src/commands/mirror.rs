@@ -1,60 +1,60 @@
 //! `make-mirror`: one-way replication to another cluster, as an initial copy followed by a watch.
 
-use crate::Call;
+use crate::Invocation;
 use crate::client::{COMPACTED, Client, Watcher, client, client_of, method, prefix_end};
-use crate::exit::{BAD_WORDS, FAILED, Outcome, refuse};
-use crate::line::Word;
+use crate::exit::{BAD_ARGS, FAILED, Outcome, fail};
+use crate::line::Arg;
 use crate::log;
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
 use crate::pb::{DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use crate::print::stdout;
-use crate::settings::{Secure, User};
+use crate::settings::{TlsSettings, User};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Keys per range request.
-const PAGE: i64 = 1000;
+const PAGE_KEYS: i64 = 1000;
 /// How often the number of copied changes is printed.
-const INTERVAL: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Mirror {
     source: Client,
     destination: Client,
-    prefix: Word,
+    prefix: Arg,
     /// Replaces the prefix at the destination.
-    destination_prefix: Word,
-    ops_max: usize,
+    destination_prefix: Arg,
+    max_txn_ops: usize,
     copied: Arc<AtomicU64>,
 }
 
-pub async fn mirror(mut call: Call) -> Outcome {
-    call.expect_words(1, "make-mirror takes one destination argument")?;
+pub async fn mirror(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "make-mirror takes one destination argument")?;
     let flags = &call.flags;
     let user = User::read(&flags.text("dest-user"), flags.text("dest-password"), "Destination Password: ")?;
-    let secure = Secure {
+    let secure = TlsSettings {
         certificate: flags.text("dest-cert"),
         key: flags.text("dest-key"),
-        authority: flags.text("dest-cacert"),
-        is_plain: flags.bool("dest-insecure-transport"),
-        ..Secure::default()
+        ca_file: flags.text("dest-cacert"),
+        is_plaintext: flags.bool("dest-insecure-transport"),
+        ..TlsSettings::default()
     };
     let settings = call.settings().await?;
-    let there = crate::settings::Settings { endpoints: vec![call.word(0)], secure, user, ..settings.clone() };
+    let there = crate::settings::Settings { endpoints: vec![call.arg(0)], secure, user, ..settings.clone() };
     let destination = client_of(&there, &there.endpoints, log::CLIENT).await?;
     let source = client(&settings).await?;
     let (prefix, given, no_prefix) = (call.flags.bytes("prefix"), call.flags.bytes("dest-prefix"), call.flags.bool("no-dest-prefix"));
     if no_prefix && !given.is_empty() {
-        return refuse(BAD_WORDS, "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one");
+        return fail(BAD_ARGS, "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one");
     }
     let destination_prefix = if given.is_empty() && !no_prefix { prefix.clone() } else { given };
     let ops_max = usize::try_from(call.flags.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1);
-    let mirror = Mirror { source, destination, prefix, destination_prefix, ops_max, copied: Arc::default() };
+    let mirror = Mirror { source, destination, prefix, destination_prefix, max_txn_ops: ops_max, copied: Arc::default() };
     let copied = mirror.copied.clone();
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
             stdout(format!("{}\n", copied.load(Ordering::Relaxed)).as_bytes());
         }
     });
@@ -67,7 +67,7 @@ pub async fn mirror(mut call: Call) -> Outcome {
 }
 
 impl Mirror {
-    fn renamed(&self, key: &[u8]) -> Word {
+    fn renamed(&self, key: &[u8]) -> Arg {
         [&self.destination_prefix, key.strip_prefix(&self.prefix[..]).unwrap_or(key)].concat()
     }
 
@@ -79,7 +79,7 @@ impl Mirror {
         let range_end = prefix_end(&self.prefix);
         let mut key = if self.prefix.is_empty() { vec![0] } else { self.prefix.clone() };
         loop {
-            let request = RangeRequest { key, range_end: range_end.clone(), limit: PAGE, revision, ..RangeRequest::default() };
+            let request = RangeRequest { key, range_end: range_end.clone(), limit: PAGE_KEYS, revision, ..RangeRequest::default() };
             let page = self.source.range(request, None).await?;
             for kv in &page.kvs {
                 let put = PutRequest { key: self.renamed(&kv.key), value: kv.value.clone(), ..PutRequest::default() };
@@ -100,15 +100,15 @@ impl Mirror {
         let mut watching = Watcher::new(&self.source, false).watch(request).await;
         while let Some(said) = watching.next().await {
             if said.compact_revision != 0 {
-                return refuse(FAILED, COMPACTED);
+                return fail(FAILED, COMPACTED);
             }
             if said.canceled {
-                return refuse(FAILED, said.reason());
+                return fail(FAILED, said.reason());
             }
             let (mut last, mut ops) = (0, Vec::new());
             for event in said.events() {
                 let kv = event.kv.clone().unwrap_or_default();
-                if (last != 0 && kv.mod_revision > last) || ops.len() == self.ops_max {
+                if (last != 0 && kv.mod_revision > last) || ops.len() == self.max_txn_ops {
                     self.apply(std::mem::take(&mut ops)).await?;
                 }
                 last = kv.mod_revision;
@@ -122,7 +122,7 @@ impl Mirror {
             }
             self.apply(ops).await?;
         }
-        refuse(FAILED, "the watch on the source was closed")
+        fail(FAILED, "the watch on the source was closed")
     }
 
     async fn apply(&self, ops: Vec<Request>) -> Outcome {

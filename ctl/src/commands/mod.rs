@@ -17,37 +17,37 @@ mod stop;
 pub mod txn;
 pub mod watch;
 
-use crate::Call;
-use crate::client::{Client, Until, client};
-use crate::exit::{BAD_WORDS, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{Client, Deadline, client};
+use crate::exit::{BAD_ARGS, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{Word, text};
+use crate::line::{Arg, text};
 use crate::print::Printer;
 use crate::settings::Settings;
 use tokio::time::Instant;
 
 impl Settings {
     /// The deadline of a command's RPC, from `--command-timeout`.
-    pub fn until(&self) -> Until {
+    pub fn deadline(&self) -> Deadline {
         Some(Instant::now() + self.command_timeout)
     }
 }
 
-impl Call {
+impl Invocation {
     /// Connects, and returns what most commands need: the client, the printer and the deadline.
-    async fn connect(&mut self) -> Outcome<(Client, Printer, Until)> {
+    async fn connect(&mut self) -> Outcome<(Client, Printer, Deadline)> {
         let settings = self.settings().await?;
-        let until = settings.until();
+        let until = settings.deadline();
         Ok((client(&settings).await?, settings.printer, until))
     }
 
     /// Fails unless there are exactly `count` positional arguments.
-    fn expect_words(&self, count: usize, sentence: &str) -> Outcome {
-        if self.words.len() == count { Ok(()) } else { refuse(BAD_WORDS, sentence) }
+    fn expect_args(&self, count: usize, sentence: &str) -> Outcome {
+        if self.args.len() == count { Ok(()) } else { fail(BAD_ARGS, sentence) }
     }
 
-    fn word(&self, place: usize) -> String {
-        text(&self.words[place])
+    fn arg(&self, place: usize) -> String {
+        text(&self.args[place])
     }
 }
 
@@ -57,13 +57,13 @@ fn is_serializable(word: &str, named: &str) -> Outcome<bool> {
     match word {
         "s" => Ok(true),
         "l" => Ok(false),
-        _ => refuse(crate::exit::BAD_VALUE, format!("unknown consistency flag {}", quote(named.as_bytes()))),
+        _ => fail(crate::exit::BAD_VALUE, format!("unknown consistency flag {}", quote(named.as_bytes()))),
     }
 }
 
 /// Splits a line of interactive input into arguments, honouring Go string literals and single
 /// quotes.
-fn split(line: &[u8]) -> Outcome<Vec<Word>> {
+fn split(line: &[u8]) -> Outcome<Vec<Arg>> {
     let (mut words, mut rest) = (Vec::new(), line);
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0c);
     while let Some((first, after)) = rest.split_first() {
@@ -86,7 +86,7 @@ fn split(line: &[u8]) -> Outcome<Vec<Word>> {
         match first {
             b'"' => match rusd_gocompat::scan_quoted(&rest[..end + 2]) {
                 Some((word, _)) => words.push(word),
-                None => return refuse(crate::exit::INVALID_INPUT, "invalid syntax"),
+                None => return fail(crate::exit::INVALID_INPUT, "invalid syntax"),
             },
             _ => words.push(after[..end].to_vec()),
         }

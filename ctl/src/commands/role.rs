@@ -1,49 +1,49 @@
 //! Role-based access control: the `role` commands.
 
-use crate::Call;
+use crate::Invocation;
 use crate::client::{Client, method, prefix_end};
-use crate::exit::{BAD_WORDS, Outcome, refuse};
+use crate::exit::{BAD_ARGS, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{Word, text};
+use crate::line::{Arg, text};
 use crate::pb::authpb::{Permission, permission::Type};
 use crate::pb::{
     AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse, AuthRoleGetRequest, AuthRoleGetResponse,
     AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
     AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse,
 };
-use crate::print::{Fields, Printer, Text};
+use crate::print::{Fields, Printer, OutputBuffer};
 
 /// The `range_end` that extends to the last key.
-const TO_THE_END: &[u8] = b"\0";
+const UNBOUNDED_END: &[u8] = b"\0";
 
-pub async fn add(mut call: Call) -> Outcome {
-    call.expect_words(1, "role add command requires role name as its argument")?;
-    let name = call.word(0);
+pub async fn add(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "role add command requires role name as its argument")?;
+    let name = call.arg(0);
     let (client, printer, _) = call.connect().await?;
     let answer: AuthRoleAddResponse = client.call(method::ROLE_ADD, AuthRoleAddRequest { name: name.clone() }, None).await?;
-    let simple = |text: &mut Text| text.line(format!("Role {name} created"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("Role {name} created"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
-pub async fn delete(mut call: Call) -> Outcome {
-    call.expect_words(1, "role delete command requires role name as its argument")?;
-    let role = call.word(0);
+pub async fn delete(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "role delete command requires role name as its argument")?;
+    let role = call.arg(0);
     let (client, printer, _) = call.connect().await?;
     let answer: AuthRoleDeleteResponse = client.call(method::ROLE_DELETE, AuthRoleDeleteRequest { role: role.clone() }, None).await?;
-    let simple = |text: &mut Text| text.line(format!("Role {role} deleted"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("Role {role} deleted"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
-pub async fn get(mut call: Call) -> Outcome {
-    call.expect_words(1, "role get command requires role name as its argument")?;
+pub async fn get(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "role get command requires role name as its argument")?;
     let (client, printer, _) = call.connect().await?;
-    print(&client, printer, &call.word(0)).await
+    print(&client, printer, &call.arg(0)).await
 }
 
 /// Fetches a role and prints its permissions.
 pub async fn print(client: &Client, printer: Printer, role: &str) -> Outcome {
     let answer: AuthRoleGetResponse = client.call(method::ROLE_GET, AuthRoleGetRequest { role: role.to_owned() }, None).await?;
-    let simple = |text: &mut Text| {
+    let simple = |text: &mut OutputBuffer| {
         text.line(format!("Role {role}"));
         let everything = role == "root" && answer.perm.is_empty();
         for (title, allowed) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
@@ -67,7 +67,7 @@ pub async fn print(client: &Client, printer: Printer, role: &str) -> Outcome {
     printer.show(&answer, simple, fields)
 }
 
-fn describe(Permission { key, range_end, .. }: &Permission, text: &mut Text) {
+fn describe(Permission { key, range_end, .. }: &Permission, text: &mut OutputBuffer) {
     text.add("\t");
     if range_end.is_empty() {
         return text.line(key);
@@ -75,7 +75,7 @@ fn describe(Permission { key, range_end, .. }: &Permission, text: &mut Text) {
     text.add("[");
     text.add(key);
     text.add(", ");
-    if range_end == TO_THE_END {
+    if range_end == UNBOUNDED_END {
         text.add("<open ended>");
     } else {
         text.add(range_end);
@@ -89,8 +89,8 @@ fn describe(Permission { key, range_end, .. }: &Permission, text: &mut Text) {
     text.line("");
 }
 
-pub async fn list(mut call: Call) -> Outcome {
-    call.expect_words(0, "role list command requires no arguments")?;
+pub async fn list(mut call: Invocation) -> Outcome {
+    call.expect_args(0, "role list command requires no arguments")?;
     let (client, printer, _) = call.connect().await?;
     let answer: AuthRoleListResponse = client.call(method::ROLE_LIST, AuthRoleListRequest {}, None).await?;
     let fields = |fields: &mut Fields| {
@@ -101,56 +101,56 @@ pub async fn list(mut call: Call) -> Outcome {
     printer.show(&answer, |text| answer.roles.iter().for_each(|role| text.line(role)), fields)
 }
 
-pub async fn grant(mut call: Call) -> Outcome {
-    if call.words.len() < 3 {
-        return refuse(BAD_WORDS, "role grant command requires role name, permission type, and key [endkey] as its argument");
+pub async fn grant(mut call: Invocation) -> Outcome {
+    if call.args.len() < 3 {
+        return fail(BAD_ARGS, "role grant command requires role name, permission type, and key [endkey] as its argument");
     }
-    let Some(kind) = Type::from_str_name(&call.word(1).to_uppercase()) else {
-        return refuse(BAD_WORDS, format!("invalid permission type: {}", call.word(1)));
+    let Some(kind) = Type::from_str_name(&call.arg(1).to_uppercase()) else {
+        return fail(BAD_ARGS, format!("invalid permission type: {}", call.arg(1)));
     };
-    let (key, range_end) = range(&call, &call.words[2..])?;
+    let (key, range_end) = range(&call, &call.args[2..])?;
     let (client, printer, _) = call.connect().await?;
-    let (name, perm) = (call.word(0), Some(Permission { perm_type: kind.into(), key, range_end }));
+    let (name, perm) = (call.arg(0), Some(Permission { perm_type: kind.into(), key, range_end }));
     let request = AuthRoleGrantPermissionRequest { name: name.clone(), perm };
     let answer: AuthRoleGrantPermissionResponse = client.call(method::ROLE_GRANT_PERMISSION, request, None).await?;
-    let simple = |text: &mut Text| text.line(format!("Role {name} updated"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("Role {name} updated"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
-pub async fn revoke(mut call: Call) -> Outcome {
-    if call.words.len() < 2 {
-        return refuse(BAD_WORDS, "role revoke-permission command requires role name and key [endkey] as its argument");
+pub async fn revoke(mut call: Invocation) -> Outcome {
+    if call.args.len() < 2 {
+        return fail(BAD_ARGS, "role revoke-permission command requires role name and key [endkey] as its argument");
     }
-    let (key, range_end) = range(&call, &call.words[1..])?;
+    let (key, range_end) = range(&call, &call.args[1..])?;
     let (client, printer, _) = call.connect().await?;
-    let (role, shown) = (call.word(0), call.word(1));
+    let (role, shown) = (call.arg(0), call.arg(1));
     let request = AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end: range_end.clone() };
     let answer: AuthRoleRevokePermissionResponse = client.call(method::ROLE_REVOKE_PERMISSION, request, None).await?;
     let what = match &range_end[..] {
         b"" => format!("key {shown}"),
-        TO_THE_END => format!("range [{shown}, <open ended>"),
+        UNBOUNDED_END => format!("range [{shown}, <open ended>"),
         end => format!("range [{shown}, {})", text(end)),
     };
-    let simple = |text: &mut Text| text.line(format!("Permission of {what} is revoked from role {role}"));
+    let simple = |text: &mut OutputBuffer| text.line(format!("Permission of {what} is revoked from role {role}"));
     printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
 }
 
 /// Parses a key with an optional range end, or with `--prefix` or `--from-key`. An empty key means
 /// the first key.
-fn range(call: &Call, words: &[Word]) -> Outcome<(Word, Word)> {
+fn range(call: &Invocation, words: &[Arg]) -> Outcome<(Arg, Arg)> {
     let (prefix, from_key) = (call.flags.bool("prefix"), call.flags.bool("from-key"));
     let key = words[0].clone();
     let end = match words.get(1) {
         _ if key.is_empty() && !(prefix && from_key) => {
-            return Ok((TO_THE_END.to_vec(), if prefix || from_key { TO_THE_END.to_vec() } else { Word::new() }));
+            return Ok((UNBOUNDED_END.to_vec(), if prefix || from_key { UNBOUNDED_END.to_vec() } else { Arg::new() }));
         }
-        Some(_) if !key.is_empty() && prefix => return refuse(BAD_WORDS, "unexpected endkey argument with --prefix flag"),
-        Some(_) if !key.is_empty() && from_key => return refuse(BAD_WORDS, "unexpected endkey argument with --from-key flag"),
-        _ if prefix && from_key => return refuse(BAD_WORDS, "--from-key and --prefix flags are mutually exclusive"),
+        Some(_) if !key.is_empty() && prefix => return fail(BAD_ARGS, "unexpected endkey argument with --prefix flag"),
+        Some(_) if !key.is_empty() && from_key => return fail(BAD_ARGS, "unexpected endkey argument with --from-key flag"),
+        _ if prefix && from_key => return fail(BAD_ARGS, "--from-key and --prefix flags are mutually exclusive"),
         Some(end) => end.clone(),
         None if prefix => prefix_end(&key),
-        None if from_key => TO_THE_END.to_vec(),
-        None => Word::new(),
+        None if from_key => UNBOUNDED_END.to_vec(),
+        None => Arg::new(),
     };
     Ok((key, end))
 }

@@ -1,8 +1,8 @@
 //! `snapshot save`: downloads a member's snapshot and writes it to a file atomically.
 
-use crate::Call;
-use crate::client::{Failure, client_of, method, within};
-use crate::exit::{Exit, INTERRUPTED, NO_CONNECTION, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{RpcError, client_of, method, with_deadline};
+use crate::exit::{Exit, INTERRUPTED, NO_CONNECTION, Outcome, fail};
 use rusd_gocompat::{format_size, format_duration};
 use crate::log;
 use crate::pb::{SnapshotRequest, SnapshotResponse};
@@ -20,16 +20,16 @@ use tokio::time::Instant;
 const PAGE_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 
-pub async fn save(mut call: Call) -> Outcome {
-    call.expect_words(1, "snapshot save expects one argument <filename>")?;
+pub async fn save(mut call: Invocation) -> Outcome {
+    call.expect_args(1, "snapshot save expects one argument <filename>")?;
     let settings = call.settings().await?;
-    let shown = call.word(0);
-    let path = OsString::from_vec(call.words[0].clone());
+    let shown = call.arg(0);
+    let path = OsString::from_vec(call.args[0].clone());
     // A snapshot may take long, so there is no timeout by default.
-    let until = if call.flags.is_set("command-timeout") { settings.until() } else { None };
+    let until = if call.flags.is_set("command-timeout") { settings.deadline() } else { None };
     let mut part = path.clone();
     part.push(".part");
-    let saved = within(until, fetch(&settings, Path::new(&part), Path::new(&path), &shown)).await;
+    let saved = with_deadline(until, fetch(&settings, Path::new(&part), Path::new(&path), &shown)).await;
     if !matches!(saved, Ok(Ok(_))) {
         let _ = std::fs::remove_file(&part);
     }
@@ -40,23 +40,23 @@ pub async fn save(mut call: Call) -> Outcome {
             Ok(())
         }
         Ok(Err(exit)) => Err(exit),
-        Err(_) => refuse(INTERRUPTED, crate::client::LATE),
+        Err(_) => fail(INTERRUPTED, crate::client::DEADLINE_EXCEEDED),
     }
 }
 
 fn failed(what: &str, error: &io::Error) -> Exit {
     let error = error.to_string();
-    Exit::Because(INTERRUPTED, format!("{what}: {}", error.split(" (os error").next().unwrap_or_default().to_lowercase()))
+    Exit::Error(INTERRUPTED, format!("{what}: {}", error.split(" (os error").next().unwrap_or_default().to_lowercase()))
 }
 
 /// Downloads to `part` and renames it to `path` once complete. Returns the snapshot's version.
 async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Outcome<String> {
     let [endpoint] = &settings.endpoints[..] else {
         let endpoints = settings.endpoints.join(" ");
-        return refuse(INTERRUPTED, format!("snapshot must be requested to one selected node, not multiple [{endpoints}]"));
+        return fail(INTERRUPTED, format!("snapshot must be requested to one selected node, not multiple [{endpoints}]"));
     };
-    let client = client_of(settings, &settings.endpoints, log::ONE).await.map_err(|exit| match exit {
-        Exit::Because(NO_CONNECTION, sentence) => Exit::Because(INTERRUPTED, sentence),
+    let client = client_of(settings, &settings.endpoints, log::ENDPOINT_CLIENT).await.map_err(|exit| match exit {
+        Exit::Error(NO_CONNECTION, sentence) => Exit::Error(INTERRUPTED, sentence),
         other => other,
     })?;
     // Readable by the owner only.
@@ -64,16 +64,16 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
     let mut file = opened.map_err(|error| {
         let error = error.to_string();
         let why = error.split(" (os error").next().unwrap_or_default().to_lowercase();
-        Exit::Because(INTERRUPTED, format!("could not open {shown}.part (open {shown}.part: {why})"))
+        Exit::Error(INTERRUPTED, format!("could not open {shown}.part (open {shown}.part: {why})"))
     })?;
     log::info(None, "created temporary db file", &[("path", format!("{shown}.part").into())]);
-    let (start, refused) = (Instant::now(), |failure: Failure| {
-        log::warn(log::ONE, "failed to receive from snapshot stream; closing", &[("error", failure.status().into())]);
-        Exit::Because(INTERRUPTED, failure.status())
+    let (start, refused) = (Instant::now(), |failure: RpcError| {
+        log::warn(log::ENDPOINT_CLIENT, "failed to receive from snapshot stream; closing", &[("error", failure.status().into())]);
+        Exit::Error(INTERRUPTED, failure.status())
     });
     let request = futures::stream::iter([SnapshotRequest {}]);
     let opened = client.stream::<_, SnapshotResponse>(method::SNAPSHOT, request, false).await;
-    log::info(log::ONE, "opened snapshot stream; downloading", &[]);
+    log::info(log::ENDPOINT_CLIENT, "opened snapshot stream; downloading", &[]);
     let mut pieces = opened.map_err(refused)?;
     let (mut version, mut size) = (None, 0);
     while let Some(piece) = pieces.message().await.map_err(|status| refused(status.into()))? {
@@ -84,9 +84,9 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         size += piece.blob.len() as u64;
         file.write_all(&piece.blob).map_err(|error| failed("could not write snapshot", &error))?;
     }
-    log::info(log::ONE, "completed snapshot read; closing", &[]);
+    log::info(log::ENDPOINT_CLIENT, "completed snapshot read; closing", &[]);
     if size % PAGE_BYTES != CHECKSUM_BYTES {
-        return refuse(INTERRUPTED, format!("sha256 checksum not found [bytes: {size}]"));
+        return fail(INTERRUPTED, format!("sha256 checksum not found [bytes: {size}]"));
     }
     file.sync_all().map_err(|error| failed("could not fsync snapshot", &error))?;
     let version = version.unwrap_or_default();

@@ -1,20 +1,20 @@
 //! `txn`: parses a transaction's comparisons and operations from stdin, line by line.
 
-use super::keys::{TOO_FEW, delete_request, put_request, range_request};
+use super::keys::{MISSING_VALUE, delete_request, put_request, range_request};
 use super::split;
-use crate::Call;
-use crate::exit::{BAD_WORDS, Exit, INVALID_INPUT, Outcome, refuse};
+use crate::Invocation;
+use crate::exit::{BAD_ARGS, Exit, INVALID_INPUT, Outcome, fail};
 use rusd_gocompat::{parse_int, quote, scan_quoted};
 use crate::line::{Command, find, text, usage};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::request_op::Request;
 use crate::pb::{Compare, RequestOp, TxnRequest};
-use crate::print::{Keys, stdout, tell};
+use crate::print::{PrintKv, stdout, stderr_line};
 use std::io::BufRead;
 
 /// `grammar` is the command tree that operations are parsed with: `get`, `put` and `del`.
-pub async fn txn(mut call: Call, grammar: &'static Command) -> Outcome {
-    call.expect_words(0, "txn command does not accept argument")?;
+pub async fn txn(mut call: Invocation, grammar: &'static Command) -> Outcome {
+    call.expect_args(0, "txn command does not accept argument")?;
     let (client, printer, _) = call.connect().await?;
     let is_interactive = call.flags.bool("interactive");
     let prompt = |text: &str| {
@@ -47,8 +47,8 @@ fn line() -> Outcome<Vec<u8>> {
     let read = std::io::stdin().lock().read_until(b'\n', &mut line);
     match read {
         Ok(_) if line.ends_with(b"\n") => Ok(line.trim_ascii().to_vec()),
-        Ok(_) => refuse(INVALID_INPUT, "EOF"),
-        Err(error) => refuse(INVALID_INPUT, error),
+        Ok(_) => fail(INVALID_INPUT, "EOF"),
+        Err(error) => fail(INVALID_INPUT, error),
     }
 }
 
@@ -65,7 +65,7 @@ fn operations(grammar: &'static Command) -> Outcome<Vec<RequestOp>> {
 
 /// Parses a `get`, `put` or `del` with its arguments and flags.
 fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
-    let invalid = |what: &str| Exit::Because(INVALID_INPUT, format!("invalid txn {what}request: {}", text(line)));
+    let invalid = |what: &str| Exit::Error(INVALID_INPUT, format!("invalid txn {what}request: {}", text(line)));
     let words = split(line)?;
     if words.len() < 2 {
         return Err(invalid("compare "));
@@ -73,12 +73,12 @@ fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
     let (path, words) = find(grammar, &words).map_err(|_| invalid(""))?;
     let mut flags = path.flags();
     let words = flags.parse(&words).map_err(|_| {
-        tell(format_args!("{}", usage(&path)));
+        stderr_line(format_args!("{}", usage(&path)));
         invalid("")
     })?;
     match path.command().name() {
         // Do not read the value from stdin: the rest of it belongs to the transaction.
-        "put" if words.len() == 1 && !flags.bool("ignore-value") => refuse(BAD_WORDS, TOO_FEW),
+        "put" if words.len() == 1 && !flags.bool("ignore-value") => fail(BAD_ARGS, MISSING_VALUE),
         "get" => range_request(&flags, &words).map(Request::RequestRange),
         "put" => put_request(&flags, &words).map(Request::RequestPut),
         "del" => delete_request(&flags, &words).map(Request::RequestDeleteRange),
@@ -89,7 +89,7 @@ fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
 /// Parses a comparison such as `mod("key") > "0"`.
 fn comparison(line: &[u8]) -> Outcome<Compare> {
     let shown = text(line);
-    let malformed = |why: String| Exit::Because(INVALID_INPUT, format!("malformed comparison: {shown}{why}"));
+    let malformed = |why: String| Exit::Error(INVALID_INPUT, format!("malformed comparison: {shown}{why}"));
     let bracket = line.iter().position(|byte| *byte == b'(').ok_or_else(|| malformed(String::new()))?;
     let (target, rest) = (text(&line[..bracket]), &line[bracket + 1..]);
     let (key, operator, value) = match parts(rest) {
@@ -100,7 +100,7 @@ fn comparison(line: &[u8]) -> Outcome<Compare> {
             return Err(malformed(format!("; got {target}({key}) {operator} {value}")));
         }
     };
-    let number = |base| parse_int(&text(&value), base).or_else(|_| refuse(INVALID_INPUT, format!("invalid txn compare request: {shown}")));
+    let number = |base| parse_int(&text(&value), base).or_else(|_| fail(INVALID_INPUT, format!("invalid txn compare request: {shown}")));
     let (target, union) = match &target[..] {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
@@ -114,7 +114,7 @@ fn comparison(line: &[u8]) -> Outcome<Compare> {
         b"!=" => CompareResult::NotEqual,
         b">" => CompareResult::Greater,
         b"<" => CompareResult::Less,
-        _ => return refuse(BAD_WORDS, format!("malformed comparison: {shown} (unknown operator {})", text(&operator))),
+        _ => return fail(BAD_ARGS, format!("malformed comparison: {shown} (unknown operator {})", text(&operator))),
     };
     Ok(Compare { result: result.into(), target: target.into(), key, target_union: Some(union), ..Compare::default() })
 }
@@ -148,6 +148,6 @@ fn comparisons_are_read() {
         (r#"mod("a") = "x""#, r#"invalid txn compare request: mod("a") = "x""#),
         ("mod", "malformed comparison: mod"),
     ] {
-        assert!(matches!(comparison(line.as_bytes()), Err(Exit::Because(INVALID_INPUT, told)) if told == why), "{line}");
+        assert!(matches!(comparison(line.as_bytes()), Err(Exit::Error(INVALID_INPUT, told)) if told == why), "{line}");
     }
 }

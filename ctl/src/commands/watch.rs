@@ -1,13 +1,13 @@
 //! `watch`: prints events, and optionally runs a command for each.
 
 use super::split;
-use crate::Call;
-use crate::client::{Watcher, Watching, client, prefix_end};
-use crate::exit::{BAD_WORDS, Exit, FAILED, INTERRUPTED, INVALID_INPUT, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{Watcher, WatchStream, client, prefix_end};
+use crate::exit::{BAD_ARGS, Exit, FAILED, INTERRUPTED, INVALID_INPUT, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{Flags, Word, text};
+use crate::line::{Flags, Arg, text};
 use crate::pb::WatchCreateRequest;
-use crate::print::{Printer, Watched, event_type, stdout, tell};
+use crate::print::{Printer, WatchUpdate, event_type, stdout, stderr_line};
 use std::ffi::{OsStr, OsString};
 use std::io::BufRead;
 use std::os::unix::ffi::OsStringExt;
@@ -20,53 +20,53 @@ use tokio::task::JoinSet;
 const KEY: &str = "ETCDCTL_WATCH_KEY";
 const RANGE_END: &str = "ETCDCTL_WATCH_RANGE_END";
 
-pub async fn watch(mut call: Call) -> Outcome {
+pub async fn watch(mut call: Invocation) -> Outcome {
     let (key, end) = (call.variable(KEY), call.variable(RANGE_END));
     if key.is_empty() && !end.is_empty() {
-        return refuse(BAD_WORDS, format!("{KEY} is empty but got {RANGE_END}={}", quote(&end)));
+        return fail(BAD_ARGS, format!("{KEY} is empty but got {RANGE_END}={}", quote(&end)));
     }
-    let named: Vec<Word> = [key, end].into_iter().filter(|word| !word.is_empty()).collect();
+    let named: Vec<Arg> = [key, end].into_iter().filter(|word| !word.is_empty()).collect();
     if call.flags.bool("interactive") {
         return interactive(call, &named).await;
     }
-    let typed = match call.typed.iter().position(|word| word == b"watch") {
-        Some(place) => &call.typed[place + 1..],
-        None => &call.typed[..],
+    let typed = match call.raw_args.iter().position(|word| word == b"watch") {
+        Some(place) => &call.raw_args[place + 1..],
+        None => &call.raw_args[..],
     };
-    let (keys, command) = parts(&call.words, typed, &named)?;
+    let (keys, command) = split_command(&call.args, typed, &named)?;
     let settings = call.settings().await?;
     let client = client(&settings).await?;
-    let request = request(&call.flags, &keys).map_err(|sentence| Exit::Because(BAD_WORDS, sentence))?;
+    let request = request(&call.flags, &keys).map_err(|sentence| Exit::Error(BAD_ARGS, sentence))?;
     let watching = Watcher::new(&client, true).watch(request).await;
     follow(watching, command, settings.printer).await?;
-    refuse(INTERRUPTED, "watch is canceled by the server")
+    fail(INTERRUPTED, "watch is canceled by the server")
 }
 
 /// Splits the arguments into keys and the command after `--`. `raw_args` still include flags and
 /// the separator; `from_env` are the keys from the environment.
-fn parts(words: &[Word], typed: &[Word], named: &[Word]) -> Outcome<(Vec<Word>, Vec<Word>)> {
+fn split_command(words: &[Arg], typed: &[Arg], named: &[Arg]) -> Outcome<(Vec<Arg>, Vec<Arg>)> {
     let mark = typed.iter().position(|word| word == b"--");
     let command = mark.map(|place| typed[place + 1..].to_vec()).unwrap_or_default();
     if mark.is_some() && command.is_empty() {
-        return refuse(BAD_WORDS, "bad number of arguments (found separator --, but no commands)");
+        return fail(BAD_ARGS, "bad number of arguments (found separator --, but no commands)");
     }
     let keys = &words[..words.len().saturating_sub(command.len())];
     match (keys, named) {
-        ([], []) => refuse(BAD_WORDS, "bad number of arguments"),
+        ([], []) => fail(BAD_ARGS, "bad number of arguments"),
         ([], named) => Ok((named.to_vec(), command)),
         (keys, []) => Ok((keys.to_vec(), command)),
-        _ => refuse(BAD_WORDS, "bad number of arguments (found conflicting environment key)"),
+        _ => fail(BAD_ARGS, "bad number of arguments (found conflicting environment key)"),
     }
 }
 
-fn request(flags: &Flags, keys: &[Word]) -> Result<WatchCreateRequest, String> {
+fn request(flags: &Flags, keys: &[Arg]) -> Result<WatchCreateRequest, String> {
     let (key, is_prefix) = (keys[0].clone(), flags.bool("prefix"));
     let (key, range_end) = match keys {
         [_, _] if is_prefix => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
         [_, end] => (key, end.clone()),
         _ if is_prefix && key.is_empty() => (vec![0], vec![0]),
         _ if is_prefix => (key.clone(), prefix_end(&key)),
-        _ => (key, Word::new()),
+        _ => (key, Arg::new()),
     };
     Ok(WatchCreateRequest {
         key,
@@ -79,7 +79,7 @@ fn request(flags: &Flags, keys: &[Word]) -> Result<WatchCreateRequest, String> {
 }
 
 /// Reads lines from stdin, each of which starts a watch or requests progress.
-async fn interactive(mut call: Call, named: &[Word]) -> Outcome {
+async fn interactive(mut call: Invocation, named: &[Arg]) -> Outcome {
     let settings = call.settings().await?;
     let client = client(&settings).await?;
     let watcher = Watcher::new(&client, true);
@@ -93,36 +93,36 @@ async fn interactive(mut call: Call, named: &[Word]) -> Outcome {
                 continue;
             }
         };
-        let Some(line) = line else { return refuse(INVALID_INPUT, "error reading watch request line: EOF") };
+        let Some(line) = line else { return fail(INVALID_INPUT, "error reading watch request line: EOF") };
         let (words, shown) = (split(&line)?, text(&line));
         match words.first().map(|word| &word[..]) {
-            None => tell(format_args!("Invalid command: {shown} (watch and progress supported)")),
+            None => stderr_line(format_args!("Invalid command: {shown} (watch and progress supported)")),
             Some(b"progress") => watcher.progress().await,
             Some(b"watch") if words.len() < 2 && named.is_empty() => {
-                tell(format_args!("Invalid command {shown} (command type or key is not provided)"));
+                stderr_line(format_args!("Invalid command {shown} (command type or key is not provided)"));
             }
             Some(b"watch") => {
                 let mut flags = Flags::new(call.path.command().flags.iter(), std::iter::empty());
-                let rest = flags.parse(&words[1..]).map_err(|sentence| Exit::Because(BAD_WORDS, sentence))?;
-                let (keys, command) = parts(&rest, &words[1..], named)?;
+                let rest = flags.parse(&words[1..]).map_err(|sentence| Exit::Error(BAD_ARGS, sentence))?;
+                let (keys, command) = split_command(&rest, &words[1..], named)?;
                 match request(&flags, &keys) {
                     Ok(request) => {
                         let watching = watcher.watch(request).await;
                         watches.spawn(follow(watching, command, settings.printer));
                     }
-                    Err(why) => tell(format_args!("Invalid command {shown} ({why})")),
+                    Err(why) => stderr_line(format_args!("Invalid command {shown} ({why})")),
                 }
             }
-            Some(_) => tell(format_args!("Invalid command {shown} (only support watch)")),
+            Some(_) => stderr_line(format_args!("Invalid command {shown} (only support watch)")),
         }
     }
 }
 
 /// Reads stdin on a separate thread, so that lines and events can be awaited together.
-fn lines() -> mpsc::Receiver<Word> {
+fn lines() -> mpsc::Receiver<Arg> {
     let (lines, received) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let mut line = Word::new();
+        let mut line = Arg::new();
         while std::io::stdin().lock().read_until(b'\n', &mut line).is_ok() && line.pop() == Some(b'\n') {
             if lines.blocking_send(std::mem::take(&mut line)).is_err() {
                 return;
@@ -132,10 +132,10 @@ fn lines() -> mpsc::Receiver<Word> {
     received
 }
 
-async fn follow(mut watching: Watching, command: Vec<Word>, printer: Printer) -> Outcome {
+async fn follow(mut watching: WatchStream, command: Vec<Arg>, printer: Printer) -> Outcome {
     while let Some(said) = watching.next().await {
         if said.canceled {
-            tell(format_args!("watch was canceled ({})", said.reason()));
+            stderr_line(format_args!("watch was canceled ({})", said.reason()));
         }
         if said.is_progress() {
             stdout(format!("progress notify: {}\n", said.header.revision).as_bytes());
@@ -149,7 +149,7 @@ async fn follow(mut watching: Watching, command: Vec<Word>, printer: Printer) ->
 }
 
 /// Runs the command once per event, passing the event in environment variables.
-async fn run(said: &Watched, command: &[Word]) -> Outcome {
+async fn run(said: &WatchUpdate, command: &[Arg]) -> Outcome {
     let words: Vec<OsString> = command.iter().cloned().map(OsString::from_vec).collect();
     for event in said.events() {
         let kv = event.kv.clone().unwrap_or_default();
@@ -157,17 +157,17 @@ async fn run(said: &Watched, command: &[Word]) -> Outcome {
         child.args(&words[1..]).stdin(Stdio::null()).env("ETCD_WATCH_REVISION", said.header.revision.to_string());
         child.env("ETCD_WATCH_EVENT_TYPE", quote(event_type(event).as_bytes()));
         child.env("ETCD_WATCH_KEY", quote(&kv.key)).env("ETCD_WATCH_VALUE", quote(&kv.value));
-        if let Some((_, why)) = failure(&words[0], child.status().await) {
+        if let Some((_, why)) = exec_error(&words[0], child.status().await) {
             let quoted: Vec<String> = command.iter().map(quote).collect();
-            tell(format_args!("command [{}] error ({why})", quoted.join(" ")));
-            return Err(Exit::Told(FAILED));
+            stderr_line(format_args!("command [{}] error ({why})", quoted.join(" ")));
+            return Err(Exit::Reported(FAILED));
         }
     }
     Ok(())
 }
 
 /// Returns the exit code and Go's error message if a child process failed.
-pub fn failure(name: &OsStr, outcome: std::io::Result<ExitStatus>) -> Option<(u8, String)> {
+pub fn exec_error(name: &OsStr, outcome: std::io::Result<ExitStatus>) -> Option<(u8, String)> {
     match outcome {
         Ok(status) if status.success() => None,
         Ok(status) => Some(match (status.code(), status.signal()) {

@@ -4,14 +4,14 @@
 mod show;
 mod values;
 
-use crate::Call;
-use crate::client::{Failure, client, method};
-use crate::exit::{Exit, FAILED, Outcome, refuse};
+use crate::Invocation;
+use crate::client::{RpcError, client, method};
+use crate::exit::{Exit, FAILED, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{BLANK, Command, Flag, FlagKind, Word};
-use crate::own::{Environment, Listed, MISUSED, listed, start};
+use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg};
+use crate::own::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
 use crate::pb::limits::{Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse};
-use crate::print::Text;
+use crate::print::OutputBuffer;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use tonic::Code;
@@ -28,7 +28,7 @@ static SET: Command = Command {
         CLIENT,
         LOGIN,
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 static REMOVE: Command = Command {
@@ -39,25 +39,25 @@ static REMOVE: Command = Command {
         CLIENT,
         LOGIN,
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 static LIST: Command =
-    Command { usage: "list", flags: &[Flag::bool("cluster", "Query all members, not only the endpoints"), LOGIN], ..BLANK };
+    Command { usage: "list", flags: &[Flag::bool("cluster", "Query all members, not only the endpoints"), LOGIN], ..DEFAULT_COMMAND };
 
 /// The flags of `rusd limit set`.
-pub fn set_flags() -> impl Iterator<Item = Listed> {
-    listed(&SET)
+pub fn set_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&SET)
 }
 
 /// The flags of `rusd limit remove`.
-pub fn remove_flags() -> impl Iterator<Item = Listed> {
-    listed(&REMOVE)
+pub fn remove_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&REMOVE)
 }
 
 /// The flags of `rusd limit list`.
-pub fn list_flags() -> impl Iterator<Item = Listed> {
-    listed(&LIST)
+pub fn list_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&LIST)
 }
 
 /// Runs `rusd limit set`. `arguments` are those after the command name.
@@ -82,77 +82,77 @@ pub fn list(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
 #[derive(Debug, PartialEq, Eq)]
 enum Subject {
     /// Keys with this prefix.
-    Keys(Word),
+    Keys(Arg),
     /// Requests of a user or a client.
-    Calls(Kind, String),
+    Requests(Kind, String),
 }
 
 impl Subject {
     /// Parses the subject. Without a prefix or `--client`, `--user` names the subject, and
     /// credentials come from `--login`.
-    fn of(call: &mut Call) -> Outcome<Self> {
+    fn of(call: &mut Invocation) -> Outcome<Self> {
         let (client, user) = (call.flags.text("client"), call.flags.text("user"));
-        let subject = match &call.words[..] {
-            [_, second, ..] => return refuse(MISUSED, format!("unexpected argument {}: a limit takes one prefix", quote(second))),
-            [_] if !client.is_empty() => return refuse(MISUSED, "PREFIX and --client are mutually exclusive"),
+        let subject = match &call.args[..] {
+            [_, second, ..] => return fail(USAGE_ERROR, format!("unexpected argument {}: a limit takes one prefix", quote(second))),
+            [_] if !client.is_empty() => return fail(USAGE_ERROR, "PREFIX and --client are mutually exclusive"),
             [prefix] => Self::Keys(prefix.clone()),
-            [] if !client.is_empty() => Self::Calls(Kind::Client, client),
+            [] if !client.is_empty() => Self::Requests(Kind::Client, client),
             [] if user.is_empty() => {
-                return refuse(MISUSED, "missing subject of the limit: give a PREFIX, --user or --client");
+                return fail(USAGE_ERROR, "missing subject of the limit: give a PREFIX, --user or --client");
             }
             [] if user.contains(':') => {
-                return refuse(MISUSED, "--user names the limited user here; authenticate with --login=username:password");
+                return fail(USAGE_ERROR, "--user names the limited user here; authenticate with --login=username:password");
             }
             [] => {
-                call.flags.forget("user");
-                Self::Calls(Kind::User, user)
+                call.flags.reset("user");
+                Self::Requests(Kind::User, user)
             }
         };
-        log_in(call)?;
+        apply_login(call)?;
         Ok(subject)
     }
 }
 
 /// Uses `--login` as the credentials, in place of `--user`.
-fn log_in(call: &mut Call) -> Outcome {
+fn apply_login(call: &mut Invocation) -> Outcome {
     let login = call.flags.bytes("login");
     match () {
         () if login.is_empty() => Ok(()),
-        () if call.flags.is_set("user") => refuse(MISUSED, "conflicting credentials: both --login and --user are set"),
+        () if call.flags.is_set("user") => fail(USAGE_ERROR, "conflicting credentials: both --login and --user are set"),
         () => {
-            call.flags.take("user", &login);
+            call.flags.set_from_env("user", &login);
             Ok(())
         }
     }
 }
 
-async fn run_set(mut call: Call) -> Outcome {
+async fn run_set(mut call: Invocation) -> Outcome {
     let subject = Subject::of(&mut call)?;
     let given = |name: &str| Some(call.flags.text(name)).filter(|_| call.flags.is_set(name));
     let (size, writes) = (given("size"), given("writes"));
     let in_flight = call.flags.is_set("in-flight").then(|| call.flags.uint("in-flight"));
     let limits = match (subject, in_flight) {
-        (Subject::Keys(_), Some(_)) => return refuse(MISUSED, "--in-flight is for a user (--user) or a client (--client)"),
-        (Subject::Keys(_), None) if size.is_none() && writes.is_none() => return refuse(MISUSED, "--size or --writes is missing"),
+        (Subject::Keys(_), Some(_)) => return fail(USAGE_ERROR, "--in-flight is for a user (--user) or a client (--client)"),
+        (Subject::Keys(_), None) if size.is_none() && writes.is_none() => return fail(USAGE_ERROR, "--size or --writes is missing"),
         (Subject::Keys(prefix), None) => {
             let limit = |kind: Kind, most| Limit { kind: kind as i32, prefix: prefix.clone(), name: String::new(), most };
             let size = size.map(|size| values::size(&size)).transpose()?.map(|most| limit(Kind::Size, most));
             let writes = writes.map(|rate| values::rate(&rate)).transpose()?.map(|most| limit(Kind::Writes, most));
             size.into_iter().chain(writes).collect()
         }
-        (Subject::Calls(..), _) if size.is_some() || writes.is_some() => {
-            return refuse(MISUSED, "--size and --writes require a PREFIX");
+        (Subject::Requests(..), _) if size.is_some() || writes.is_some() => {
+            return fail(USAGE_ERROR, "--size and --writes require a PREFIX");
         }
-        (Subject::Calls(..), None) => return refuse(MISUSED, "--in-flight is missing"),
-        (Subject::Calls(kind, name), Some(most)) => vec![Limit { kind: kind as i32, prefix: Word::new(), name, most }],
+        (Subject::Requests(..), None) => return fail(USAGE_ERROR, "--in-flight is missing"),
+        (Subject::Requests(kind, name), Some(most)) => vec![Limit { kind: kind as i32, prefix: Arg::new(), name, most }],
     };
     let settings = call.settings().await?;
     let client = client(&settings).await?;
-    client.call::<_, SetResponse>(method::LIMITS_SET, SetRequest { limits }, settings.until()).await.or_else(refused)?;
+    client.call::<_, SetResponse>(method::LIMITS_SET, SetRequest { limits }, settings.deadline()).await.or_else(request_failed)?;
     done()
 }
 
-async fn run_remove(mut call: Call) -> Outcome {
+async fn run_remove(mut call: Invocation) -> Outcome {
     let subject = Subject::of(&mut call)?;
     let only = [(Kind::Size, call.flags.bool("size")), (Kind::Writes, call.flags.bool("writes"))];
     let limits = match subject {
@@ -161,27 +161,27 @@ async fn run_remove(mut call: Call) -> Outcome {
             let limit = |kind: Kind| Limit { kind: kind as i32, prefix: prefix.clone(), ..Limit::default() };
             only.into_iter().filter(|(_, is_named)| all || *is_named).map(|(kind, _)| limit(kind)).collect()
         }
-        Subject::Calls(kind, name) => vec![Limit { kind: kind as i32, name, ..Limit::default() }],
+        Subject::Requests(kind, name) => vec![Limit { kind: kind as i32, name, ..Limit::default() }],
     };
     let settings = call.settings().await?;
     let client = client(&settings).await?;
-    client.call::<_, RemoveResponse>(method::LIMITS_REMOVE, RemoveRequest { limits }, settings.until()).await.or_else(refused)?;
+    client.call::<_, RemoveResponse>(method::LIMITS_REMOVE, RemoveRequest { limits }, settings.deadline()).await.or_else(request_failed)?;
     done()
 }
 
 fn done() -> Outcome {
-    let mut text = Text::default();
+    let mut text = OutputBuffer::default();
     text.line("OK");
     text.print();
     Ok(())
 }
 
 /// Fails the command with the error of an RPC.
-fn refused<T>(failure: Failure) -> Outcome<T> {
-    Err(Exit::Because(FAILED, why(failure)))
+fn request_failed<T>(failure: RpcError) -> Outcome<T> {
+    Err(Exit::Error(FAILED, describe(failure)))
 }
 
-fn why(failure: Failure) -> String {
+fn describe(failure: RpcError) -> String {
     let is_unknown = failure.code == Code::Unimplemented || failure.text.contains("unknown service");
     if is_unknown { "limits are not supported by etcd members or by the first releases of rusd".into() } else { failure.text }
 }
@@ -189,25 +189,25 @@ fn why(failure: Failure) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::line::Path;
+    use crate::line::CommandPath;
     use crate::own::PROGRAM;
 
     fn subject(words: &[&str]) -> Result<(Subject, String), String> {
-        let path = Path(vec![&PROGRAM, &SET]);
+        let path = CommandPath(vec![&PROGRAM, &SET]);
         let mut flags = path.flags();
         let words = flags.parse(&words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>()).expect("known flags");
-        let mut call = Call { path, flags, words, typed: Vec::new(), environment: Vec::new() };
+        let mut call = Invocation { path, flags, args: words, raw_args: Vec::new(), environment: Vec::new() };
         match Subject::of(&mut call) {
             Ok(subject) => Ok((subject, call.flags.text("user"))),
-            Err(Exit::Because(MISUSED, message)) => Err(message),
+            Err(Exit::Error(USAGE_ERROR, message)) => Err(message),
             Err(other) => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn a_user_logs_in_or_has_the_limit() {
+    fn user_flag_is_the_login_or_the_subject() {
         let keys = |prefix: &str| Subject::Keys(prefix.into());
-        let calls = |kind, name: &str| Subject::Calls(kind, name.into());
+        let calls = |kind, name: &str| Subject::Requests(kind, name.into());
         for (words, expected, login) in [
             (&["/a/", "--size=1GiB"][..], keys("/a/"), ""),
             (&["", "--user=root:pw"], keys(""), "root:pw"),

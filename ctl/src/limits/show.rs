@@ -1,15 +1,15 @@
 //! `rusd limit list`: prints all limits and their current usage.
 
-use super::{log_in, why};
-use crate::Call;
+use super::{apply_login, describe};
+use crate::Invocation;
 use crate::client::{client_of, method};
 use crate::commands::endpoint;
-use crate::exit::{Exit, FAILED, Outcome, refuse};
+use crate::exit::{Exit, FAILED, Outcome, fail};
 use rusd_gocompat::{escape_unprintable, quote};
 use crate::log;
-use crate::own::MISUSED;
+use crate::own::USAGE_ERROR;
 use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
-use crate::print::{Format, Text, iec_bytes, json, table, tell};
+use crate::print::{Format, OutputBuffer, iec_bytes, json, table, stderr_line};
 use crate::settings::Settings;
 use futures::future::join_all;
 use serde::Serialize;
@@ -35,11 +35,11 @@ struct Row {
     refused: u64,
 }
 
-pub async fn list(mut call: Call) -> Outcome {
-    if let Some(word) = call.words.first() {
-        return refuse(MISUSED, format!("unexpected argument {}: list takes none", quote(word)));
+pub async fn list(mut call: Invocation) -> Outcome {
+    if let Some(word) = call.args.first() {
+        return fail(USAGE_ERROR, format!("unexpected argument {}: list takes none", quote(word)));
     }
-    log_in(&mut call)?;
+    apply_login(&mut call)?;
     let settings = call.settings().await?;
     let format = settings.printer.format;
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
@@ -47,26 +47,26 @@ pub async fn list(mut call: Call) -> Outcome {
     }
     let endpoints = endpoint::endpoints(&call, &settings).await?;
     let (mut answers, mut failures) = (Vec::new(), Vec::new());
-    for (endpoint, answer) in endpoints.iter().zip(join_all(endpoints.iter().map(|endpoint| ask(&settings, endpoint))).await) {
+    for (endpoint, answer) in endpoints.iter().zip(join_all(endpoints.iter().map(|endpoint| fetch(&settings, endpoint))).await) {
         match answer {
             Ok(answer) => answers.push(answer),
             Err(why) => failures.push(format!("{endpoint}: {why}")),
         }
     }
     if answers.is_empty() {
-        return refuse(FAILED, failures.join("; "));
+        return fail(FAILED, failures.join("; "));
     }
-    failures.iter().for_each(|failure| tell(format_args!("Skipped {failure}")));
+    failures.iter().for_each(|failure| stderr_line(format_args!("Skipped {failure}")));
     show(rows(answers), format);
     Ok(())
 }
 
-async fn ask(settings: &Settings, endpoint: &str) -> Result<ListResponse, String> {
-    let client = client_of(settings, &[endpoint.to_owned()], log::NOBODY).await.map_err(|exit| match exit {
-        Exit::Because(_, why) | Exit::Misused(why) => why,
-        Exit::Told(_) => "unreachable".into(),
+async fn fetch(settings: &Settings, endpoint: &str) -> Result<ListResponse, String> {
+    let client = client_of(settings, &[endpoint.to_owned()], log::SILENT).await.map_err(|exit| match exit {
+        Exit::Error(_, why) | Exit::Usage(why) => why,
+        Exit::Reported(_) => "unreachable".into(),
     })?;
-    client.call(method::LIMITS_LIST, ListRequest {}, settings.until()).await.map_err(why)
+    client.call(method::LIMITS_LIST, ListRequest {}, settings.deadline()).await.map_err(describe)
 }
 
 /// Merges the members' responses.
@@ -91,7 +91,7 @@ fn rows(answers: Vec<ListResponse>) -> Vec<Row> {
 }
 
 /// Formats the subject, the usage and the limit.
-fn figures(row: &Row) -> [String; 3] {
+fn columns(row: &Row) -> [String; 3] {
     // An empty prefix means all keys.
     let name = if row.name.is_empty() { "\"\"".to_owned() } else { escape_unprintable(&row.name) };
     match row.kind {
@@ -102,19 +102,19 @@ fn figures(row: &Row) -> [String; 3] {
 }
 
 fn show(limits: Vec<Row>, format: Format) {
-    let mut text = Text::default();
+    let mut text = OutputBuffer::default();
     match format {
         Format::Json => text.line(json::text(&Limits { limits })),
         Format::Table => {
             let cells = |row: &Row| {
-                let [name, used, limit] = figures(row);
+                let [name, used, limit] = columns(row);
                 vec![row.kind.to_owned(), name, used, limit, row.refused.to_string()]
             };
             return table(&["kind", "name", "used", "limit", "refused"], &limits.iter().map(cells).collect::<Vec<_>>());
         }
         _ => {
             for row in &limits {
-                let [name, used, limit] = figures(row);
+                let [name, used, limit] = columns(row);
                 text.line(format!("{} {name}: {used} of {limit}, {} refused", row.kind, row.refused));
             }
         }
@@ -123,7 +123,7 @@ fn show(limits: Vec<Row>, format: Format) {
 }
 
 #[test]
-fn refusals_of_members_add_up() {
+fn rejections_are_summed_across_members() {
     use crate::pb::limits::Use;
     let told = |used, refused| ListResponse {
         limits: vec![Use {

@@ -1,8 +1,8 @@
 //! Parsers for human-readable sizes and rates.
 
-use crate::exit::{Outcome, refuse};
+use crate::exit::{Outcome, fail};
 use rusd_gocompat::quote;
-use crate::own::MISUSED;
+use crate::own::USAGE_ERROR;
 
 /// Unit suffixes and their multipliers.
 const UNITS: [(&str, u64); 9] = [
@@ -30,7 +30,7 @@ pub fn size(text: &str) -> Outcome<u64> {
     });
     match bytes {
         Some(bytes) => Ok(bytes),
-        None => refuse(MISUSED, format!("--size takes a size such as 1GiB or 500MB, not {}", quote(text.as_bytes()))),
+        None => fail(USAGE_ERROR, format!("--size takes a size such as 1GiB or 500MB, not {}", quote(text.as_bytes()))),
     }
 }
 
@@ -38,12 +38,12 @@ pub fn size(text: &str) -> Outcome<u64> {
 pub fn rate(text: &str) -> Outcome<u64> {
     match text.trim().trim_end_matches("/s").parse() {
         Ok(rate) => Ok(rate),
-        Err(_) => refuse(MISUSED, format!("--writes takes a rate such as 200/s, not {}", quote(text.as_bytes()))),
+        Err(_) => fail(USAGE_ERROR, format!("--writes takes a rate such as 200/s, not {}", quote(text.as_bytes()))),
     }
 }
 
 #[test]
-fn sizes_and_rates_are_read_as_people_write_them() {
+fn parses_sizes_and_rates() {
     for (text, expected) in [
         ("1GiB", Some(1 << 30)),
         ("1Gi", Some(1 << 30)),

@@ -1,6 +1,6 @@
 //! The command tree, and resolution of arguments to a command, as in cobra.
 
-use super::{Flag, Flags, Word, text};
+use super::{Flag, Flags, Arg, text};
 use crate::Run;
 use rusd_gocompat::quote;
 
@@ -18,8 +18,8 @@ pub struct Command {
     pub group: &'static str,
     pub flags: &'static [Flag],
     /// Flags that subcommands inherit.
-    pub shared: &'static [Flag],
-    pub below: &'static [Command],
+    pub persistent_flags: &'static [Flag],
+    pub subcommands: &'static [Command],
     pub run: Option<Run>,
 }
 
@@ -27,14 +27,14 @@ pub struct Command {
 const OPTIONS: &str = "options";
 
 /// Defaults for struct update syntax in command tables.
-pub const BLANK: Command =
-    Command { usage: "", about: "", details: "", examples: "", group: "", flags: &[], shared: &[], below: &[], run: None };
+pub const DEFAULT_COMMAND: Command =
+    Command { usage: "", about: "", details: "", examples: "", group: "", flags: &[], persistent_flags: &[], subcommands: &[], run: None };
 
 /// The `--help` flag of every command.
 static HELP: Flag = Flag::bool("help", "").short('h');
 
 /// Maximum edit distance for "Did you mean this?".
-const ALIKE: usize = 2;
+const MAX_SUGGESTION_DISTANCE: usize = 2;
 
 impl Command {
     pub fn name(&self) -> &'static str {
@@ -43,22 +43,22 @@ impl Command {
 
     /// Whether there is an `options` subcommand that lists the global flags.
     pub fn has_options(&self) -> bool {
-        self.below.iter().any(|command| command.name() == OPTIONS)
+        self.subcommands.iter().any(|command| command.name() == OPTIONS)
     }
 
     /// Finds a subcommand by its name or an unambiguous prefix.
     fn next(&self, word: &[u8]) -> Option<&'static Command> {
-        let mut alike = self.below.iter().filter(|command| command.name().as_bytes().starts_with(word));
-        let exact = self.below.iter().find(|command| command.name().as_bytes() == word);
+        let mut alike = self.subcommands.iter().filter(|command| command.name().as_bytes().starts_with(word));
+        let exact = self.subcommands.iter().find(|command| command.name().as_bytes() == word);
         exact.or_else(|| alike.next().filter(|_| alike.next().is_none()))
     }
 }
 
 /// A command and its ancestors, the root first.
 #[derive(Clone, Debug)]
-pub struct Path(pub Vec<&'static Command>);
+pub struct CommandPath(pub Vec<&'static Command>);
 
-impl Path {
+impl CommandPath {
     pub fn command(&self) -> &'static Command {
         self.0.last().expect("a path includes the root command")
     }
@@ -70,8 +70,8 @@ impl Path {
 
     pub fn flags(&self) -> Flags {
         let (command, above) = (self.command(), &self.0[..self.0.len() - 1]);
-        let own = command.flags.iter().chain(command.shared).chain([&HELP]);
-        Flags::new(own, above.iter().rev().flat_map(|command| command.shared))
+        let own = command.flags.iter().chain(command.persistent_flags).chain([&HELP]);
+        Flags::new(own, above.iter().rev().flat_map(|command| command.persistent_flags))
     }
 }
 
@@ -79,15 +79,15 @@ impl Path {
 ///
 /// # Errors
 /// There is no such command.
-pub fn find(program: &'static Command, words: &[Word]) -> Result<(Path, Vec<Word>), String> {
-    let (mut path, mut words) = (Path(vec![program]), words.to_vec());
-    while let Some(place) = first_word(&words, &path.flags()) {
+pub fn find(program: &'static Command, words: &[Arg]) -> Result<(CommandPath, Vec<Arg>), String> {
+    let (mut path, mut words) = (CommandPath(vec![program]), words.to_vec());
+    while let Some(place) = first_positional(&words, &path.flags()) {
         match path.command().next(&words[place]) {
             Some(command) => {
                 path.0.push(command);
                 words.remove(place);
             }
-            None if path.0.len() == 1 && !program.below.is_empty() => return Err(unknown(program, &words[place])),
+            None if path.0.len() == 1 && !program.subcommands.is_empty() => return Err(unknown(program, &words[place])),
             None => break,
         }
     }
@@ -95,7 +95,7 @@ pub fn find(program: &'static Command, words: &[Word]) -> Result<(Path, Vec<Word
 }
 
 /// Index of the first argument that is neither a flag nor a flag's value.
-fn first_word(words: &[Word], flags: &Flags) -> Option<usize> {
+fn first_positional(words: &[Arg], flags: &Flags) -> Option<usize> {
     let mut place = 0;
     while let Some(word) = words.get(place) {
         match word {
@@ -111,9 +111,9 @@ fn first_word(words: &[Word], flags: &Flags) -> Option<usize> {
 
 fn unknown(program: &Command, word: &[u8]) -> String {
     let typed = text(word).to_lowercase();
-    let is_meant = |name: &str| strsim::levenshtein(&typed, name) <= ALIKE || name.starts_with(&typed);
+    let is_meant = |name: &str| strsim::levenshtein(&typed, name) <= MAX_SUGGESTION_DISTANCE || name.starts_with(&typed);
     let meant: Vec<String> = program
-        .below
+        .subcommands
         .iter()
         .map(Command::name)
         .filter(|name| *name != "help" && is_meant(name))

@@ -1,7 +1,7 @@
 //! Shell completion. Each shell gets a short script that calls the hidden `__complete` command for
 //! candidates.
 
-use super::{Command, Word, find};
+use super::{Command, Arg, find};
 
 /// Values of enumerated flags.
 const VALUES: [(&str, &[&str]); 5] = [
@@ -52,7 +52,7 @@ pub fn script(shell: &str, program: &str) -> Option<String> {
 }
 
 /// Returns the completions of the last argument, one per line.
-pub fn complete(program: &'static Command, args: &[Word]) -> String {
+pub fn complete(program: &'static Command, args: &[Arg]) -> String {
     let Some((current, before)) = args.split_last() else { return String::new() };
     let Ok((path, _)) = find(program, before) else { return String::new() };
     // Some shells pass `=` as a separate argument.
@@ -64,7 +64,7 @@ pub fn complete(program: &'static Command, args: &[Word]) -> String {
     } else if current.starts_with(b"-") {
         path.flags().names().map(|name| format!("--{name}")).collect()
     } else {
-        path.command().below.iter().map(|command| command.name().to_owned()).collect()
+        path.command().subcommands.iter().map(|command| command.name().to_owned()).collect()
     };
     let typed = super::text(current);
     offered.iter().filter(|offer| offer.starts_with(&typed) || typed == "=").map(|offer| format!("{offer}\n")).collect()

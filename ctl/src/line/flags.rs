@@ -1,7 +1,7 @@
 //! Flag parsing as in pflag: `--name value`, `--name=value`, `-n value` and `-nvalue`, interspersed
 //! with positional arguments.
 
-use super::{Word, text};
+use super::{Arg, text};
 use std::time::Duration;
 
 /// The type of a flag's value.
@@ -20,7 +20,7 @@ pub enum FlagKind {
 #[derive(Debug)]
 pub struct Flag {
     pub name: &'static str,
-    pub letter: Option<char>,
+    pub shorthand: Option<char>,
     pub kind: FlagKind,
     pub default: &'static str,
     pub help: &'static str,
@@ -28,7 +28,7 @@ pub struct Flag {
 
 impl Flag {
     pub const fn new(name: &'static str, kind: FlagKind, default: &'static str, help: &'static str) -> Self {
-        Self { name, letter: None, kind, default, help }
+        Self { name, shorthand: None, kind, default, help }
     }
 
     pub const fn bool(name: &'static str, help: &'static str) -> Self {
@@ -36,11 +36,11 @@ impl Flag {
     }
 
     pub const fn short(self, letter: char) -> Self {
-        Self { letter: Some(letter), ..self }
+        Self { shorthand: Some(letter), ..self }
     }
 
     /// Whether the flag takes no value, so that the next argument is not consumed.
-    fn stands_alone(&self) -> bool {
+    fn is_switch(&self) -> bool {
         self.kind == FlagKind::Bool
     }
 }
@@ -52,13 +52,13 @@ enum Value {
     Uint(u64),
     /// Nanoseconds.
     Duration(i64),
-    Text(Word),
+    Text(Arg),
     List(Vec<String>),
 }
 
 /// A flag and its current value.
 #[derive(Clone, Debug)]
-struct Row {
+struct FlagState {
     flag: &'static Flag,
     value: Value,
     is_set: bool,
@@ -69,23 +69,23 @@ struct Row {
 
 /// All flags that a command takes.
 #[derive(Clone, Debug)]
-pub struct Flags(Vec<Row>);
+pub struct Flags(Vec<FlagState>);
 
 impl Flags {
     /// Creates the flags with their defaults. `own` shadow inherited flags of the same name.
     pub fn new(own: impl Iterator<Item = &'static Flag>, inherited: impl Iterator<Item = &'static Flag>) -> Self {
         let mut flags = Self(Vec::new());
         for (flag, is_inherited) in own.map(|flag| (flag, false)).chain(inherited.map(|flag| (flag, true))) {
-            if flags.place(flag.name).is_none() {
+            if flags.index(flag.name).is_none() {
                 let value = match flag.kind {
                     FlagKind::Bool => Value::Bool(false),
                     FlagKind::Int => Value::Int(0),
                     FlagKind::Uint => Value::Uint(0),
                     FlagKind::Duration => Value::Duration(0),
-                    FlagKind::Text => Value::Text(Word::new()),
+                    FlagKind::Text => Value::Text(Arg::new()),
                     FlagKind::List => Value::List(Vec::new()),
                 };
-                let mut row = Row { flag, value, is_set: false, is_inherited };
+                let mut row = FlagState { flag, value, is_set: false, is_inherited };
                 row.read(flag.default.as_bytes()).expect("defaults are valid");
                 row.is_set = false;
                 flags.0.push(row);
@@ -94,20 +94,20 @@ impl Flags {
         flags
     }
 
-    fn place(&self, name: &str) -> Option<usize> {
+    fn index(&self, name: &str) -> Option<usize> {
         self.0.iter().position(|row| row.flag.name == name)
     }
 
-    fn of_letter(&self, letter: u8) -> Option<usize> {
-        self.0.iter().position(|row| row.flag.letter == Some(char::from(letter)))
+    fn index_of_shorthand(&self, letter: u8) -> Option<usize> {
+        self.0.iter().position(|row| row.flag.shorthand == Some(char::from(letter)))
     }
 
     /// Whether `arg` is a flag that consumes the next argument, judging by these flags.
     pub fn takes_next(&self, word: &[u8]) -> bool {
-        let alone = |place: Option<usize>| place.is_some_and(|place| self.0[place].flag.stands_alone());
+        let alone = |place: Option<usize>| place.is_some_and(|place| self.0[place].flag.is_switch());
         match word {
-            [b'-', b'-', name @ ..] => !word.contains(&b'=') && !alone(self.place(&text(name))),
-            [b'-', letter] => *letter != b'=' && !alone(self.of_letter(*letter)),
+            [b'-', b'-', name @ ..] => !word.contains(&b'=') && !alone(self.index(&text(name))),
+            [b'-', letter] => *letter != b'=' && !alone(self.index_of_shorthand(*letter)),
             _ => false,
         }
     }
@@ -116,7 +116,7 @@ impl Flags {
     ///
     /// # Errors
     /// pflag's message for an invalid flag.
-    pub fn parse(&mut self, words: &[Word]) -> Result<Vec<Word>, String> {
+    pub fn parse(&mut self, words: &[Arg]) -> Result<Vec<Arg>, String> {
         let (mut rest, mut words) = (Vec::new(), words.iter());
         while let Some(word) = words.next() {
             match &word[..] {
@@ -125,35 +125,35 @@ impl Flags {
                     break;
                 }
                 [b'-', b'-', long @ ..] => self.long(long, &mut words)?,
-                [b'-', letters @ ..] if !letters.is_empty() => self.letters(letters, &mut words)?,
+                [b'-', letters @ ..] if !letters.is_empty() => self.shorthands(letters, &mut words)?,
                 _ => rest.push(word.clone()),
             }
         }
         Ok(rest)
     }
 
-    fn long<'a>(&mut self, long: &[u8], words: &mut impl Iterator<Item = &'a Word>) -> Result<(), String> {
+    fn long<'a>(&mut self, long: &[u8], words: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
         if matches!(long[0], b'-' | b'=') {
             return Err(format!("bad flag syntax: --{}", text(long)));
         }
         let equals = long.iter().position(|byte| *byte == b'=');
         let name = text(&long[..equals.unwrap_or(long.len())]);
-        let place = self.place(&name).ok_or_else(|| format!("unknown flag: --{name}"))?;
+        let place = self.index(&name).ok_or_else(|| format!("unknown flag: --{name}"))?;
         let value = match equals {
             Some(at) => &long[at + 1..],
-            None if self.0[place].flag.stands_alone() => b"true",
+            None if self.0[place].flag.is_switch() => b"true",
             None => words.next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
         };
         self.set(place, value)
     }
 
-    fn letters<'a>(&mut self, mut letters: &[u8], words: &mut impl Iterator<Item = &'a Word>) -> Result<(), String> {
+    fn shorthands<'a>(&mut self, mut letters: &[u8], words: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
         while let Some((letter, rest)) = letters.split_first() {
             let quoted = || format!("{} in -{}", rusd_gocompat::quote_char(char::from(*letter)), text(letters));
-            let place = self.of_letter(*letter).ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
+            let place = self.index_of_shorthand(*letter).ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
             let (value, left): (&[u8], &[u8]) = match rest {
                 [b'=', value @ ..] if !value.is_empty() => (value, b""),
-                _ if self.0[place].flag.stands_alone() => (b"true", rest),
+                _ if self.0[place].flag.is_switch() => (b"true", rest),
                 [] => (words.next().ok_or_else(|| format!("flag needs an argument: {}", quoted()))?, b""),
                 value => (value, b""),
             };
@@ -166,7 +166,7 @@ impl Flags {
     fn set(&mut self, place: usize, value: &[u8]) -> Result<(), String> {
         let row = &mut self.0[place];
         row.read(value).map_err(|cause| {
-            let letter = row.flag.letter.map(|letter| format!("-{letter}, ")).unwrap_or_default();
+            let letter = row.flag.shorthand.map(|letter| format!("-{letter}, ")).unwrap_or_default();
             format!("invalid argument {} for \"{letter}--{}\" flag: {cause}", rusd_gocompat::quote(value), row.flag.name)
         })
     }
@@ -178,14 +178,14 @@ impl Flags {
 
     /// Sets a flag from the environment. Like etcdctl, ignores a parse error and keeps the partial
     /// value.
-    pub fn take(&mut self, name: &str, value: &[u8]) {
-        if let Some(place) = self.place(name) {
+    pub fn set_from_env(&mut self, name: &str, value: &[u8]) {
+        if let Some(place) = self.index(name) {
             let _ = self.0[place].read(value);
         }
     }
 
     /// Resets a flag to its default and marks it unset.
-    pub fn forget(&mut self, name: &str) {
+    pub fn reset(&mut self, name: &str) {
         if let Some(row) = self.0.iter_mut().find(|row| row.flag.name == name) {
             row.read(row.flag.default.as_bytes()).expect("defaults are valid");
             row.is_set = false;
@@ -209,7 +209,7 @@ impl Flags {
         }
     }
 
-    fn row(&self, name: &str) -> &Row {
+    fn row(&self, name: &str) -> &FlagState {
         self.0.iter().find(|row| row.flag.name == name).unwrap_or_else(|| panic!("the command has no flag --{name}"))
     }
 
@@ -234,8 +234,8 @@ impl Flags {
         Duration::from_nanos(value.try_into().unwrap_or_default())
     }
 
-    pub fn bytes(&self, name: &str) -> Word {
-        if let Value::Text(value) = &self.row(name).value { value.clone() } else { Word::new() }
+    pub fn bytes(&self, name: &str) -> Arg {
+        if let Value::Text(value) = &self.row(name).value { value.clone() } else { Arg::new() }
     }
 
     pub fn text(&self, name: &str) -> String {
@@ -247,14 +247,14 @@ impl Flags {
     }
 }
 
-impl Row {
+impl FlagState {
     fn read(&mut self, word: &[u8]) -> Result<(), String> {
         let string = text(word);
         // A failed parse still stores a value, which Go uses wherever it ignores the error.
         let (value, read) = match self.flag.kind {
-            FlagKind::Bool => kept(rusd_gocompat::parse_bool(&string), Value::Bool),
-            FlagKind::Int => kept(rusd_gocompat::parse_int(&string, 0), Value::Int),
-            FlagKind::Uint => kept(rusd_gocompat::parse_uint(&string, 0), Value::Uint),
+            FlagKind::Bool => keep_partial(rusd_gocompat::parse_bool(&string), Value::Bool),
+            FlagKind::Int => keep_partial(rusd_gocompat::parse_int(&string, 0), Value::Int),
+            FlagKind::Uint => keep_partial(rusd_gocompat::parse_uint(&string, 0), Value::Uint),
             FlagKind::Duration => match rusd_gocompat::parse_duration(&string) {
                 Ok(nanos) => (Value::Duration(nanos), Ok(())),
                 Err(error) => (Value::Duration(0), Err(error.to_string())),
@@ -273,7 +273,7 @@ impl Row {
     }
 }
 
-fn kept<T>(read: Result<T, rusd_gocompat::NumError<T>>, value: fn(T) -> Value) -> (Value, Result<(), String>) {
+fn keep_partial<T>(read: Result<T, rusd_gocompat::NumError<T>>, value: fn(T) -> Value) -> (Value, Result<(), String>) {
     match read {
         Ok(read) => (value(read), Ok(())),
         Err(error) => {

@@ -1,6 +1,6 @@
 //! Usage and help texts in cobra's layout, as etcdctl prints them.
 
-use super::command::{Command, Path};
+use super::command::{Command, CommandPath};
 use super::{Flag, FlagKind};
 use rusd_gocompat::quote;
 use std::fmt::Write as _;
@@ -14,10 +14,10 @@ pub const UTILITY: &str = "Utility commands";
 /// Command group headings, in display order.
 const GROUPS: [&str; 6] = ["", KEYS, CLUSTER, CONCURRENCY, ACCESS, UTILITY];
 /// Minimum width of the name column.
-const NAMES: usize = 11;
+const MIN_NAME_WIDTH: usize = 11;
 
 /// Returns a command's description and usage.
-pub fn help(path: &Path) -> String {
+pub fn help(path: &CommandPath) -> String {
     let command = path.command();
     let about = if command.details.is_empty() { command.about } else { command.details };
     let program = path.0[0];
@@ -29,44 +29,44 @@ pub fn help(path: &Path) -> String {
 }
 
 /// Returns a command's usage: synopsis, subcommands and flags.
-pub fn usage(path: &Path) -> String {
+pub fn usage(path: &CommandPath) -> String {
     let (command, name) = (path.command(), path.name());
     let mut usage = String::from("Usage:");
     if command.run.is_some() {
-        let above = Path(path.0[..path.0.len() - 1].to_vec()).name();
+        let above = CommandPath(path.0[..path.0.len() - 1].to_vec()).name();
         let flags = if command.name() == "completion" { "" } else { " [flags]" };
         let _ = write!(usage, "\n  {above} {}{flags}", command.usage);
     }
-    if !command.below.is_empty() {
+    if !command.subcommands.is_empty() {
         let _ = write!(usage, "\n  {name} [command]");
     }
     if !command.examples.is_empty() {
         let _ = write!(usage, "\n\nExamples:\n{}", command.examples);
     }
-    below(command, &mut usage);
-    let own: Vec<&Flag> = command.flags.iter().chain(command.shared).collect();
+    list_subcommands(command, &mut usage);
+    let own: Vec<&Flag> = command.flags.iter().chain(command.persistent_flags).collect();
     // Global flags are omitted if the `options` command lists them.
     let hidden = usize::from(path.0[0].has_options());
     if path.0.len() > hidden {
         let _ = write!(usage, "\n\nFlags:\n{}", table(&own, Some(command.name())).trim_end());
-        let inherited: Vec<&Flag> = path.0[hidden..path.0.len() - 1].iter().flat_map(|command| command.shared).collect();
+        let inherited: Vec<&Flag> = path.0[hidden..path.0.len() - 1].iter().flat_map(|command| command.persistent_flags).collect();
         if !inherited.is_empty() {
             let _ = write!(usage, "\n\nGlobal Flags:\n{}", table(&inherited, None).trim_end());
         }
     }
-    if !command.below.is_empty() {
+    if !command.subcommands.is_empty() {
         let _ = write!(usage, "\n\nUse \"{name} [command] --help\" for more information about a command.");
     }
     usage + "\n"
 }
 
 /// Lists the subcommands by group.
-fn below(command: &Command, usage: &mut String) {
-    let groups = GROUPS.iter().filter(|group| command.below.iter().any(|command| command.group == **group));
-    let width = command.below.iter().map(|command| command.name().len()).max().unwrap_or_default().max(NAMES);
+fn list_subcommands(command: &Command, usage: &mut String) {
+    let groups = GROUPS.iter().filter(|group| command.subcommands.iter().any(|command| command.group == **group));
+    let width = command.subcommands.iter().map(|command| command.name().len()).max().unwrap_or_default().max(MIN_NAME_WIDTH);
     for group in groups {
         let _ = write!(usage, "\n\n{}", if group.is_empty() { "Available Commands:" } else { *group });
-        let mut listed: Vec<&Command> = command.below.iter().filter(|command| command.group == *group).collect();
+        let mut listed: Vec<&Command> = command.subcommands.iter().filter(|command| command.group == *group).collect();
         listed.sort_by_key(|command| command.name());
         for command in listed {
             let _ = write!(usage, "\n  {:width$} {}", command.name(), command.about);
@@ -76,7 +76,7 @@ fn below(command: &Command, usage: &mut String) {
 
 /// Returns the table of global flags.
 pub fn options(program: &'static Command) -> String {
-    table(&program.shared.iter().collect::<Vec<_>>(), None)
+    table(&program.persistent_flags.iter().collect::<Vec<_>>(), None)
 }
 
 /// Lists flags by name, with their types and defaults. Includes `--help` if `command_name` is
@@ -90,7 +90,7 @@ fn table(flags: &[&Flag], helped: Option<&str>) -> String {
 }
 
 fn head(flag: &Flag) -> String {
-    let letter = flag.letter.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
+    let letter = flag.shorthand.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
     let takes = match flag.kind {
         FlagKind::Bool => "",
         FlagKind::Int => " int",

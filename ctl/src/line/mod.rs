@@ -14,13 +14,13 @@ mod complete;
 mod flags;
 mod help;
 
-pub use command::{BLANK, Command, Path, find};
+pub use command::{DEFAULT_COMMAND, Command, CommandPath, find};
 pub use complete::{complete, script};
 pub use flags::{Flag, FlagKind, Flags};
 pub use help::{ACCESS, CLUSTER, CONCURRENCY, KEYS, UTILITY, help, options, usage};
 
 /// A command line argument. Keys and values may be arbitrary bytes.
-pub type Word = Vec<u8>;
+pub type Arg = Vec<u8>;
 
 /// Converts an argument to a string, lossily, for names, numbers and messages.
 pub fn text(word: &[u8]) -> String {

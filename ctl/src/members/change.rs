@@ -2,24 +2,24 @@
 //! although the change was applied, and a healthy cluster rejects changes for a few seconds after a
 //! disruption.
 
-use crate::client::{Client, Failure, method};
-use crate::exit::{FAILED, Outcome, refuse};
+use crate::client::{Client, RpcError, method};
+use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::{Member, MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse};
-use crate::print::tell;
+use crate::print::stderr_line;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 /// Timeout of one RPC. Removing the leader includes a leader transfer.
-const CALL: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long transient errors are retried.
-const INSISTING: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often the reason for the wait is printed.
-const TELL: Duration = Duration::from_secs(4);
+const REPORT_INTERVAL: Duration = Duration::from_secs(4);
 /// Errors from members that have been connected for less than five seconds, or have just elected a
 /// leader.
-const PASSING: [&str; 8] = [
+const TRANSIENT_ERRORS: [&str; 8] = [
     "etcdserver: unhealthy cluster",
     "etcdserver: leader changed",
     "etcdserver: no leader",
@@ -41,19 +41,19 @@ pub struct Added {
 pub async fn remove(client: &Client, id: u64) -> Outcome {
     let ask = async || {
         let request = MemberRemoveRequest { id };
-        client.call::<_, MemberRemoveResponse>(method::MEMBER_REMOVE, request, Some(Instant::now() + CALL)).await.map(drop)
+        client.call::<_, MemberRemoveResponse>(method::MEMBER_REMOVE, request, Some(Instant::now() + REQUEST_TIMEOUT)).await.map(drop)
     };
-    insist("remove the member", client, ask, |members| members.iter().all(|member| member.id != id).then_some(())).await
+    retry_until_listed("remove the member", client, ask, |members| members.iter().all(|member| member.id != id).then_some(())).await
 }
 
 /// Adds a member with these peer URLs. `before` holds the IDs of the existing members.
 pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before: &[u64]) -> Outcome<Added> {
     let ask = async || {
         let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
-        client.call::<_, MemberAddResponse>(method::MEMBER_ADD, request, Some(Instant::now() + CALL)).await.map(drop)
+        client.call::<_, MemberAddResponse>(method::MEMBER_ADD, request, Some(Instant::now() + REQUEST_TIMEOUT)).await.map(drop)
     };
-    insist("add the member", client, ask, |members| {
-        let added = newcomer(members, peer_urls, before)?;
+    retry_until_listed("add the member", client, ask, |members| {
+        let added = find_new_member(members, peer_urls, before)?;
         Some(Added { id: added.id, members: members.to_vec() })
     })
     .await
@@ -61,24 +61,24 @@ pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before
 
 /// Finds the new member with these URLs. An existing member does not count: it may be the very
 /// reason that the add was rejected.
-fn newcomer<'m>(members: &'m [Member], peer_urls: &[String], before: &[u64]) -> Option<&'m Member> {
+fn find_new_member<'m>(members: &'m [Member], peer_urls: &[String], before: &[u64]) -> Option<&'m Member> {
     members.iter().find(|member| !before.contains(&member.id) && are_same(&member.peer_ur_ls, peer_urls))
 }
 
 /// Whether two lists have a URL in common.
 pub fn overlap(these: &[String], those: &[String]) -> bool {
-    these.iter().any(|this| those.iter().any(|that| plain(this) == plain(that)))
+    these.iter().any(|this| those.iter().any(|that| normalize(this) == normalize(that)))
 }
 
 /// Strips whitespace and trailing slashes, which members ignore.
-fn plain(url: &str) -> &str {
+fn normalize(url: &str) -> &str {
     url.trim().trim_end_matches('/')
 }
 
 /// Whether two lists have the same URLs, in whatever order.
 pub fn are_same(these: &[String], those: &[String]) -> bool {
     let sorted = |urls: &[String]| {
-        let mut urls: Vec<String> = urls.iter().map(|url| plain(url).to_owned()).collect();
+        let mut urls: Vec<String> = urls.iter().map(|url| normalize(url).to_owned()).collect();
         urls.sort();
         urls
     };
@@ -86,39 +86,39 @@ pub fn are_same(these: &[String], those: &[String]) -> bool {
 }
 
 /// Retries a change until the member list reflects it, which `found` detects.
-async fn insist<T>(
+async fn retry_until_listed<T>(
     what: &str,
     client: &Client,
-    ask: impl AsyncFn() -> Result<(), Failure>,
+    ask: impl AsyncFn() -> Result<(), RpcError>,
     found: impl Fn(&[Member]) -> Option<T>,
 ) -> Outcome<T> {
     let (began, mut told) = (Instant::now(), None::<Instant>);
     loop {
         let asked = ask().await;
-        let listed = client.members(true, Some(Instant::now() + CALL)).await;
+        let listed = client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)).await;
         if let Some(found) = listed.as_ref().ok().and_then(|answer| found(&answer.members)) {
             return Ok(found);
         }
         let failure = match (asked, listed) {
             (Err(failure), _) | (Ok(()), Err(failure)) => failure,
             (Ok(()), Ok(_)) => {
-                return refuse(FAILED, format!("the request to {what} succeeded, but the member list does not show the change"));
+                return fail(FAILED, format!("the request to {what} succeeded, but the member list does not show the change"));
             }
         };
-        if !may_pass(&failure) || began.elapsed() > INSISTING {
-            return refuse(FAILED, format!("failed to {what}: {failure}"));
+        if !is_transient(&failure) || began.elapsed() > RETRY_TIMEOUT {
+            return fail(FAILED, format!("failed to {what}: {failure}"));
         }
-        if told.is_none_or(|told| told.elapsed() > TELL) {
-            tell(format_args!("waiting until the cluster is ready to {what}: {failure}"));
+        if told.is_none_or(|told| told.elapsed() > REPORT_INTERVAL) {
+            stderr_line(format_args!("waiting until the cluster is ready to {what}: {failure}"));
             told = Some(Instant::now());
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 /// Whether a retry may succeed.
-pub fn may_pass(failure: &Failure) -> bool {
-    failure.is_late || failure.code == Code::Unavailable || PASSING.contains(&&failure.text[..])
+pub fn is_transient(failure: &RpcError) -> bool {
+    failure.is_timeout || failure.code == Code::Unavailable || TRANSIENT_ERRORS.contains(&&failure.text[..])
 }
 
 #[test]
@@ -131,19 +131,19 @@ fn urls_are_compared_as_members_compare_them() {
 }
 
 #[test]
-fn who_was_there_before_is_not_the_new_member() {
+fn existing_member_is_not_taken_for_the_new_one() {
     let urls = ["http://b:1".to_owned()];
     let member = |id| Member { id, peer_ur_ls: urls.to_vec(), ..Member::default() };
-    let found = |members: &[Member]| newcomer(members, &urls, &[1, 2]).map(|member| member.id);
+    let found = |members: &[Member]| find_new_member(members, &urls, &[1, 2]).map(|member| member.id);
     assert_eq!(found(&[member(2)]), None);
     assert_eq!(found(&[member(2), member(3)]), Some(3));
 }
 
 #[test]
-fn only_what_may_pass_is_waited_for() {
-    let failure = |code, text: &str| Failure { code, text: text.into(), is_late: false };
-    assert!(may_pass(&failure(Code::Unavailable, "etcdserver: unhealthy cluster")));
-    assert!(may_pass(&Failure::late("it hangs".into())));
-    assert!(!may_pass(&failure(Code::FailedPrecondition, "etcdserver: re-configuration failed due to not enough started members")));
-    assert!(!may_pass(&failure(Code::PermissionDenied, "etcdserver: permission denied")));
+fn only_transient_errors_are_retried() {
+    let failure = |code, text: &str| RpcError { code, text: text.into(), is_timeout: false };
+    assert!(is_transient(&failure(Code::Unavailable, "etcdserver: unhealthy cluster")));
+    assert!(is_transient(&RpcError::timed_out("it hangs".into())));
+    assert!(!is_transient(&failure(Code::FailedPrecondition, "etcdserver: re-configuration failed due to not enough started members")));
+    assert!(!is_transient(&failure(Code::PermissionDenied, "etcdserver: permission denied")));
 }

@@ -6,12 +6,12 @@
 //! the remedy.
 
 use super::change::{are_same, overlap};
-use super::seat;
-use crate::status::{Cluster, Member, Role, Typed};
+use super::member_spec;
+use crate::status::{Cluster, Member, Role, ConnectionArgs};
 
 /// A member's identity and configuration, current or desired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seat {
+pub struct MemberSpec {
     pub id: u64,
     pub name: String,
     pub peer_urls: Vec<String>,
@@ -19,26 +19,26 @@ pub struct Seat {
 }
 
 /// The input of the checks.
-pub struct Judge<'a> {
+pub struct Preflight<'a> {
     pub cluster: &'a Cluster,
     /// Connection flags for suggested commands.
-    pub typed: &'a Typed,
+    pub connection: &'a ConnectionArgs,
 }
 
-impl Judge<'_> {
+impl Preflight<'_> {
     fn voters(&self) -> impl Iterator<Item = &Member> {
         self.cluster.members.iter().filter(|member| member.is_voter)
     }
 
     /// Whether all reachable members are rusd, which promotes a pending voter automatically.
     pub fn is_all_rusd(&self) -> bool {
-        let mut answering = self.cluster.members.iter().filter(|member| member.answers()).peekable();
+        let mut answering = self.cluster.members.iter().filter(|member| member.is_reachable()).peekable();
         answering.peek().is_some() && answering.all(|member| member.program == Some("rusd"))
     }
 
     /// Resolves `target` to a member that may be replaced, or explains why it may not.
-    pub fn replaced(&self, word: &str, down: &[String]) -> Result<Seat, String> {
-        self.can_decide()?;
+    pub fn check_replace(&self, word: &str, down: &[String]) -> Result<MemberSpec, String> {
+        self.check_quorum()?;
         let members = &self.cluster.members;
         let is_meant = |member: &&Member| {
             member.name == word || member.id.eq_ignore_ascii_case(word) || member.peer_urls.iter().any(|url| url == word)
@@ -47,7 +47,7 @@ impl Judge<'_> {
             [member] => member,
             [] => {
                 let names: Vec<&str> = members.iter().map(|member| &member.name[..]).collect();
-                let add = self.typed.rusd("add NAME --peer-urls=URL").command;
+                let add = self.connection.rusd("add NAME --peer-urls=URL").command;
                 return Err(format!(
                     "member {word:?} not found; the members are {}. If it was already removed, add it again: `{add}`",
                     names.join(", ")
@@ -60,46 +60,46 @@ impl Judge<'_> {
         if member.role == Role::Unstarted {
             return Err(format!("{} was added but never started; just start it with an empty data dir", member.name));
         }
-        if member.answers() {
+        if member.is_reachable() {
             return Err(format!(
                 "{} is still running{}. Stop it before replacing it",
                 member.name,
                 member.endpoint.as_ref().map(|endpoint| format!(" at {endpoint}")).unwrap_or_default()
             ));
         }
-        self.others_are_up(member, down)?;
+        self.check_others_up(member, down)?;
         let voters = self.voters().count() - usize::from(member.is_voter);
-        self.takes_one_more(voters, &member.name)?;
-        self.takes_learner(Some(member))?;
-        Ok(seat(member))
+        self.check_quorum_after_add(voters, &member.name)?;
+        self.check_learner_slot(Some(member))?;
+        Ok(member_spec(member))
     }
 
     /// Returns the member if it has already been added. The error explains why it cannot be.
-    pub fn added(&self, wanted: &Seat) -> Result<Option<Seat>, String> {
-        self.can_decide()?;
+    pub fn check_add(&self, wanted: &MemberSpec) -> Result<Option<MemberSpec>, String> {
+        self.check_quorum()?;
         let is_it = |member: &&Member| {
             are_same(&member.peer_urls, &wanted.peer_urls) && (member.role == Role::Unstarted || member.name == wanted.name)
         };
         if let Some(there) = self.cluster.members.iter().find(is_it) {
-            return Ok(Some(seat(there)));
+            return Ok(Some(member_spec(there)));
         }
         if let Some(there) = self.cluster.members.iter().find(|member| member.name == wanted.name) {
-            let replace = self.typed.rusd(&format!("replace {}", wanted.name)).command;
+            let replace = self.connection.rusd(&format!("replace {}", wanted.name)).command;
             return Err(format!(
                 "member {} already exists at {}. Choose another name, or if that member is dead: `{replace}`",
                 there.name,
                 there.peer_urls.join(",")
             ));
         }
-        self.are_free(&wanted.peer_urls, None)?;
-        self.takes_one_more(self.voters().count(), &wanted.name)?;
-        self.takes_learner(None)?;
+        self.check_urls_unused(&wanted.peer_urls, None)?;
+        self.check_quorum_after_add(self.voters().count(), &wanted.name)?;
+        self.check_learner_slot(None)?;
         Ok(None)
     }
 
     /// Checks that no member except `leaving` uses these URLs. The cluster checks this too, but
     /// only after the old member has been removed.
-    pub fn are_free(&self, peer_urls: &[String], leaving: Option<&Seat>) -> Result<(), String> {
+    pub fn check_urls_unused(&self, peer_urls: &[String], leaving: Option<&MemberSpec>) -> Result<(), String> {
         let leaving = leaving.map(|leaving| format!("{:x}", leaving.id));
         let mut staying = self.cluster.members.iter().filter(|member| leaving.as_ref() != Some(&member.id));
         match staying.find(|member| overlap(&member.peer_urls, peer_urls)) {
@@ -111,8 +111,8 @@ impl Judge<'_> {
     /// Returns the members connected to `former`. Only their metrics show this, and with
     /// `--listen-client-http-urls` the client port serves none. If no member does, the operator
     /// must confirm with `is_down`.
-    pub fn connected_with(&self, former: &Seat, is_down: bool) -> Result<Vec<String>, String> {
-        let answering: Vec<&Member> = self.cluster.members.iter().filter(|member| member.answers()).collect();
+    pub fn connected_with(&self, former: &MemberSpec, is_down: bool) -> Result<Vec<String>, String> {
+        let answering: Vec<&Member> = self.cluster.members.iter().filter(|member| member.is_reachable()).collect();
         if !is_down && answering.iter().all(|member| member.program.is_none()) {
             return Err(format!(
                 "cannot verify that {0} is down: it is unreachable from here, but no other member serves /metrics at its client URL to show whether {0} is connected. If you know that it is down, repeat the command with --is-down",
@@ -125,21 +125,21 @@ impl Judge<'_> {
 
     /// Whether enough voters are reachable to elect a leader.
     pub fn may_elect(&self) -> bool {
-        self.cluster.is_listed && self.voters().filter(|member| member.answers()).count() > self.voters().count() / 2
+        self.cluster.is_listed && self.voters().filter(|member| member.is_reachable()).count() > self.voters().count() / 2
     }
 
-    fn can_decide(&self) -> Result<(), String> {
-        let status = self.typed.rusd("status").command;
+    fn check_quorum(&self) -> Result<(), String> {
+        let status = self.connection.rusd("status").command;
         if !self.cluster.is_listed {
             return Err(format!("no endpoint returned the member list; run `{status}` for details"));
         }
-        if self.cluster.has_majority {
+        if self.cluster.has_quorum {
             return Ok(());
         }
         if self.may_elect() {
             return Err(format!("members are reachable but cannot reach consensus, so membership cannot change; run `{status}` for details"));
         }
-        let (up, all) = (self.voters().filter(|member| member.answers()).count(), self.voters().count());
+        let (up, all) = (self.voters().filter(|member| member.is_reachable()).count(), self.voters().count());
         Err(format!(
             "quorum lost: {up} of {all} voters reachable, {} needed, so membership cannot change. Start the members that are down; `{status}` lists them. Only if they are permanently lost, start one survivor with --force-new-cluster, once",
             all / 2 + 1
@@ -147,7 +147,7 @@ impl Judge<'_> {
     }
 
     /// Members are replaced one at a time. Others that are down may only need a restart.
-    fn others_are_up(&self, dead: &Member, down: &[String]) -> Result<(), String> {
+    fn check_others_up(&self, dead: &Member, down: &[String]) -> Result<(), String> {
         let others = self.cluster.members.iter().filter(|member| member.role == Role::Down && member.id != dead.id);
         let others: Vec<&str> = others.map(|member| &member.name[..]).filter(|name| !down.iter().any(|known| known == name)).collect();
         if others.is_empty() {
@@ -155,7 +155,7 @@ impl Judge<'_> {
         }
         let (names, dead) = (others.join(" and "), &dead.name);
         let are = if others.len() == 1 { "is" } else { "are" };
-        let replace = self.typed.rusd(&format!("replace {dead} --also-down={}", others.join(","))).command;
+        let replace = self.connection.rusd(&format!("replace {dead} --also-down={}", others.join(","))).command;
         Err(format!(
             "{names} {are} also down, so the cause may be the network or power rather than {dead}. Start {names} first; if that is impossible: `{replace}`"
         ))
@@ -163,25 +163,25 @@ impl Judge<'_> {
 
     /// Checks that a cluster with this many voters keeps quorum with one more. The members check
     /// this too, but only after the dead one has been removed.
-    fn takes_one_more(&self, voters: usize, name: &str) -> Result<(), String> {
-        let up = self.voters().filter(|member| member.answers()).count();
+    fn check_quorum_after_add(&self, voters: usize, name: &str) -> Result<(), String> {
+        let up = self.voters().filter(|member| member.is_reachable()).count();
         let needed = if voters == 1 { 1 } else { voters.div_ceil(2) + 1 };
         if up >= needed {
             return Ok(());
         }
-        let down: Vec<&str> = self.voters().filter(|member| !member.answers()).map(|member| &member.name[..]).collect();
+        let down: Vec<&str> = self.voters().filter(|member| !member.is_reachable()).map(|member| &member.name[..]).collect();
         let down = down.join(" and ");
         Err(format!("not enough voters to add {name}: {up} reachable, {needed} needed. Start or replace {down} first"))
     }
 
     /// etcd allows one learner at a time, and a new member starts as one there.
-    fn takes_learner(&self, leaving: Option<&Member>) -> Result<(), String> {
+    fn check_learner_slot(&self, leaving: Option<&Member>) -> Result<(), String> {
         let mut learners = self.cluster.members.iter().filter(|member| !member.is_voter);
         let other = learners.find(|member| leaving.is_none_or(|leaving| leaving.id != member.id));
         match other.filter(|_| !self.is_all_rusd()) {
             None => Ok(()),
             Some(learner) => {
-                let promote = self.typed.ctl(&format!("member promote {}", learner.id)).command;
+                let promote = self.connection.ctl(&format!("member promote {}", learner.id)).command;
                 Err(format!("too many learners: {} is one, and only one is allowed. Promote it first: `{promote}`", learner.name))
             }
         }
@@ -211,30 +211,30 @@ mod tests {
     fn cluster(count: usize, down: &[&str]) -> Cluster {
         let role = |name: &str| if down.contains(&name) { Role::Down } else { Role::Follower };
         let members: Vec<Member> = NAMES[..count].iter().map(|name| member(name, role(name))).collect();
-        Cluster { has_majority: (count - down.len()) > count / 2, is_listed: true, members, notes: Vec::new() }
+        Cluster { has_quorum: (count - down.len()) > count / 2, is_listed: true, members, notes: Vec::new() }
     }
 
-    fn replaced(cluster: &Cluster, word: &str, down: &[&str]) -> Result<String, String> {
-        let typed = Typed { endpoints: " --endpoints=http://a:2379".into(), ..Typed::default() };
+    fn check_replace(cluster: &Cluster, word: &str, down: &[&str]) -> Result<String, String> {
+        let typed = ConnectionArgs { endpoints: " --endpoints=http://a:2379".into(), ..ConnectionArgs::default() };
         let down: Vec<String> = down.iter().map(ToString::to_string).collect();
-        Judge { cluster, typed: &typed }.replaced(word, &down).map(|seat| seat.name)
+        Preflight { cluster, connection: &typed }.check_replace(word, &down).map(|seat| seat.name)
     }
 
-    fn added(cluster: &Cluster, name: &str, url: &str) -> Result<Option<u64>, String> {
-        let wanted = Seat { name: name.into(), peer_urls: vec![url.into()], ..Seat::default() };
-        Judge { cluster, typed: &Typed::default() }.added(&wanted).map(|there| there.map(|there| there.id))
+    fn check_add(cluster: &Cluster, name: &str, url: &str) -> Result<Option<u64>, String> {
+        let wanted = MemberSpec { name: name.into(), peer_urls: vec![url.into()], ..MemberSpec::default() };
+        Preflight { cluster, connection: &ConnectionArgs::default() }.check_add(&wanted).map(|there| there.map(|there| there.id))
     }
 
     #[test]
-    fn a_dead_member_is_found_by_all_that_one_knows_of_it() {
+    fn dead_member_is_found_by_name_id_or_url() {
         for word in ["c", "c1", "C1", "http://c:2380"] {
-            assert_eq!(replaced(&cluster(3, &["c"]), word, &[]), Ok("c".into()), "{word}");
+            assert_eq!(check_replace(&cluster(3, &["c"]), word, &[]), Ok("c".into()), "{word}");
         }
     }
 
     #[test]
-    fn each_refusal_says_what_to_do() {
-        let refused = |cluster: &Cluster, word: &str| replaced(cluster, word, &[]).expect_err("it is refused");
+    fn each_error_names_a_remedy() {
+        let refused = |cluster: &Cluster, word: &str| check_replace(cluster, word, &[]).expect_err("it is refused");
         for (cluster, word, part) in [
             (cluster(3, &[]), "c", "c is still running at http://c:2379. Stop it before"),
             (cluster(3, &["b", "c"]), "c", "1 of 3 voters reachable, 2 needed"),
@@ -245,29 +245,29 @@ mod tests {
             let said = refused(&cluster, word);
             assert!(said.contains(part), "{said}");
         }
-        assert_eq!(replaced(&cluster(5, &["c", "d"]), "c", &["d"]), Ok("c".into()));
+        assert_eq!(check_replace(&cluster(5, &["c", "d"]), "c", &["d"]), Ok("c".into()));
     }
 
     #[test]
-    fn nobody_gets_the_urls_of_another_member() {
+    fn peer_urls_in_use_are_rejected() {
         let cluster = cluster(3, &["c"]);
-        let judge = Judge { cluster: &cluster, typed: &Typed::default() };
-        let former = judge.replaced("c", &[]).expect("it is dead");
+        let judge = Preflight { cluster: &cluster, connection: &ConnectionArgs::default() };
+        let former = judge.check_replace("c", &[]).expect("it is dead");
         let urls = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         for taken in ["http://b:2380", "http://new:2380,http://b:2380/"] {
-            let said = judge.are_free(&urls(taken), Some(&former)).expect_err("b has it");
+            let said = judge.check_urls_unused(&urls(taken), Some(&former)).expect_err("b has it");
             assert!(said.contains("b already uses http://b:2380"), "{said}");
         }
-        assert_eq!(judge.are_free(&urls("http://c:2380,http://new:2380"), Some(&former)), Ok(()));
-        assert!(added(&cluster, "d", "http://c:2380/").is_err_and(|said| said.contains("c already uses http://c:2380")));
+        assert_eq!(judge.check_urls_unused(&urls("http://c:2380,http://new:2380"), Some(&former)), Ok(()));
+        assert!(check_add(&cluster, "d", "http://c:2380/").is_err_and(|said| said.contains("c already uses http://c:2380")));
     }
 
     #[test]
-    fn without_metrics_somebody_must_know_that_a_member_is_down() {
+    fn is_down_flag_is_required_without_metrics() {
         let mut cluster = cluster(3, &["c"]);
         cluster.members[0].connected.push("c1".into());
-        let former = seat(&cluster.members[2]);
-        let connected = |cluster: &Cluster, is_down| Judge { cluster, typed: &Typed::default() }.connected_with(&former, is_down);
+        let former = member_spec(&cluster.members[2]);
+        let connected = |cluster: &Cluster, is_down| Preflight { cluster, connection: &ConnectionArgs::default() }.connected_with(&former, is_down);
         // A connected member is alive, even with `--is-down`.
         assert_eq!(connected(&cluster, true), Ok(vec!["a".to_owned()]));
         cluster.members[0].connected.clear();
@@ -280,31 +280,31 @@ mod tests {
     /// Removing a learner frees no voter seat, so its successor would be the fourth voter with only
     /// two up.
     #[test]
-    fn nobody_is_removed_who_could_not_be_added_again() {
+    fn member_is_not_removed_if_it_cannot_be_added_again() {
         let mut cluster = cluster(4, &["c", "d"]);
         cluster.members[3].is_voter = false;
-        cluster.has_majority = true;
-        let said = replaced(&cluster, "d", &["c"]).expect_err("it is refused");
+        cluster.has_quorum = true;
+        let said = check_replace(&cluster, "d", &["c"]).expect_err("it is refused");
         assert!(said.contains("2 reachable, 3 needed. Start or replace c first"), "{said}");
-        assert_eq!(replaced(&cluster, "c", &["d"]), Ok("c".into()));
+        assert_eq!(check_replace(&cluster, "c", &["d"]), Ok("c".into()));
     }
 
     #[test]
     fn an_etcd_takes_one_learner_at_a_time() {
         let mut cluster = cluster(3, &["c"]);
         cluster.members.push(member("d", Role::Learner));
-        assert_eq!(replaced(&cluster, "c", &[]), Ok("c".into()));
+        assert_eq!(check_replace(&cluster, "c", &[]), Ok("c".into()));
         cluster.members.iter_mut().for_each(|member| member.program = Some("etcd"));
-        assert!(replaced(&cluster, "c", &[]).is_err_and(|said| said.contains("member promote d1")));
+        assert!(check_replace(&cluster, "c", &[]).is_err_and(|said| said.contains("member promote d1")));
     }
 
     #[test]
-    fn who_was_added_already_is_gone_on_with() {
+    fn add_is_idempotent() {
         let mut cluster = cluster(3, &[]);
-        assert_eq!(added(&cluster, "d", "http://d:2380"), Ok(None));
-        assert!(added(&cluster, "d", "http://c:2380").is_err_and(|said| said.contains("c already uses http://c:2380")));
-        assert!(added(&cluster, "c", "http://d:2380").is_err_and(|said| said.contains("`rusd replace c`")));
+        assert_eq!(check_add(&cluster, "d", "http://d:2380"), Ok(None));
+        assert!(check_add(&cluster, "d", "http://c:2380").is_err_and(|said| said.contains("c already uses http://c:2380")));
+        assert!(check_add(&cluster, "c", "http://d:2380").is_err_and(|said| said.contains("`rusd replace c`")));
         cluster.members.push(member("d", Role::Unstarted));
-        assert_eq!(added(&cluster, "new", "http://d:2380"), Ok(Some(0xd1)));
+        assert_eq!(check_add(&cluster, "new", "http://d:2380"), Ok(Some(0xd1)));
     }
 }

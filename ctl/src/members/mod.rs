@@ -14,22 +14,22 @@ mod change;
 mod judge;
 mod wait;
 
-use crate::Call;
+use crate::Invocation;
 use crate::client::{Client, client_of};
 use crate::commands::member::{peer_urls, settings};
-use crate::exit::{FAILED, Outcome, refuse};
-use crate::line::{BLANK, Command, Flag, FlagKind, Word, text};
-use crate::log::NOBODY;
-use crate::own::{Environment, Listed, MISUSED, listed, start};
-use crate::print::{Format, Text, tell};
-use crate::status::{Cluster, Inspector, Member, PATIENCE, Typed, connection_args};
+use crate::exit::{FAILED, Outcome, fail};
+use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg, text};
+use crate::log::SILENT;
+use crate::own::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
+use crate::print::{Format, OutputBuffer, stderr_line};
+use crate::status::{Cluster, Inspector, Member, PROBE_TIMEOUT, ConnectionArgs, connection_args};
 use change::Added;
-use judge::{Judge, Seat};
+use judge::{Preflight, MemberSpec};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use wait::Waiter;
+use wait::CatchUpWaiter;
 
 const WAIT: Flag = Flag::new("wait", FlagKind::Bool, "true", "Wait until the member has caught up and is a voter. Ctrl-C stops only the wait");
 
@@ -40,7 +40,7 @@ static ADD: Command = Command {
         Flag::bool("learner", "Keep it a non-voting learner"),
         WAIT,
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 static REPLACE: Command = Command {
@@ -51,73 +51,73 @@ static REPLACE: Command = Command {
         Flag::bool("is-down", "Confirm that the member is down. Needed only if no other member can verify it"),
         WAIT,
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 /// The flags of `rusd add`.
-pub fn add_flags() -> impl Iterator<Item = Listed> {
-    listed(&ADD)
+pub fn add_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&ADD)
 }
 
 /// The flags of `rusd replace`.
-pub fn replace_flags() -> impl Iterator<Item = Listed> {
-    listed(&REPLACE)
+pub fn replace_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&REPLACE)
 }
 
 /// Runs `rusd add`. `arguments` are those after the command name.
 #[must_use]
 pub fn add(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&ADD, arguments, environment, |call| Box::pin(enlarge(call)))
+    start(&ADD, arguments, environment, |call| Box::pin(run_add(call)))
 }
 
 /// Runs `rusd replace`. `arguments` are those after the command name.
 #[must_use]
 pub fn replace(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&REPLACE, arguments, environment, |call| Box::pin(exchange(call)))
+    start(&REPLACE, arguments, environment, |call| Box::pin(run_replace(call)))
 }
 
 /// How long peers may still count a stopped member as connected.
-const FAREWELL: Duration = Duration::from_secs(15);
+const FAILURE_DETECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between two polls of the cluster.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-async fn enlarge(mut call: Call) -> Outcome {
-    let name = only(&call.words, "expected the new member's name: rusd add NAME --peer-urls=URL")?;
+async fn run_add(mut call: Invocation) -> Outcome {
+    let name = single_arg(&call.args, "expected the new member's name: rusd add NAME --peer-urls=URL")?;
     let urls = call.flags.text("peer-urls");
     if urls.is_empty() {
-        return refuse(MISUSED, format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"));
+        return fail(USAGE_ERROR, format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"));
     }
     let (urls, is_learner) = (peer_urls(&urls)?, call.flags.bool("learner"));
-    let desk = Desk::open(&mut call).await?;
+    let desk = ClusterAdmin::open(&mut call).await?;
     let cluster = desk.inspect().await?;
-    let judge = Judge { cluster: &cluster, typed: &desk.typed };
-    let wanted = Seat { id: 0, name, peer_urls: urls, is_learner };
+    let judge = Preflight { cluster: &cluster, connection: &desk.connection };
+    let wanted = MemberSpec { id: 0, name, peer_urls: urls, is_learner };
     let waits = call.flags.bool("wait");
-    if let Some(there) = judge.added(&wanted).or_else(|why| refuse(FAILED, why))? {
-        tell(format_args!("{} has already been added as member {:x}.", wanted.name, there.id));
-        return desk.follow(&wanted, there.id, waits).await;
+    if let Some(there) = judge.check_add(&wanted).or_else(|why| fail(FAILED, why))? {
+        stderr_line(format_args!("{} has already been added as member {:x}.", wanted.name, there.id));
+        return desk.wait_if_requested(&wanted, there.id, waits).await;
     }
     let added = desk.add(&cluster, &wanted).await?;
     desk.show(&wanted, &added, "Added", judge.is_all_rusd());
-    desk.follow(&wanted, added.id, waits).await
+    desk.wait_if_requested(&wanted, added.id, waits).await
 }
 
-async fn exchange(mut call: Call) -> Outcome {
-    let word = only(&call.words, "expected the name or ID of the member to replace: rusd replace NAME")?;
+async fn run_replace(mut call: Invocation) -> Outcome {
+    let word = single_arg(&call.args, "expected the name or ID of the member to replace: rusd replace NAME")?;
     let flags = &call.flags;
     let given = Some(flags.text("peer-urls")).filter(|urls| !urls.is_empty()).map(|urls| peer_urls(&urls)).transpose()?;
     let down: Vec<String> = flags.text("also-down").split(',').map(|name| name.trim().to_owned()).collect();
     let (is_down, waits) = (flags.bool("is-down"), flags.bool("wait"));
-    let desk = Desk::open(&mut call).await?;
-    let (cluster, former) = desk.dead(&word, &down, is_down).await?;
-    let judge = Judge { cluster: &cluster, typed: &desk.typed };
-    let wanted = Seat { peer_urls: given.unwrap_or_else(|| former.peer_urls.clone()), ..former.clone() };
-    judge.are_free(&wanted.peer_urls, Some(&former)).or_else(|why| refuse(FAILED, why))?;
+    let desk = ClusterAdmin::open(&mut call).await?;
+    let (cluster, former) = desk.confirm_dead(&word, &down, is_down).await?;
+    let judge = Preflight { cluster: &cluster, connection: &desk.connection };
+    let wanted = MemberSpec { peer_urls: given.unwrap_or_else(|| former.peer_urls.clone()), ..former.clone() };
+    judge.check_urls_unused(&wanted.peer_urls, Some(&former)).or_else(|why| fail(FAILED, why))?;
     change::remove(&desk.client, former.id).await?;
     // The cluster is now a member short, so print how to finish if this command is interrupted.
     let learner = if wanted.is_learner { " --learner" } else { "" };
-    let again = desk.typed.rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(","))).command;
-    tell(format_args!(
+    let again = desk.connection.rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(","))).command;
+    stderr_line(format_args!(
         "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: `{again}`",
         former.name,
         former.id,
@@ -126,41 +126,41 @@ async fn exchange(mut call: Call) -> Outcome {
     let added = match desk.add(&cluster, &wanted).await {
         Ok(added) => added,
         Err(exit) => {
-            tell(format_args!("{} was removed but not added again. Fix the error below, then run: `{again}`", wanted.name));
+            stderr_line(format_args!("{} was removed but not added again. Fix the error below, then run: `{again}`", wanted.name));
             return Err(exit);
         }
     };
     desk.show(&wanted, &added, &format!("Removed {:x} and added", former.id), judge.is_all_rusd());
-    desk.follow(&wanted, added.id, waits).await
+    desk.wait_if_requested(&wanted, added.id, waits).await
 }
 
 /// Returns the single positional argument.
-fn only(words: &[Word], sentence: &str) -> Outcome<String> {
+fn single_arg(words: &[Arg], sentence: &str) -> Outcome<String> {
     match words {
         [word] if !word.is_empty() => Ok(text(word)),
-        [_, second, ..] => refuse(MISUSED, format!("unexpected argument {:?}; {sentence}", text(second))),
-        _ => refuse(MISUSED, sentence),
+        [_, second, ..] => fail(USAGE_ERROR, format!("unexpected argument {:?}; {sentence}", text(second))),
+        _ => fail(USAGE_ERROR, sentence),
     }
 }
 
 /// The connections used to inspect and reconfigure a cluster.
-struct Desk {
+struct ClusterAdmin {
     inspector: Inspector,
     client: Client,
     /// Connection flags for suggested commands.
-    typed: Typed,
+    connection: ConnectionArgs,
 }
 
-impl Desk {
-    async fn open(call: &mut Call) -> Outcome<Self> {
+impl ClusterAdmin {
+    async fn open(call: &mut Invocation) -> Outcome<Self> {
         let typed = connection_args(call);
         let settings = call.settings().await?;
         if settings.printer.format != Format::Simple {
             return settings.printer.format.unsupported();
         }
         // The dead member is probably among the endpoints; do not log every failed attempt.
-        let client = client_of(&settings, &settings.endpoints, NOBODY).await?;
-        Ok(Self { inspector: Inspector::new(settings, PATIENCE)?, client, typed })
+        let client = client_of(&settings, &settings.endpoints, SILENT).await?;
+        Ok(Self { inspector: Inspector::new(settings, PROBE_TIMEOUT)?, client, connection: typed })
     }
 
     /// Inspects the cluster, waiting for an election if the leader has just died.
@@ -168,53 +168,53 @@ impl Desk {
         let began = Instant::now();
         loop {
             let cluster = Cluster::inspect(&self.inspector).await?;
-            let may_elect = Judge { cluster: &cluster, typed: &self.typed }.may_elect();
-            if cluster.has_majority || !may_elect || began.elapsed() > FAREWELL {
+            let may_elect = Preflight { cluster: &cluster, connection: &self.connection }.may_elect();
+            if cluster.has_quorum || !may_elect || began.elapsed() > FAILURE_DETECTION_TIMEOUT {
                 return Ok(cluster);
             }
-            tell("waiting for a leader");
-            sleep(PAUSE).await;
+            stderr_line("waiting for a leader");
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the member to replace, once its peers have also lost their connections to it.
-    async fn dead(&self, word: &str, down: &[String], is_down: bool) -> Outcome<(Cluster, Seat)> {
+    async fn confirm_dead(&self, word: &str, down: &[String], is_down: bool) -> Outcome<(Cluster, MemberSpec)> {
         let began = Instant::now();
         loop {
             let cluster = self.inspect().await?;
-            let judge = Judge { cluster: &cluster, typed: &self.typed };
-            let former = judge.replaced(word, down).or_else(|why| refuse(FAILED, why))?;
-            match judge.connected_with(&former, is_down).or_else(|why| refuse(FAILED, why))? {
+            let judge = Preflight { cluster: &cluster, connection: &self.connection };
+            let former = judge.check_replace(word, down).or_else(|why| fail(FAILED, why))?;
+            match judge.connected_with(&former, is_down).or_else(|why| fail(FAILED, why))? {
                 friends if friends.is_empty() => return Ok((cluster, former)),
-                friends if began.elapsed() > FAREWELL => {
+                friends if began.elapsed() > FAILURE_DETECTION_TIMEOUT => {
                     let sentence = format!(
                         "{} is still running: unreachable from here, but connected to {}. Stop it before replacing it",
                         former.name,
                         friends.join(" and ")
                     );
-                    return refuse(FAILED, sentence);
+                    return fail(FAILED, sentence);
                 }
-                friends => tell(format_args!("{} is unreachable; waiting for {} to detect it too", former.name, friends.join(" and "))),
+                friends => stderr_line(format_args!("{} is unreachable; waiting for {} to detect it too", former.name, friends.join(" and "))),
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn add(&self, cluster: &Cluster, wanted: &Seat) -> Outcome<Added> {
-        let gets_vote_by_itself = Judge { cluster, typed: &self.typed }.is_all_rusd();
-        let before: Vec<u64> = cluster.members.iter().map(|member| seat(member).id).collect();
+    async fn add(&self, cluster: &Cluster, wanted: &MemberSpec) -> Outcome<Added> {
+        let gets_vote_by_itself = Preflight { cluster, connection: &self.connection }.is_all_rusd();
+        let before: Vec<u64> = cluster.members.iter().map(|member| member_spec(member).id).collect();
         change::add(&self.client, &wanted.peer_urls, wanted.is_learner || !gets_vote_by_itself, &before).await
     }
 
     /// Prints what was done, and what the operator must do on the member's host.
-    fn show(&self, wanted: &Seat, added: &Added, done: &str, is_all_rusd: bool) {
-        let Seat { name, peer_urls, is_learner, .. } = wanted;
+    fn show(&self, wanted: &MemberSpec, added: &Added, done: &str, is_all_rusd: bool) {
+        let MemberSpec { name, peer_urls, is_learner, .. } = wanted;
         let kind = match (is_learner, is_all_rusd) {
             (true, _) => "as a learner",
             (false, true) => "as a voter once it has caught up",
             (false, false) => "as a learner until it has caught up",
         };
-        let mut text = Text::default();
+        let mut text = OutputBuffer::default();
         text.line(format!("{done} {name} as member {:x}, {kind}.\n", added.id));
         text.line(format!("On the host of {name}, move any old data dir aside and start it"));
         if is_all_rusd {
@@ -228,22 +228,22 @@ impl Desk {
     }
 
     /// Waits until the member has caught up and has its role, unless `--wait=false`.
-    async fn follow(&self, wanted: &Seat, id: u64, waits: bool) -> Outcome {
-        let waiter = Waiter { inspector: &self.inspector, client: &self.client, name: &wanted.name, id, is_learner: wanted.is_learner };
+    async fn wait_if_requested(&self, wanted: &MemberSpec, id: u64, waits: bool) -> Outcome {
+        let waiter = CatchUpWaiter { inspector: &self.inspector, client: &self.client, name: &wanted.name, id, is_learner: wanted.is_learner };
         if waits {
             return waiter.wait().await;
         }
         if !wanted.is_learner && waiter.is_learner_now().await {
-            let promote = self.typed.ctl(&format!("member promote {id:x}")).command;
-            tell(format_args!("When {} has caught up, promote it: `{promote}`", wanted.name));
+            let promote = self.connection.ctl(&format!("member promote {id:x}")).command;
+            stderr_line(format_args!("When {} has caught up, promote it: `{promote}`", wanted.name));
         }
         Ok(())
     }
 }
 
 /// Extracts the identity and configuration from a member's status.
-fn seat(member: &Member) -> Seat {
-    Seat {
+fn member_spec(member: &Member) -> MemberSpec {
+    MemberSpec {
         id: u64::from_str_radix(&member.id, 16).unwrap_or_default(),
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),

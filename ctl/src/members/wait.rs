@@ -1,10 +1,10 @@
 //! Waits for a new member to start and catch up, promotes it if necessary, and reports progress.
 
-use super::PAUSE;
-use crate::client::{Client, method, page};
-use crate::exit::{FAILED, Outcome, refuse};
+use super::POLL_INTERVAL;
+use crate::client::{Client, method, http_get};
+use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
-use crate::print::{stdout, tell};
+use crate::print::{stdout, stderr_line};
 use crate::status::Inspector;
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -13,15 +13,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Timeout of one request.
-const CALL: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is printed. With `POLL_INTERVAL` added, this stays below five seconds.
-const TELL: Duration = Duration::from_secs(3);
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Errors for a promotion that is premature, or repeated.
 const NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
-const VOTES_ALREADY: &str = "etcdserver: can only promote a learner member";
+const ALREADY_VOTER: &str = "etcdserver: can only promote a learner member";
 
 /// Waits for one member.
-pub struct Waiter<'a> {
+pub struct CatchUpWaiter<'a> {
     pub inspector: &'a Inspector,
     pub client: &'a Client,
     pub name: &'a str,
@@ -54,10 +54,10 @@ struct Progress {
     matched: u64,
 }
 
-impl Waiter<'_> {
+impl CatchUpWaiter<'_> {
     /// Waits without a timeout.
     pub async fn wait(&self) -> Outcome {
-        let (mut waits_for, mut next, mut goal) = ("no progress reported yet".to_owned(), Instant::now() + PAUSE, None);
+        let (mut waits_for, mut next, mut goal) = ("no progress reported yet".to_owned(), Instant::now() + POLL_INTERVAL, None);
         loop {
             let looked = {
                 let mut look = pin!(self.inspect(&mut goal));
@@ -65,8 +65,8 @@ impl Waiter<'_> {
                     tokio::select! {
                         looked = &mut look => break looked?,
                         () = sleep_until(next) => {
-                            tell(format_args!("waiting for {}: {waits_for}", self.name));
-                            next = Instant::now() + TELL;
+                            stderr_line(format_args!("waiting for {}: {waits_for}", self.name));
+                            next = Instant::now() + REPORT_INTERVAL;
                         }
                     }
                 }
@@ -75,7 +75,7 @@ impl Waiter<'_> {
                 Some(missing) => waits_for = missing,
                 None => break,
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         let end = if self.is_learner { "has caught up and is a learner" } else { "has caught up and is a voter" };
         stdout(format!("{} {end}.\n", self.name).as_bytes());
@@ -96,11 +96,11 @@ impl Waiter<'_> {
             Err(why) => return Ok(Some(format!("cluster unavailable: {why}"))),
         };
         let Some(member) = members.iter().find(|member| member.id == self.id) else {
-            return refuse(FAILED, format!("{} ({:x}) was removed in the meantime", self.name, self.id));
+            return fail(FAILED, format!("{} ({:x}) was removed in the meantime", self.name, self.id));
         };
         let vars = self.vars(&member.client_ur_ls).await;
         if member.client_ur_ls.is_empty() {
-            return Ok(Some(match vars.iter().find_map(|raft| self.lacking(raft)) {
+            return Ok(Some(match vars.iter().find_map(|raft| self.lag(raft)) {
                 Some(lacking) => format!("receiving data, {lacking} entries behind"),
                 None => "not started yet. If it was started, check its log".into(),
             }));
@@ -128,7 +128,7 @@ impl Waiter<'_> {
     }
 
     async fn members(&self) -> Result<Vec<Member>, String> {
-        let answer = self.client.members(true, Some(Instant::now() + CALL)).await.map_err(|failure| failure.to_string())?;
+        let answer = self.client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)).await.map_err(|failure| failure.to_string())?;
         Ok(answer.members)
     }
 
@@ -145,19 +145,19 @@ impl Waiter<'_> {
     /// Promotes the member if it is ready.
     async fn promote(&self) -> Outcome<Option<String>> {
         let request = MemberPromoteRequest { id: self.id };
-        let asked = self.client.call::<_, MemberPromoteResponse>(method::MEMBER_PROMOTE, request, Some(Instant::now() + CALL)).await;
+        let asked = self.client.call::<_, MemberPromoteResponse>(method::MEMBER_PROMOTE, request, Some(Instant::now() + REQUEST_TIMEOUT)).await;
         match asked {
             Ok(_) => Ok(None),
-            Err(failure) if failure.is(VOTES_ALREADY) => Ok(None),
+            Err(failure) if failure.is(ALREADY_VOTER) => Ok(None),
             Err(failure) if failure.is(NOT_READY) => Ok(Some("started, but must catch up before promotion".into())),
             // The request may have been applied anyway, or the rejection may be temporary.
-            Err(failure) if super::change::may_pass(&failure) => Ok(Some(format!("not promoted yet: {failure}"))),
-            Err(failure) => refuse(FAILED, format!("failed to promote {}: {failure}", self.name)),
+            Err(failure) if super::change::is_transient(&failure) => Ok(Some(format!("not promoted yet: {failure}"))),
+            Err(failure) => fail(FAILED, format!("failed to promote {}: {failure}", self.name)),
         }
     }
 
     /// Its replication lag in entries, if a leader reports it.
-    fn lacking(&self, raft: &Raft) -> Option<u64> {
+    fn lag(&self, raft: &Raft) -> Option<u64> {
         let matched = raft.progress.get(&format!("{:x}", self.id)).map(|progress| progress.matched).filter(|matched| *matched > 0)?;
         Some(raft.commit.saturating_sub(matched))
     }
@@ -167,7 +167,7 @@ impl Waiter<'_> {
     async fn vars(&self, urls: &[String]) -> Vec<Raft> {
         let asks = self.inspector.endpoints().iter().chain(urls).map(|endpoint| async move {
             let (_, mut stream) = self.inspector.dial(endpoint).await.ok()?;
-            let page = timeout(CALL, page(&mut stream, "/debug/vars")).await.ok()?.ok()?;
+            let page = timeout(REQUEST_TIMEOUT, http_get(&mut stream, "/debug/vars")).await.ok()?.ok()?;
             serde_json::from_str::<Vars>(&page.text).ok().map(|vars| vars.raft)
         });
         futures::future::join_all(asks).await.into_iter().flatten().collect()
@@ -186,7 +186,7 @@ fn votes(id: u64, is_rusd: bool, vars: &[Raft]) -> bool {
 }
 
 #[test]
-fn a_vote_of_a_rusd_counts_once_somebody_says_so() {
+fn rusd_voter_counts_once_a_member_reports_it() {
     let told = |voters: &[&str]| Raft { voters: Some(voters.iter().map(ToString::to_string).collect()), ..Raft::default() };
     assert!(!votes(0xc, true, &[]), "no member has responded");
     assert!(!votes(0xc, true, &[told(&["a", "b"])]));
@@ -195,7 +195,7 @@ fn a_vote_of_a_rusd_counts_once_somebody_says_so() {
 }
 
 #[test]
-fn what_members_tell_of_consensus_is_read() {
+fn parses_raft_status_from_debug_vars() {
     let read = |text: &str| serde_json::from_str::<Vars>(text).expect("it is JSON").raft;
     let rusd = read(r#"{"cmdline": [], "raft.status": {"commit": 9, "progress": {"a": {"match": 7}}, "voters": ["b"]}}"#);
     assert_eq!((rusd.commit, rusd.progress["a"].matched, rusd.voters.as_deref()), (9, 7, Some(&["b".to_owned()][..])));

@@ -1,6 +1,6 @@
 //! The `fields` output format: one `"Name" : value` pair per line.
 
-use super::Text;
+use super::OutputBuffer;
 use rusd_gocompat::quote;
 use crate::pb::{KeyValue, ResponseHeader};
 use std::fmt::Display;
@@ -12,13 +12,13 @@ pub fn lease(id: i64) -> String {
 
 /// Builds `fields` output.
 pub struct Fields {
-    pub text: Text,
+    pub text: OutputBuffer,
     hex: bool,
 }
 
 impl Fields {
     pub fn new(hex: bool) -> Self {
-        Self { text: Text::default(), hex }
+        Self { text: OutputBuffer::default(), hex }
     }
 
     pub fn field(&mut self, name: &str, value: impl Display) {

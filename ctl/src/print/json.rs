@@ -101,14 +101,14 @@ impl HexMembers {
 /// Serializes a value as Go would.
 pub fn text(value: &impl Serialize) -> Vec<u8> {
     let mut text = Vec::new();
-    let mut serializer = serde_json::Serializer::with_formatter(&mut text, AsGo);
+    let mut serializer = serde_json::Serializer::with_formatter(&mut text, GoFormatter);
     value.serialize(&mut serializer).expect("map keys are strings, and writing to a Vec cannot fail");
     text
 }
 
-struct AsGo;
+struct GoFormatter;
 
-impl Formatter for AsGo {
+impl Formatter for GoFormatter {
     fn write_string_fragment<W: ?Sized + io::Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
         for char in fragment.split_inclusive(['<', '>', '&', '\u{2028}', '\u{2029}']) {
             let Some((at, last)) = char.char_indices().next_back() else { continue };
@@ -123,6 +123,6 @@ impl Formatter for AsGo {
 }
 
 #[test]
-fn texts_are_escaped_as_in_go() {
+fn strings_are_escaped_as_in_go() {
     assert_eq!(text(&"a<b>&\u{2028}\"\n\u{1}ü"), "\"a\\u003cb\\u003e\\u0026\\u2028\\\"\\n\\u0001ü\"".as_bytes());
 }

@@ -1,7 +1,7 @@
 //! Prints KV and watch responses. A txn response nests the other KV responses, so they share this
 //! code.
 
-use super::{Fields, Format, Printer, Text};
+use super::{Fields, Format, Printer, OutputBuffer};
 use crate::exit::Outcome;
 use crate::pb::event::EventType;
 use crate::pb::response_op::Response;
@@ -10,8 +10,8 @@ use prost::Message;
 use std::fmt::Write as _;
 
 /// A printable KV response.
-pub trait Keys: Message + serde::Serialize + Sized {
-    fn simple(&self, printer: Printer, text: &mut Text);
+pub trait PrintKv: Message + serde::Serialize + Sized {
+    fn simple(&self, printer: Printer, text: &mut OutputBuffer);
     fn fields(&self, fields: &mut Fields);
 
     fn print(&self, printer: Printer) -> Outcome {
@@ -19,7 +19,7 @@ pub trait Keys: Message + serde::Serialize + Sized {
     }
 }
 
-fn kv(printer: Printer, kv: &KeyValue, text: &mut Text) {
+fn kv(printer: Printer, kv: &KeyValue, text: &mut OutputBuffer) {
     let shown = |bytes: &[u8]| {
         let hex = |hex: String, byte: &u8| {
             let mut hex = hex;
@@ -34,8 +34,8 @@ fn kv(printer: Printer, kv: &KeyValue, text: &mut Text) {
     text.line(shown(&kv.value));
 }
 
-impl Keys for RangeResponse {
-    fn simple(&self, printer: Printer, text: &mut Text) {
+impl PrintKv for RangeResponse {
+    fn simple(&self, printer: Printer, text: &mut OutputBuffer) {
         self.kvs.iter().for_each(|found| kv(printer, found, text));
     }
 
@@ -47,8 +47,8 @@ impl Keys for RangeResponse {
     }
 }
 
-impl Keys for PutResponse {
-    fn simple(&self, printer: Printer, text: &mut Text) {
+impl PrintKv for PutResponse {
+    fn simple(&self, printer: Printer, text: &mut OutputBuffer) {
         text.line("OK");
         self.prev_kv.iter().for_each(|before| kv(printer, before, text));
     }
@@ -59,8 +59,8 @@ impl Keys for PutResponse {
     }
 }
 
-impl Keys for DeleteRangeResponse {
-    fn simple(&self, printer: Printer, text: &mut Text) {
+impl PrintKv for DeleteRangeResponse {
+    fn simple(&self, printer: Printer, text: &mut OutputBuffer) {
         text.line(self.deleted.to_string());
         self.prev_kvs.iter().for_each(|before| kv(printer, before, text));
     }
@@ -72,8 +72,8 @@ impl Keys for DeleteRangeResponse {
     }
 }
 
-impl Keys for TxnResponse {
-    fn simple(&self, printer: Printer, text: &mut Text) {
+impl PrintKv for TxnResponse {
+    fn simple(&self, printer: Printer, text: &mut OutputBuffer) {
         text.line(if self.succeeded { "SUCCESS" } else { "FAILURE" });
         for answer in self.responses.iter().filter_map(|answer| answer.response.as_ref()) {
             text.line("");
@@ -103,7 +103,7 @@ impl Keys for TxnResponse {
 /// A watch response in the shape that etcd's Go client gives it.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Watched {
+pub struct WatchUpdate {
     pub header: ResponseHeader,
     /// `None` if there are no events, which is `null` in JSON.
     pub events: Option<Vec<Event>>,
@@ -116,7 +116,7 @@ pub struct Watched {
     pub error: Option<String>,
 }
 
-impl Watched {
+impl WatchUpdate {
     pub fn events(&self) -> &[Event] {
         self.events.as_deref().unwrap_or_default()
     }
@@ -136,7 +136,7 @@ impl Watched {
             };
             Ok(answer.encode_to_vec())
         };
-        let simple = |text: &mut Text| {
+        let simple = |text: &mut OutputBuffer| {
             for event in self.events() {
                 text.line(event_type(event));
                 event.prev_kv.iter().chain(&event.kv).for_each(|found| kv(printer, found, text));
@@ -159,8 +159,8 @@ pub fn event_type(event: &Event) -> &'static str {
 }
 
 #[test]
-fn what_a_watch_says_is_gos_json() {
-    let said = Watched { header: ResponseHeader { revision: 3, ..ResponseHeader::default() }, ..Watched::default() };
+fn watch_update_serializes_as_in_go() {
+    let said = WatchUpdate { header: ResponseHeader { revision: 3, ..ResponseHeader::default() }, ..WatchUpdate::default() };
     let expected = r#"{"Header":{"revision":3},"Events":null,"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}"#;
     assert_eq!(String::from_utf8_lossy(&super::json::text(&said)), expected);
 }

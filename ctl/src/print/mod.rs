@@ -15,11 +15,11 @@ mod size;
 mod table;
 
 pub use fields::{Fields, lease};
-pub use keys::{Keys, Watched, event_type};
+pub use keys::{PrintKv, WatchUpdate, event_type};
 pub use size::iec_bytes;
 pub use table::table;
 
-use crate::exit::{BAD_VALUE, Outcome, refuse};
+use crate::exit::{BAD_VALUE, Outcome, fail};
 use crate::pb::ResponseHeader;
 use prost::Message;
 use serde::Serialize;
@@ -46,15 +46,15 @@ impl Format {
     /// Fails a command that does not support this format.
     pub fn unsupported<T>(self) -> Outcome<T> {
         let (name, _) = Self::NAMES.iter().find(|(_, format)| *format == self).expect("every format has a name");
-        refuse(BAD_VALUE, format!("{name} not supported as output format"))
+        fail(BAD_VALUE, format!("{name} not supported as output format"))
     }
 }
 
 /// Buffered output. Keys and values need not be UTF-8.
 #[derive(Debug, Default)]
-pub struct Text(Vec<u8>);
+pub struct OutputBuffer(Vec<u8>);
 
-impl Text {
+impl OutputBuffer {
     pub fn line(&mut self, line: impl AsRef<[u8]>) {
         self.add(line);
         self.add("\n");
@@ -90,12 +90,12 @@ pub struct Printer {
 
 impl Printer {
     /// Prints a response.
-    pub fn show<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut Text), fields: impl FnOnce(&mut Fields)) -> Outcome {
+    pub fn show<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut OutputBuffer), fields: impl FnOnce(&mut Fields)) -> Outcome {
         self.print(answer, || Ok(answer.encode_to_vec()), simple, Some(fields))
     }
 
     /// Prints a response that has no `fields` format in etcdctl.
-    pub fn show_without_fields<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut Text)) -> Outcome {
+    pub fn show_without_fields<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut OutputBuffer)) -> Outcome {
         self.print(answer, || Ok(answer.encode_to_vec()), simple, None::<fn(&mut Fields)>)
     }
 
@@ -105,7 +105,7 @@ impl Printer {
         self,
         header: Option<&ResponseHeader>,
         json: &impl Serialize,
-        simple: impl FnOnce(&mut Text),
+        simple: impl FnOnce(&mut OutputBuffer),
         fields: impl FnOnce(&mut Fields),
     ) -> Outcome {
         self.print(json, || Ok(header.map(Message::encode_to_vec).unwrap_or_default()), simple, Some(fields))
@@ -116,10 +116,10 @@ impl Printer {
         self,
         json: &impl Serialize,
         binary: impl FnOnce() -> Outcome<Vec<u8>>,
-        simple: impl FnOnce(&mut Text),
+        simple: impl FnOnce(&mut OutputBuffer),
         fields: Option<impl FnOnce(&mut Fields)>,
     ) -> Outcome {
-        let mut text = Text::default();
+        let mut text = OutputBuffer::default();
         match (self.format, fields) {
             (Format::Simple, _) => simple(&mut text),
             (Format::Json, _) => text.line(json::text(json)),
@@ -137,12 +137,12 @@ impl Printer {
 }
 
 /// Writes a line to stderr. `eprintln!` panics on a closed pipe, which would change the exit code.
-pub fn tell(line: impl Display) {
-    tell_part(format_args!("{line}\n"));
+pub fn stderr_line(line: impl Display) {
+    stderr(format_args!("{line}\n"));
 }
 
 /// Writes to stderr without a newline.
-pub fn tell_part(text: impl Display) {
+pub fn stderr(text: impl Display) {
     let _ = std::io::stderr().write_all(text.to_string().as_bytes());
 }
 
@@ -153,7 +153,7 @@ pub fn stdout(text: &[u8]) {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             std::process::exit(128 + 13);
         }
-        tell(format_args!("Error: write /dev/stdout: {error}"));
+        stderr_line(format_args!("Error: write /dev/stdout: {error}"));
         std::process::exit(crate::exit::FAILED.into());
     }
 }

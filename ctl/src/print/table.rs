@@ -1,6 +1,6 @@
 //! Box-drawn tables for `-w table`, laid out as etcdctl's.
 
-use super::Text;
+use super::OutputBuffer;
 
 /// Prints a table with centered headers and right-aligned cells.
 pub fn table(head: &[&str], rows: &[Vec<String>]) {
@@ -15,7 +15,7 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) {
         format!("{left}{}{right}", parts.join(between))
     };
     let line = |cells: Vec<String>| format!("│ {} │", cells.join(" │ "));
-    let mut text = Text::default();
+    let mut text = OutputBuffer::default();
     text.line(rule("┌", "┬", "┐"));
     text.line(line(head.iter().zip(&widths).map(|(name, width)| format!("{name:^width$}")).collect()));
     if !rows.is_empty() {

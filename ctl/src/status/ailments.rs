@@ -2,27 +2,27 @@
 //! fragmentation.
 
 use super::member::Member;
-use super::scene::{Finding, Scene, Step, names};
+use super::scene::{Finding, CheckContext, Step, names};
 use crate::print::iec_bytes;
 
 /// Quota usage at which a finding is reported.
-const QUOTA_PERCENT: u64 = 80;
+const QUOTA_WARN_PERCENT: u64 = 80;
 /// Matches the threshold at which a rusd member starts to warn in its log.
-const CERTIFICATE_DAYS: i64 = 30;
+const CERT_WARN_DAYS: i64 = 30;
 const DAY_SECS: i64 = 24 * 60 * 60;
 /// The metric gives the remaining time, so the expiry derived from it is off by a few seconds.
-const SAME_SECS: u64 = 60;
+const EXPIRY_TOLERANCE_SECS: u64 = 60;
 /// Smaller databases are not worth defragmenting.
-const LOOSE_BYTES: u64 = 100 << 20;
+const MIN_DEFRAG_BYTES: u64 = 100 << 20;
 
 fn finding(name: &'static str, member: &Member, text: String, next: Vec<Step>) -> Finding {
     Finding { name, members: vec![member.name.clone()], text, next }
 }
 
 /// Reports active alarms, deduplicated: every member lists all of them.
-pub fn alarms(scene: &Scene<'_>) -> Vec<Finding> {
+pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
     let mut alarms = Vec::new();
-    for alarm in scene.answering().flat_map(|member| &member.alarms) {
+    for alarm in scene.reachable().flat_map(|member| &member.alarms) {
         if !alarms.contains(&alarm) {
             alarms.push(alarm);
         }
@@ -35,7 +35,7 @@ pub fn alarms(scene: &Scene<'_>) -> Vec<Finding> {
         let members: Vec<&Member> = member.into_iter().collect();
         let (kind, text, next) = match &alarm.name[..] {
             "NOSPACE" => {
-                ("alarm_nospace", format!("NOSPACE alarm on {name}: the cluster rejects writes. {}", want(member)), free_space(scene, true))
+                ("alarm_nospace", format!("NOSPACE alarm on {name}: the cluster rejects writes. {}", nospace_remedy(member)), free_space(scene, true))
             }
             "CORRUPT" => (
                 "alarm_corrupt",
@@ -43,9 +43,9 @@ pub fn alarms(scene: &Scene<'_>) -> Vec<Finding> {
                     "CORRUPT alarm: data on {} is inconsistent with the other members, so writes are rejected. Find the corrupt member, keep its data dir, replace it, and disarm the alarm.",
                     member.map_or("some member", |member| &member.name)
                 ),
-                vec![scene.typed.ctl("endpoint hashkv --cluster"), scene.typed.ctl("alarm disarm")],
+                vec![scene.connection.ctl("endpoint hashkv --cluster"), scene.connection.ctl("alarm disarm")],
             ),
-            other => ("alarm", format!("{other} alarm on {name}."), vec![scene.typed.ctl("alarm list")]),
+            other => ("alarm", format!("{other} alarm on {name}."), vec![scene.connection.ctl("alarm list")]),
         };
         found.push(Finding { name: kind, members: names(&members), text, next });
     }
@@ -53,7 +53,7 @@ pub fn alarms(scene: &Scene<'_>) -> Vec<Finding> {
 }
 
 /// Returns the remedy for NOSPACE, depending on whether the disk or the quota is exhausted.
-fn want(member: Option<&Member>) -> String {
+fn nospace_remedy(member: Option<&Member>) -> String {
     let quota = member.and_then(|member| Some((member.db_size_bytes?, member.quota_bytes?)));
     let disk = member.and_then(|member| Some((member.disk_free_bytes?, member.disk_low_bytes?)));
     match (quota, disk) {
@@ -68,22 +68,22 @@ fn want(member: Option<&Member>) -> String {
 }
 
 /// The commands that reclaim database space.
-fn free_space(scene: &Scene<'_>, is_alarmed: bool) -> Vec<Step> {
-    let revision = scene.answering().filter_map(|member| member.revision).max().unwrap_or_default();
-    let all: Vec<&Member> = scene.answering().collect();
-    let mut steps = vec![scene.typed.ctl(&format!("compaction {revision}")), scene.typed.ctl_at(&all, "defrag")];
-    steps.extend(is_alarmed.then(|| scene.typed.ctl("alarm disarm")));
+fn free_space(scene: &CheckContext<'_>, is_alarmed: bool) -> Vec<Step> {
+    let revision = scene.reachable().filter_map(|member| member.revision).max().unwrap_or_default();
+    let all: Vec<&Member> = scene.reachable().collect();
+    let mut steps = vec![scene.connection.ctl(&format!("compaction {revision}")), scene.connection.ctl_at(&all, "defrag")];
+    steps.extend(is_alarmed.then(|| scene.connection.ctl("alarm disarm")));
     steps
 }
 
 /// Warns about quota and disk usage before an alarm is raised.
-pub fn space(scene: &Scene<'_>) -> Vec<Finding> {
+pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     let alarmed = |member: &Member| member.alarms.iter().any(|alarm| alarm.name == "NOSPACE" && alarm.member_id == member.id);
-    for member in scene.answering().filter(|member| !alarmed(member)) {
+    for member in scene.reachable().filter(|member| !alarmed(member)) {
         if let (Some(size), Some(quota)) = (member.db_size_bytes, member.quota_bytes)
             && let Some(percent) = (u128::from(size) * 100).checked_div(u128::from(quota))
-            && percent >= u128::from(QUOTA_PERCENT)
+            && percent >= u128::from(QUOTA_WARN_PERCENT)
         {
             let text = format!(
                 "Quota nearly exhausted: {} uses {percent}% of {}. Writes are rejected once it is full. Compact and defragment, or raise --quota-backend-bytes on all members.",
@@ -102,12 +102,12 @@ pub fn space(scene: &Scene<'_>) -> Vec<Finding> {
     found
 }
 
-pub fn certificates(scene: &Scene<'_>) -> Vec<Finding> {
+pub fn certificates(scene: &CheckContext<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for member in &scene.cluster.members {
         let sides = match (member.certificate_ends, member.peer_certificate_ends) {
             // Most members use one certificate for both.
-            (Some(client), Some(peer)) if client.abs_diff(peer) < SAME_SECS => {
+            (Some(client), Some(peer)) if client.abs_diff(peer) < EXPIRY_TOLERANCE_SECS => {
                 vec![("client and peer", "--cert-file and --peer-cert-file", client)]
             }
             (client, peer) => {
@@ -117,7 +117,7 @@ pub fn certificates(scene: &Scene<'_>) -> Vec<Finding> {
         };
         for (whom, flag, ends) in sides {
             let left = ends - scene.now_secs;
-            if left >= CERTIFICATE_DAYS * DAY_SECS {
+            if left >= CERT_WARN_DAYS * DAY_SECS {
                 continue;
             }
             let when = if left < 0 { format!("expired {} ago", days(-left)) } else { format!("expires in {}", days(left)) };
@@ -142,24 +142,24 @@ pub fn days(secs: i64) -> String {
 }
 
 /// Reports errors from members that no other check covers.
-pub fn complaints(scene: &Scene<'_>) -> Vec<Finding> {
+pub fn complaints(scene: &CheckContext<'_>) -> Vec<Finding> {
     let of = |member: &Member| {
         let each = member.complaints.iter().map(|complaint| format!("Error on {}: {complaint}.", member.name));
         each.map(|text| finding("complaint", member, text, vec![scene.log_of(member)])).collect::<Vec<_>>()
     };
-    scene.answering().flat_map(of).collect()
+    scene.reachable().flat_map(of).collect()
 }
 
 /// Reports databases that are mostly free space.
-pub fn loose(scene: &Scene<'_>) -> Vec<Finding> {
-    let sizes = scene.answering().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
-    let loose = sizes.filter(|(_, size, used)| *size > LOOSE_BYTES && size / 2 > *used);
+pub fn fragmented(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let sizes = scene.reachable().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
+    let loose = sizes.filter(|(_, size, used)| *size > MIN_DEFRAG_BYTES && size / 2 > *used);
     let text = |name: &str, size, used| {
         format!("Fragmented database on {name}: {} allocated, {} in use. Defragment it to release the rest.", iec_bytes(size), iec_bytes(used))
     };
     loose
         .map(|(member, size, used)| {
-            let next = vec![scene.typed.ctl_at(&[member], "defrag")];
+            let next = vec![scene.connection.ctl_at(&[member], "defrag")];
             finding("store_loose", member, text(&member.name, size, used), next)
         })
         .collect()

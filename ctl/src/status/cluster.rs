@@ -1,10 +1,10 @@
 //! Collects cluster state: lists the members through the endpoints, probes all of them
 //! concurrently, and compares their progress and KV hashes.
 
-use super::inspector::{Inspector, Seen, Silent};
-use super::member::{Again, Member};
-use crate::client::{Client, LATE, method};
-use crate::exit::{NO_CONNECTION, Outcome, refuse};
+use super::inspector::{Inspector, ProbeResult, Unreachable};
+use super::member::{Recheck, Member};
+use crate::client::{Client, DEADLINE_EXCEEDED, method};
+use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -12,15 +12,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Timeout for the member list and for hashes. Without quorum a linearizable list never returns.
-const LISTING: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A healthy member applies committed entries within this time, even under load.
-const CATCHING_UP: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(100);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// HashKV scans the whole history, which would slow down members with a larger database.
-const HASHED_BYTES_MAX: i64 = 256 << 20;
+const MAX_HASHED_BYTES: i64 = 256 << 20;
 const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
 /// Errors for failed authentication or authorization.
-const NOT_LET_IN: [&str; 4] = [
+const AUTH_ERRORS: [&str; 4] = [
     "etcdserver: user name is empty",
     "etcdserver: authentication failed, invalid user ID or password",
     "etcdserver: invalid auth token",
@@ -32,7 +32,7 @@ const NOT_LET_IN: [&str; 4] = [
 pub struct Cluster {
     pub members: Vec<Member>,
     /// Whether a linearizable member list request has just succeeded.
-    pub has_majority: bool,
+    pub has_quorum: bool,
     /// Whether the member list is known, rather than only the endpoints.
     pub is_listed: bool,
     /// Checks that were skipped, and why. Informational only.
@@ -56,7 +56,7 @@ impl Cluster {
         }
         cluster.is_listed = is_listed;
         // Members that cannot serve the list, such as learners, may still know a leader.
-        cluster.has_majority |= !is_listed && cluster.members.iter().any(|member| member.has_leader);
+        cluster.has_quorum |= !is_listed && cluster.members.iter().any(|member| member.has_leader);
         Ok(cluster)
     }
 
@@ -66,7 +66,7 @@ impl Cluster {
         let inspected = join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
         let (inspected, mut others) = futures::join!(inspected, inspector.inspect_others(&urls));
         let mut cluster = Self::default();
-        let mut seen: Vec<Result<Seen, Silent>> = Vec::new();
+        let mut seen: Vec<Result<ProbeResult, Unreachable>> = Vec::new();
         for (member, look) in members.iter().zip(inspected) {
             let place = others.iter().position(|other| look.is_err() && other.id() == Some(member.id));
             seen.push(match (place, look) {
@@ -84,8 +84,8 @@ impl Cluster {
                 (_, look) => look,
             });
         }
-        let (again, agreed) = futures::join!(compare(&seen, &mut cluster.notes), agree(&seen));
-        cluster.has_majority = agreed.is_some();
+        let (again, agreed) = futures::join!(compare(&seen, &mut cluster.notes), linearizable_members(&seen));
+        cluster.has_quorum = agreed.is_some();
         cluster.members = members.iter().zip(&seen).zip(again).map(|((member, seen), again)| Member::new(member, seen, again)).collect();
         cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
         (cluster, agreed)
@@ -98,32 +98,32 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
         let asking = async {
             inspector.dial(endpoint).await.map_err(|silent| silent.why)?;
             let client = inspector.client(endpoint).await?;
-            client.members(false, Some(Instant::now() + LISTING)).await.map_err(|failure| failure.to_string())
+            client.members(false, Some(Instant::now() + REQUEST_TIMEOUT)).await.map_err(|failure| failure.to_string())
         };
-        timeout(LISTING, asking).await.unwrap_or_else(|_| Err(LATE.into()))
+        timeout(REQUEST_TIMEOUT, asking).await.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.into()))
     });
     let mut answers: FuturesUnordered<_> = asks.collect();
     let mut refusal = None;
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(answer) => return Ok(Some(answer.members)),
-            Err(why) if NOT_LET_IN.contains(&&why[..]) => refusal = Some(why),
+            Err(why) if AUTH_ERRORS.contains(&&why[..]) => refusal = Some(why),
             Err(_) => {}
         }
     }
     match refusal {
-        Some(why) if why == NOT_LET_IN[0] => refuse(NO_CONNECTION, format!("{why}; set --user=NAME or ETCDCTL_USER")),
-        Some(why) => refuse(NO_CONNECTION, why),
+        Some(why) if why == AUTH_ERRORS[0] => fail(NO_CONNECTION, format!("{why}; set --user=NAME or ETCDCTL_USER")),
+        Some(why) => fail(NO_CONNECTION, why),
         None => Ok(None),
     }
 }
 
 /// Requests a linearizable member list. Skips members without a leader, where it would only time
 /// out.
-async fn agree(seen: &[Result<Seen, Silent>]) -> Option<Vec<pb::Member>> {
+async fn linearizable_members(seen: &[Result<ProbeResult, Unreachable>]) -> Option<Vec<pb::Member>> {
     let led = seen.iter().flatten().filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
     let asks = led.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
-        let answer = timeout(LISTING, client.members(true, Some(Instant::now() + LISTING))).await;
+        let answer = timeout(REQUEST_TIMEOUT, client.members(true, Some(Instant::now() + REQUEST_TIMEOUT))).await;
         Some(answer.ok()?.ok()?.members)
     });
     let answers: FuturesUnordered<_> = asks.collect();
@@ -132,8 +132,8 @@ async fn agree(seen: &[Result<Seen, Silent>]) -> Option<Vec<pb::Member>> {
 
 /// Queries each reachable member again, once it should have applied what was committed at the first
 /// probe, and fetches its KV hash.
-async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<Again> {
-    let asked = |seen: &Result<Seen, Silent>| {
+async fn compare(seen: &[Result<ProbeResult, Unreachable>], notes: &mut Vec<String>) -> Vec<Recheck> {
+    let asked = |seen: &Result<ProbeResult, Unreachable>| {
         let seen = seen.as_ref().ok()?;
         Some((seen.client.clone()?, seen.status.as_ref().ok()?.clone()))
     };
@@ -142,12 +142,12 @@ async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<
     let committed = answers().map(|status| status.raft_index).max().unwrap_or_default();
     let revision = answers().filter_map(|status| status.header).map(|header| header.revision).min().unwrap_or_default();
     let size = answers().map(|status| status.db_size_in_use).max().unwrap_or_default();
-    let is_hashed = answers().count() > 1 && revision > 0 && size <= HASHED_BYTES_MAX;
-    if answers().count() > 1 && size > HASHED_BYTES_MAX {
+    let is_hashed = answers().count() > 1 && revision > 0 && size <= MAX_HASHED_BYTES;
+    if answers().count() > 1 && size > MAX_HASHED_BYTES {
         notes.push("KV hashes not compared: the database is too large. Run: rusd ctl endpoint hashkv --cluster".into());
     }
     let asks = members.iter().map(|member| async move {
-        let Some((client, _)) = member else { return (Again::default(), None) };
+        let Some((client, _)) = member else { return (Recheck::default(), None) };
         let hashing = async { if is_hashed { Some(hash(client, revision).await) } else { None } };
         let (status, hash) = futures::join!(caught_up(client, committed), hashing);
         let (hash, refusal) = match hash {
@@ -155,9 +155,9 @@ async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<
             Some(Err(why)) => (None, Some(why)),
             None => (None, None),
         };
-        (Again { status, hash, committed }, refusal)
+        (Recheck { status, hash, committed }, refusal)
     });
-    let (again, refusals): (Vec<Again>, Vec<Option<String>>) = join_all(asks).await.into_iter().unzip();
+    let (again, refusals): (Vec<Recheck>, Vec<Option<String>>) = join_all(asks).await.into_iter().unzip();
     // Learners never serve HashKV.
     if let Some(why) = refusals.into_iter().flatten().find(|why| why != NOT_FOR_LEARNERS) {
         notes.push(format!("KV hashes not compared on all members: {why}."));
@@ -166,18 +166,18 @@ async fn compare(seen: &[Result<Seen, Silent>], notes: &mut Vec<String>) -> Vec<
 }
 
 async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, String> {
-    let until = Some(Instant::now() + LISTING);
+    let until = Some(Instant::now() + REQUEST_TIMEOUT);
     client.call(method::HASH_KV, HashKvRequest { revision }, until).await.map_err(|failure| failure.to_string())
 }
 
 /// Polls a member until it has applied `committed` or `CATCH_UP_TIMEOUT` has passed.
 async fn caught_up(client: &Client, committed: u64) -> Option<StatusResponse> {
-    let until = Instant::now() + CATCHING_UP;
+    let until = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
-        let status = client.status(Some(until + PAUSE)).await.ok()?;
+        let status = client.status(Some(until + POLL_INTERVAL)).await.ok()?;
         if status.raft_applied_index >= committed || Instant::now() >= until {
             return Some(status);
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

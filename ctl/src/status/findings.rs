@@ -9,20 +9,20 @@
 
 use super::ailments;
 use super::member::{Member, Role};
-use super::scene::{Finding, Scene, Step, names};
+use super::scene::{Finding, CheckContext, Step, names};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Smaller clock skew is harmless.
-const CLOCK_SECS: f64 = 1.0;
+const MAX_CLOCK_SKEW_SECS: f64 = 1.0;
 
-impl Scene<'_> {
+impl CheckContext<'_> {
     /// Runs all checks. The most urgent findings come first.
     pub fn findings(&self) -> Vec<Finding> {
         [
-            self.majority(),
+            self.quorum_loss(),
             self.down(),
             ailments::alarms(self),
-            self.histories(),
+            self.inconsistencies(),
             self.lagging(),
             ailments::space(self),
             ailments::certificates(self),
@@ -32,7 +32,7 @@ impl Scene<'_> {
             self.clocks(),
             self.learners(),
             self.voters(),
-            ailments::loose(self),
+            ailments::fragmented(self),
         ]
         .concat()
     }
@@ -40,21 +40,21 @@ impl Scene<'_> {
     /// Returns the number of voters, the number of reachable voters, and the quorum size.
     fn quorum(&self) -> (usize, usize, usize) {
         let voters = || self.cluster.members.iter().filter(|member| member.is_voter);
-        (voters().count(), voters().filter(|member| member.answers()).count(), voters().count() / 2 + 1)
+        (voters().count(), voters().filter(|member| member.is_reachable()).count(), voters().count() / 2 + 1)
     }
 
-    fn majority(&self) -> Vec<Finding> {
+    fn quorum_loss(&self) -> Vec<Finding> {
         let (voters, up, needed) = self.quorum();
-        let lost: Vec<&Member> = self.cluster.members.iter().filter(|member| !member.answers()).collect();
+        let lost: Vec<&Member> = self.cluster.members.iter().filter(|member| !member.is_reachable()).collect();
         let finding = |name, text, of: &[&Member]| {
             let next = of.iter().map(|member| self.log_of(member)).collect();
             vec![Finding { name, members: names(of), text, next }]
         };
         if !self.cluster.is_listed && up == 0 {
-            return vec![self.no_answer(&lost)];
+            return vec![self.all_unreachable(&lost)];
         }
         match () {
-            () if self.cluster.has_majority => Vec::new(),
+            () if self.cluster.has_quorum => Vec::new(),
             () if up < needed => {
                 let text = format!(
                     "Quorum lost: {up} of {voters} voters reachable, {needed} needed. Writes are unavailable until {} back. Only if they are permanently lost, start one survivor with --force-new-cluster, once.",
@@ -63,14 +63,14 @@ impl Scene<'_> {
                 // Each unreachable member gets its own finding with the next step.
                 vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
             }
-            () if self.answering().any(|member| member.has_leader) => {
+            () if self.reachable().any(|member| member.has_leader) => {
                 let text =
                     "Linearizable read timed out after 2 s, although there is a leader. Check for slow disks or a slow peer network."
                         .into();
-                finding("no_agreement", text, &self.answering().collect::<Vec<_>>())
+                finding("no_agreement", text, &self.reachable().collect::<Vec<_>>())
             }
             () => {
-                let all: Vec<&Member> = self.answering().collect();
+                let all: Vec<&Member> = self.reachable().collect();
                 let text = "No leader, although members are reachable. They may be unable to reach each other's peer URLs, or an election is in progress."
                     .into();
                 finding("no_leader", text, &all)
@@ -79,7 +79,7 @@ impl Scene<'_> {
     }
 
     /// No endpoint responds: either no member is running there, or the flags are wrong.
-    fn no_answer(&self, lost: &[&Member]) -> Finding {
+    fn all_unreachable(&self, lost: &[&Member]) -> Finding {
         let reasons: BTreeSet<&str> = lost.iter().filter_map(|member| member.error.as_deref()).collect();
         let reasons = reasons.into_iter().collect::<Vec<_>>().join("; ");
         let (advice, next) = match () {
@@ -104,7 +104,7 @@ impl Scene<'_> {
         if !self.cluster.is_listed && up == 0 {
             return Vec::new();
         }
-        let is_brink = self.cluster.has_majority && self.cluster.is_listed && up == needed && up < voters;
+        let is_brink = self.cluster.has_quorum && self.cluster.is_listed && up == needed && up < voters;
         let down = self.cluster.members.iter().filter(|member| member.role == Role::Down);
         let finding = |member: &Member| {
             let at = member
@@ -126,10 +126,10 @@ impl Scene<'_> {
     }
 
     /// Members that have applied the same log must have the same revision and KV hash.
-    fn histories(&self) -> Vec<Finding> {
+    fn inconsistencies(&self) -> Vec<Finding> {
         let mut hashes: BTreeMap<(i64, i64), BTreeMap<u32, Vec<&Member>>> = BTreeMap::new();
         let mut revisions: BTreeMap<u64, BTreeMap<i64, Vec<&Member>>> = BTreeMap::new();
-        for member in self.answering() {
+        for member in self.reachable() {
             if let Some(hash) = member.hash {
                 hashes.entry((hash.revision, hash.compact_revision)).or_default().entry(hash.hash).or_default().push(member);
             }
@@ -137,7 +137,7 @@ impl Scene<'_> {
                 revisions.entry(applied).or_default().entry(revision).or_default().push(member);
             }
         }
-        let next = || vec![self.typed.ctl("endpoint hashkv --cluster")];
+        let next = || vec![self.connection.ctl("endpoint hashkv --cluster")];
         let groups = |groups: Vec<&Vec<&Member>>| groups.iter().map(|group| names(group).join(", ")).collect::<Vec<_>>().join(" | ");
         let mut found = Vec::new();
         for ((revision, _), by_hash) in hashes.iter().filter(|(_, by_hash)| by_hash.len() > 1) {
@@ -168,7 +168,7 @@ impl Scene<'_> {
     }
 
     fn lagging(&self) -> Vec<Finding> {
-        let lagging = self.answering().filter_map(|member| Some((member, member.behind_entries.filter(|behind| *behind > 0)?)));
+        let lagging = self.reachable().filter_map(|member| Some((member, member.behind_entries.filter(|behind| *behind > 0)?)));
         let finding = |(member, behind): (&Member, u64)| Finding {
             name: "member_lags",
             members: vec![member.name.clone()],
@@ -190,39 +190,39 @@ impl Scene<'_> {
                 "Unstarted member: {} was added but has never started. Start it there with --initial-cluster-state=existing, or remove it.",
                 member.peer_urls.join(", ")
             ),
-            next: vec![self.typed.ctl(&format!("member remove {}", member.id))],
+            next: vec![self.connection.ctl(&format!("member remove {}", member.id))],
         };
         unstarted.map(finding).collect()
     }
 
     fn versions(&self) -> Vec<Finding> {
         let mut versions: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-        self.answering().for_each(|member| versions.entry(member.own_version().unwrap_or_default()).or_default().push(member));
+        self.reachable().for_each(|member| versions.entry(member.own_version().unwrap_or_default()).or_default().push(member));
         versions.remove("");
         if versions.len() < 2 {
             return Vec::new();
         }
         let each: Vec<String> = versions.iter().map(|(version, members)| format!("{version} on {}", names(members).join(", "))).collect();
-        let is_downgraded = self.answering().any(|member| member.is_downgraded);
+        let is_downgraded = self.reachable().any(|member| member.is_downgraded);
         let end = if is_downgraded { "A downgrade is in progress; finish or cancel it." } else { "Upgrade the older members." };
         let text = format!("Version skew: {}. {end}", each.join("; "));
         let next = if is_downgraded { "downgrade cancel" } else { "endpoint status --cluster -w table" };
         vec![Finding {
             name: "versions_differ",
-            members: names(&self.answering().collect::<Vec<_>>()),
+            members: names(&self.reachable().collect::<Vec<_>>()),
             text,
-            next: vec![self.typed.ctl(next)],
+            next: vec![self.connection.ctl(next)],
         }]
     }
 
     /// Detects clock skew, with the median clock as the reference.
     fn clocks(&self) -> Vec<Finding> {
-        let mut clocks: Vec<(&Member, (f64, f64))> = self.answering().filter_map(|member| Some((member, member.clock?))).collect();
+        let mut clocks: Vec<(&Member, (f64, f64))> = self.reachable().filter_map(|member| Some((member, member.clock?))).collect();
         clocks.sort_by(|(_, one), (_, other)| one.0.total_cmp(&other.0));
         // With two clocks there is no median. Report the one that is ahead, since it expires leases
         // and certificates early.
         let Some((right, (least, most))) = clocks.get(clocks.len().saturating_sub(1) / 2).copied() else { return Vec::new() };
-        let is_off = |clock: (f64, f64)| clock.0 - most > CLOCK_SECS || least - clock.1 > CLOCK_SECS;
+        let is_off = |clock: (f64, f64)| clock.0 - most > MAX_CLOCK_SKEW_SECS || least - clock.1 > MAX_CLOCK_SKEW_SECS;
         let finding = |(member, clock): &(&Member, (f64, f64))| {
             let off = (f64::midpoint(clock.0, clock.1) - f64::midpoint(least, most)).round();
             let side = if off > 0.0 { "ahead of" } else { "behind" };
@@ -242,14 +242,14 @@ impl Scene<'_> {
     }
 
     fn learners(&self) -> Vec<Finding> {
-        let ready = self.answering().filter(|member| member.role == Role::Learner && member.behind_entries == Some(0));
+        let ready = self.reachable().filter(|member| member.role == Role::Learner && member.behind_entries == Some(0));
         let finding = |member: &Member| Finding {
             name: "learner_ready",
             members: vec![member.name.clone()],
             text: format!("Learner {} has caught up. Promote it.", member.name),
-            next: vec![self.typed.ctl(&format!("member promote {}", member.id))],
+            next: vec![self.connection.ctl(&format!("member promote {}", member.id))],
         };
-        ready.filter(|_| self.cluster.has_majority).map(finding).collect()
+        ready.filter(|_| self.cluster.has_quorum).map(finding).collect()
     }
 
     fn voters(&self) -> Vec<Finding> {
@@ -262,7 +262,7 @@ impl Scene<'_> {
             _ => format!("Even number of voters: {voters} tolerate the loss of {}, the same as {}.", voters / 2 - 1, voters - 1),
         };
         let text = format!("{bears} Add or remove a member.");
-        let next = vec![self.typed.rusd("add NAME --peer-urls=URL")];
+        let next = vec![self.connection.rusd("add NAME --peer-urls=URL")];
         vec![Finding { name: "even_voters", members: Vec::new(), text, next }]
     }
 }

@@ -1,11 +1,11 @@
 //! Probes one member: connectivity, the Status RPC, `/metrics`, certificate expiry and clock
 //! offset.
 
-use crate::client::{Client, LATE, Page, Way, client_of, page};
+use crate::client::{Client, DEADLINE_EXCEEDED, HttpResponse, EndpointConnector, client_of, http_get};
 use crate::exit::{Exit, Outcome};
 use crate::log;
 use crate::pb::StatusResponse;
-use crate::settings::{Secure, Settings};
+use crate::settings::{TlsSettings, Settings};
 use futures::future::{join, join_all, select_ok};
 use rusd_transport::{Stream, port_is_open};
 use std::io;
@@ -14,29 +14,29 @@ use tokio::time::{Instant, timeout};
 
 /// Timeout for follow-up connections, such as checking whether the port is open after a member
 /// timed out.
-const PROBE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum lag of the HTTP `Date` header: it is cached for a second and truncated to whole seconds.
-const DATE_SECS: f64 = 2.0;
+const DATE_LAG_SECS: f64 = 2.0;
 
 /// Probes members.
 pub struct Inspector {
-    way: Way,
+    connector: EndpointConnector,
     /// Skips certificate verification. Used only to diagnose TLS, such as reading the expiry; no
     /// request is sent over it.
-    careless: Way,
+    insecure: EndpointConnector,
     settings: Settings,
     /// How long a member may take to respond.
-    pub patience: Duration,
+    pub timeout_per_member: Duration,
 }
 
 /// What a reachable member reported.
-pub struct Seen {
+pub struct ProbeResult {
     /// The URL at which it responded.
     pub endpoint: String,
     pub client: Option<Client>,
     /// The response to the Status RPC, or its error.
     pub status: Result<StatusResponse, String>,
-    pub page: Page,
+    pub page: HttpResponse,
     /// Expiry of its server certificate, in Unix seconds.
     pub certificate_ends: Option<i64>,
     /// Lower and upper bound of its clock offset from ours, in seconds.
@@ -45,7 +45,7 @@ pub struct Seen {
 
 /// A member that did not respond.
 #[derive(Clone, Debug, Default)]
-pub struct Silent {
+pub struct Unreachable {
     pub endpoint: String,
     /// The connection error.
     pub why: String,
@@ -55,100 +55,100 @@ pub struct Silent {
 impl Inspector {
     /// Loads the TLS files named by the flags.
     pub fn new(settings: Settings, patience: Duration) -> Outcome<Self> {
-        let careless = Way::new(&Secure { trusts_anybody: true, ..settings.secure.clone() })?;
-        Ok(Self { way: Way::new(&settings.secure)?, careless, settings, patience })
+        let careless = EndpointConnector::new(&TlsSettings { skips_verification: true, ..settings.secure.clone() })?;
+        Ok(Self { connector: EndpointConnector::new(&settings.secure)?, insecure: careless, settings, timeout_per_member: patience })
     }
 
     /// Normalizes an endpoint to a URL, for comparison.
     pub fn url(&self, endpoint: &str) -> String {
-        self.way.url(endpoint)
+        self.connector.url(endpoint)
     }
 
     /// Probes a member at whichever of its URLs connects first.
-    pub async fn inspect(&self, urls: &[String]) -> Result<Seen, Silent> {
+    pub async fn inspect(&self, urls: &[String]) -> Result<ProbeResult, Unreachable> {
         if urls.is_empty() {
-            return Err(Silent { why: "no client URL".into(), ..Silent::default() });
+            return Err(Unreachable { why: "no client URL".into(), ..Unreachable::default() });
         }
         let (endpoint, mut stream) = select_ok(urls.iter().map(|url| Box::pin(self.dial(url)))).await?.0;
         let certificate_ends = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
         let reading = async {
-            let (sent, page) = (now(), timeout(self.patience, page(&mut stream, "/metrics")).await);
+            let (sent, page) = (now(), timeout(self.timeout_per_member, http_get(&mut stream, "/metrics")).await);
             (page.ok(), (sent, now()))
         };
-        let ((page, (sent, got)), (client, status)) = join(reading, self.ask(&endpoint)).await;
+        let ((page, (sent, got)), (client, status)) = join(reading, self.fetch_status(&endpoint)).await;
         let date = page.as_ref().and_then(|page| page.as_ref().ok()?.date_secs);
-        let clock = date.map(|date| (date as f64 - got, date as f64 + DATE_SECS - sent));
+        let clock = date.map(|date| (date as f64 - got, date as f64 + DATE_LAG_SECS - sent));
         // A rejected or missing client certificate shows up only on the first read.
-        let refusal = page.as_ref().and_then(|page| page.as_ref().err()).map(without_number);
+        let refusal = page.as_ref().and_then(|page| page.as_ref().err()).map(without_errno);
         let hangs = page.is_none();
         let page = page.and_then(Result::ok).unwrap_or_default();
         match status {
             Err(why) if page.text.is_empty() => {
-                let why = if hangs { self.silence() } else { self.explain(&endpoint, refusal.unwrap_or(why)).await };
-                Err(Silent { endpoint, why, certificate_ends })
+                let why = if hangs { self.no_response_message() } else { self.explain(&endpoint, refusal.unwrap_or(why)).await };
+                Err(Unreachable { endpoint, why, certificate_ends })
             }
-            status => Ok(Seen { endpoint, client, status, page, certificate_ends, clock }),
+            status => Ok(ProbeResult { endpoint, client, status, page, certificate_ends, clock }),
         }
     }
 
     /// Diagnoses why an endpoint gave no usable response.
     async fn explain(&self, endpoint: &str, why: String) -> String {
-        let url = self.way.url(endpoint);
+        let url = self.connector.url(endpoint);
         let secret = url.replacen("http://", "https://", 1);
-        if secret != url && matches!(timeout(self.patience, self.careless.dial_http(&secret)).await, Ok(Ok(_))) {
+        if secret != url && matches!(timeout(self.timeout_per_member, self.insecure.dial_http(&secret)).await, Ok(Ok(_))) {
             return format!("the server uses TLS, so its URL is {secret}");
         }
-        if why.contains(LATE) { self.silence() } else { why }
+        if why.contains(DEADLINE_EXCEEDED) { self.no_response_message() } else { why }
     }
 
-    fn silence(&self) -> String {
-        format!("connected, but no response within {:?}", self.patience)
+    fn no_response_message(&self) -> String {
+        format!("connected, but no response within {:?}", self.timeout_per_member)
     }
 
     /// Connects to an endpoint.
-    pub async fn dial(&self, endpoint: &str) -> Result<(String, Stream), Silent> {
-        let silent = |why| Silent { endpoint: endpoint.to_owned(), why, certificate_ends: None };
-        match timeout(self.patience, self.way.dial_http(endpoint)).await {
+    pub async fn dial(&self, endpoint: &str) -> Result<(String, Stream), Unreachable> {
+        let silent = |why| Unreachable { endpoint: endpoint.to_owned(), why, certificate_ends: None };
+        match timeout(self.timeout_per_member, self.connector.dial_http(endpoint)).await {
             Ok(Ok(stream)) => Ok((endpoint.to_owned(), stream)),
-            Ok(Err(error)) if error.raw_os_error().is_some() => Err(silent(without_number(&error))),
+            Ok(Err(error)) if error.raw_os_error().is_some() => Err(silent(without_errno(&error))),
             // The certificate may be at fault: fetch it to see whether it has expired.
             Ok(Err(error)) => {
-                let shown = timeout(PROBE, self.careless.dial_http(endpoint)).await.ok().and_then(Result::ok);
+                let shown = timeout(PROBE_TIMEOUT, self.insecure.dial_http(endpoint)).await.ok().and_then(Result::ok);
                 let certificate_ends = shown.and_then(|stream| Some(stream.remote().certificate.as_ref()?.valid_secs.1));
-                Err(Silent { certificate_ends, ..silent(without_number(&error)) })
+                Err(Unreachable { certificate_ends, ..silent(without_errno(&error)) })
             }
-            Err(_) if port_is_open(&[self.way.url(endpoint)], PROBE).await => Err(silent(self.silence())),
-            Err(_) => Err(silent(format!("connection timed out after {:?}: no route, or a firewall", self.patience))),
+            Err(_) if port_is_open(&[self.connector.url(endpoint)], PROBE_TIMEOUT).await => Err(silent(self.no_response_message())),
+            Err(_) => Err(silent(format!("connection timed out after {:?}: no route, or a firewall", self.timeout_per_member))),
         }
     }
 
-    async fn ask(&self, endpoint: &str) -> (Option<Client>, Result<StatusResponse, String>) {
+    async fn fetch_status(&self, endpoint: &str) -> (Option<Client>, Result<StatusResponse, String>) {
         let asking = async {
             let client = self.client(endpoint).await?;
-            match client.status(Some(Instant::now() + self.patience)).await {
+            match client.status(Some(Instant::now() + self.timeout_per_member)).await {
                 Ok(status) => Ok((client, status)),
                 // The text names what the RPC was waiting for.
-                Err(failure) => Err(if failure.is_late { failure.text } else { failure.to_string() }),
+                Err(failure) => Err(if failure.is_timeout { failure.text } else { failure.to_string() }),
             }
         };
-        match timeout(self.patience, asking).await {
+        match timeout(self.timeout_per_member, asking).await {
             Ok(Ok((client, status))) => (Some(client), Ok(status)),
             Ok(Err(why)) => (None, Err(why)),
-            Err(_) => (None, Err(LATE.into())),
+            Err(_) => (None, Err(DEADLINE_EXCEEDED.into())),
         }
     }
 
     /// Connects to an endpoint and authenticates.
     pub async fn client(&self, endpoint: &str) -> Result<Client, String> {
-        client_of(&self.settings, &[endpoint.to_owned()], log::NOBODY).await.map_err(|exit| match exit {
-            Exit::Because(_, why) | Exit::Misused(why) => why,
-            Exit::Told(_) => LATE.into(),
+        client_of(&self.settings, &[endpoint.to_owned()], log::SILENT).await.map_err(|exit| match exit {
+            Exit::Error(_, why) | Exit::Usage(why) => why,
+            Exit::Reported(_) => DEADLINE_EXCEEDED.into(),
         })
     }
 
     /// Probes the endpoints that are not among `urls`: a member's advertised URLs may not be
     /// reachable from here.
-    pub async fn inspect_others(&self, urls: &[String]) -> Vec<Seen> {
+    pub async fn inspect_others(&self, urls: &[String]) -> Vec<ProbeResult> {
         let known: Vec<String> = urls.iter().map(|url| self.url(url)).collect();
         let others = self.settings.endpoints.iter().filter(|endpoint| !known.contains(&self.url(endpoint)));
         let inspected = others.map(|endpoint| self.inspect(std::slice::from_ref(endpoint)));
@@ -160,7 +160,7 @@ impl Inspector {
     }
 }
 
-impl Seen {
+impl ProbeResult {
     /// The member ID that it reports.
     pub fn id(&self) -> Option<u64> {
         let told = self.status.as_ref().ok().and_then(|status| status.header).map(|header| header.member_id);
@@ -173,7 +173,7 @@ fn now() -> f64 {
 }
 
 /// Formats an OS error without its errno.
-fn without_number(error: &io::Error) -> String {
+fn without_errno(error: &io::Error) -> String {
     let text = error.to_string();
     match text.split_once(" (os error") {
         Some((text, _)) => text.to_lowercase(),

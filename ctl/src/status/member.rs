@@ -1,17 +1,17 @@
 //! Per-member status. The field names are the schema of `-w json` and must not change.
 
-use super::inspector::{Seen, Silent};
-use crate::client::LATE;
+use super::inspector::{ProbeResult, Unreachable};
+use crate::client::DEADLINE_EXCEEDED;
 use crate::pb::{self, HashKvResponse, StatusResponse};
 use chrono::{DateTime, Utc};
 use serde::{Serialize, Serializer};
 
 /// Member ID of an endpoint that is not in a member list.
-const UNKNOWN: &str = "0";
+const UNKNOWN_ID: &str = "0";
 
 /// A member's responses to the second probe.
 #[derive(Clone, Debug, Default)]
-pub struct Again {
+pub struct Recheck {
     pub status: Option<StatusResponse>,
     pub hash: Option<HashKvResponse>,
     /// The highest commit index seen in the first probe.
@@ -123,7 +123,7 @@ impl Member {
         self.rusd_version.as_deref().or(self.version.as_deref())
     }
 
-    pub fn new(listed: &pb::Member, seen: &Result<Seen, Silent>, again: Again) -> Self {
+    pub fn new(listed: &pb::Member, seen: &Result<ProbeResult, Unreachable>, again: Recheck) -> Self {
         let mut member = Self {
             name: listed.name.clone(),
             id: format!("{:x}", listed.id),
@@ -149,16 +149,16 @@ impl Member {
         member
     }
 
-    pub fn answers(&self) -> bool {
+    pub fn is_reachable(&self) -> bool {
         !matches!(self.role, Role::Down | Role::Unstarted)
     }
 
-    fn read(&mut self, seen: &Seen, again: Again) {
+    fn read(&mut self, seen: &ProbeResult, again: Recheck) {
         let page = &seen.page;
         let size = |name: &str| page.metric(name).filter(|value| *value >= 0.0).map(|value| value as u64);
         let is = |name: &str| page.metric(name) == Some(1.0);
         match seen.id().map(|id| format!("{id:x}")) {
-            Some(id) if self.id == UNKNOWN => self.id = id,
+            Some(id) if self.id == UNKNOWN_ID => self.id = id,
             Some(id) if self.id != id => self.complaints.push(format!("its client URL points to another member, {id}")),
             _ => {}
         }
@@ -190,13 +190,13 @@ impl Member {
         match &seen.status {
             Ok(status) => self.read_status(status, again),
             // Authentication needs a leader.
-            Err(why) if why.contains(LATE) && !self.has_leader => {}
+            Err(why) if why.contains(DEADLINE_EXCEEDED) && !self.has_leader => {}
             Err(why) => self.complaints.push(why.clone()),
         }
     }
 
     /// The Status RPC overrides the metrics, which may be a few seconds stale.
-    fn read_status(&mut self, status: &StatusResponse, again: Again) {
+    fn read_status(&mut self, status: &StatusResponse, again: Recheck) {
         let latest = again.status.as_ref().unwrap_or(status);
         let of = |status: &StatusResponse| (status.header.map_or(0, |header| header.revision), status.raft_applied_index);
         let size = |size: i64| u64::try_from(size).ok().filter(|size| *size > 0);
@@ -243,11 +243,11 @@ fn alarm(text: &str) -> Option<Alarm> {
 }
 
 fn as_time<S: Serializer>(secs: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {
-    secs.and_then(day).serialize(serializer)
+    secs.and_then(rfc3339).serialize(serializer)
 }
 
 /// Formats a Unix time as RFC 3339.
-fn day(secs: i64) -> Option<String> {
+fn rfc3339(secs: i64) -> Option<String> {
     Some(DateTime::<Utc>::from_timestamp(secs, 0)?.format("%Y-%m-%dT%H:%M:%SZ").to_string())
 }
 
@@ -258,5 +258,5 @@ fn alarms_are_read_from_errors() {
     assert_eq!(found("memberID:255  alarm:CORRUPT "), Some(("CORRUPT".into(), "ff".into())));
     assert_eq!(found("alarm:CORRUPT"), Some(("CORRUPT".into(), String::new())));
     assert_eq!((found("memberID:x alarm:NOSPACE"), found("etcdserver: no leader")), (None, None));
-    assert_eq!(day(0).as_deref(), Some("1970-01-01T00:00:00Z"));
+    assert_eq!(rfc3339(0).as_deref(), Some("1970-01-01T00:00:00Z"));
 }

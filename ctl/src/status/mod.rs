@@ -21,16 +21,16 @@ mod show;
 #[cfg(test)]
 mod tests;
 
-use crate::exit::{Exit, FAILED, Outcome, refuse};
-use crate::line::{self, BLANK, Command, FlagKind, Path, Word, text};
+use crate::exit::{Exit, FAILED, Outcome, fail};
+use crate::line::{self, DEFAULT_COMMAND, Command, FlagKind, CommandPath, Arg, text};
 use crate::print::{Format, json, stdout};
 use crate::tree::GLOBAL;
-use crate::{Call, perform};
+use crate::{Invocation, execute};
 pub(crate) use cluster::Cluster;
 pub(crate) use inspector::Inspector;
 pub(crate) use member::{Member, Role};
-pub(crate) use scene::Typed;
-use scene::{Finding, Scene};
+pub(crate) use scene::ConnectionArgs;
+use scene::{Finding, CheckContext};
 use serde::Serialize;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -38,11 +38,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Per-member timeout, unless `--command-timeout` is set.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Exit code for a usage error, as in rusd's other commands.
-const MISUSED: u8 = 2;
+const USAGE_ERROR: u8 = 2;
 /// Connection flags that can be repeated in suggested commands without leaking a secret.
-const OF_CONNECTIONS: [&str; 8] =
+const CONNECTION_FLAGS: [&str; 8] =
     ["cacert", "cert", "key", "discovery-srv", "discovery-srv-name", "insecure-skip-tls-verify", "insecure-transport", "user"];
 
 /// The `status` command.
@@ -53,22 +53,22 @@ const COMMAND: Command = Command {
     examples: "  rusd status --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --user=root\n  \
                rusd status -w json | jq '.findings[].text'",
     run: Some(|call| Box::pin(status(call))),
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 /// The root command, which carries etcdctl's global flags.
-static PROGRAM: Command = Command { usage: "rusd", shared: GLOBAL, below: &[COMMAND], ..BLANK };
+static PROGRAM: Command = Command { usage: "rusd", persistent_flags: GLOBAL, subcommands: &[COMMAND], ..DEFAULT_COMMAND };
 
 /// Runs `rusd status`. `arguments` are those after the command name.
 pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
     let path = path();
-    let typed: Vec<Word> = arguments.map(OsStringExt::into_vec).collect();
+    let typed: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
     let mut flags = path.flags();
     let words = match flags.parse(&typed) {
         Ok(words) => words,
         Err(sentence) => {
-            crate::print::tell(format_args!("Error: {}. See `rusd status --help`.", crate::own::with_spelling(&sentence)));
-            return ExitCode::from(MISUSED);
+            crate::print::stderr_line(format_args!("Error: {}. See `rusd status --help`.", crate::own::with_duration_hint(&sentence)));
+            return ExitCode::from(USAGE_ERROR);
         }
     };
     if flags.bool("help") {
@@ -76,11 +76,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterato
         return ExitCode::SUCCESS;
     }
     let environment = environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-    perform(Call { path, flags, words, typed, environment }, |call| Box::pin(status(call)))
+    execute(Invocation { path, flags, args: words, raw_args: typed, environment }, |call| Box::pin(status(call)))
 }
 
-fn path() -> Path {
-    Path(vec![&PROGRAM, &PROGRAM.below[0]])
+fn path() -> CommandPath {
+    CommandPath(vec![&PROGRAM, &PROGRAM.subcommands[0]])
 }
 
 /// One-line description of the command.
@@ -94,12 +94,12 @@ pub fn help() -> String {
 
 /// Lists the flags for shell completion: long name, short name, whether it takes a value, and help.
 pub fn flags() -> impl Iterator<Item = (&'static str, Option<char>, bool, &'static str)> {
-    PROGRAM.shared.iter().map(|flag| (flag.name, flag.letter, flag.kind != FlagKind::Bool, flag.help))
+    PROGRAM.persistent_flags.iter().map(|flag| (flag.name, flag.shorthand, flag.kind != FlagKind::Bool, flag.help))
 }
 
 /// The output of `-w json`.
 #[derive(Serialize)]
-struct Answer<'a> {
+struct StatusReport<'a> {
     is_well: bool,
     has_majority: bool,
     members: &'a [Member],
@@ -107,24 +107,24 @@ struct Answer<'a> {
     notes: &'a [String],
 }
 
-async fn status(mut call: Call) -> Outcome {
-    if let Some(word) = call.words.first() {
-        return refuse(MISUSED, format!("status takes no arguments; to choose an endpoint, use --endpoints={}", text(word)));
+async fn status(mut call: Invocation) -> Outcome {
+    if let Some(word) = call.args.first() {
+        return fail(USAGE_ERROR, format!("status takes no arguments; to choose an endpoint, use --endpoints={}", text(word)));
     }
     let connection = connection_args(&call);
     let settings = call.settings().await?;
     let format = settings.printer.format;
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
-        return refuse(MISUSED, "unsupported output format: status prints text, or -w json");
+        return fail(USAGE_ERROR, "unsupported output format: status prints text, or -w json");
     }
-    let patience = if call.flags.is_set("command-timeout") { settings.command_timeout } else { PATIENCE };
+    let patience = if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
     let cluster = Cluster::inspect(&Inspector::new(settings, patience)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
-    let findings = Scene { cluster: &cluster, typed: &connection, now_secs }.findings();
+    let findings = CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings();
     if format == Format::Json {
-        let answer = Answer {
+        let answer = StatusReport {
             is_well: findings.is_empty(),
-            has_majority: cluster.has_majority,
+            has_majority: cluster.has_quorum,
             members: &cluster.members,
             findings: &findings,
             notes: &cluster.notes,
@@ -133,12 +133,12 @@ async fn status(mut call: Call) -> Outcome {
     } else {
         show::show(&cluster, &findings, now_secs, show::width()).print();
     }
-    if findings.is_empty() { Ok(()) } else { Err(Exit::Told(FAILED)) }
+    if findings.is_empty() { Ok(()) } else { Err(Exit::Reported(FAILED)) }
 }
 
 /// Captures the connection flags, so that suggested commands reach the same cluster. Environment
 /// variables carry over by themselves.
-pub(crate) fn connection_args(call: &Call) -> Typed {
+pub(crate) fn connection_args(call: &Invocation) -> ConnectionArgs {
     let flags = &call.flags;
     let endpoints = flags.list("endpoints").join(",");
     let value = |name: &str| match name {
@@ -146,16 +146,16 @@ pub(crate) fn connection_args(call: &Call) -> Typed {
         "user" => flags.text(name).split(':').next().unwrap_or_default().to_owned(),
         _ => flags.shown(name),
     };
-    let others = OF_CONNECTIONS.iter().filter(|name| flags.is_set(name)).map(|name| format!(" --{name}={}", quoted(&value(name))));
-    Typed {
-        endpoints: if flags.is_set("endpoints") { format!(" --endpoints={}", quoted(&endpoints)) } else { String::new() },
+    let others = CONNECTION_FLAGS.iter().filter(|name| flags.is_set(name)).map(|name| format!(" --{name}={}", shell_quote(&value(name))));
+    ConnectionArgs {
+        endpoints: if flags.is_set("endpoints") { format!(" --endpoints={}", shell_quote(&endpoints)) } else { String::new() },
         others: others.collect(),
         has_variable: !call.variable("ETCDCTL_ENDPOINTS").is_empty(),
     }
 }
 
 /// Quotes an argument for a POSIX shell.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_./:,@%+=".contains(char);
     if word.chars().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

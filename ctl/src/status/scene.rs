@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::member::Member;
-use super::quoted;
+use super::shell_quote;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub struct Step {
 
 /// The connection flags of this invocation, repeated in suggested commands.
 #[derive(Clone, Debug, Default)]
-pub struct Typed {
+pub struct ConnectionArgs {
     /// ` --endpoints=...`, or nothing.
     pub endpoints: String,
     /// The other connection flags, without secrets.
@@ -38,7 +38,7 @@ pub struct Typed {
     pub has_variable: bool,
 }
 
-impl Typed {
+impl ConnectionArgs {
     /// An etcdctl command for the whole cluster.
     pub fn ctl(&self, words: &str) -> Step {
         Step { on: None, command: format!("rusd ctl{}{} {words}", self.endpoints, self.others) }
@@ -52,7 +52,7 @@ impl Typed {
     /// An etcdctl command for these members only, at the URLs where they responded.
     pub fn ctl_at(&self, members: &[&Member], words: &str) -> Step {
         let urls: Vec<&str> = members.iter().filter_map(|member| member.endpoint.as_deref()).collect();
-        let urls = quoted(&urls.join(","));
+        let urls = shell_quote(&urls.join(","));
         // etcdctl rejects a flag that is also set in the environment.
         let command = match self.has_variable {
             true => format!("ETCDCTL_ENDPOINTS={urls} rusd ctl{} {words}", self.others),
@@ -63,20 +63,20 @@ impl Typed {
 }
 
 /// The input of the health checks.
-pub struct Scene<'a> {
+pub struct CheckContext<'a> {
     pub cluster: &'a Cluster,
-    pub typed: &'a Typed,
+    pub connection: &'a ConnectionArgs,
     pub now_secs: i64,
 }
 
-impl Scene<'_> {
-    pub fn answering(&self) -> impl Iterator<Item = &Member> {
-        self.cluster.members.iter().filter(|member| member.answers())
+impl CheckContext<'_> {
+    pub fn reachable(&self) -> impl Iterator<Item = &Member> {
+        self.cluster.members.iter().filter(|member| member.is_reachable())
     }
 
     /// The command that shows the tail of a member's log under systemd.
     pub fn log_of(&self, member: &Member) -> Step {
-        let programs: BTreeSet<&str> = self.answering().filter_map(|member| member.program).collect();
+        let programs: BTreeSet<&str> = self.reachable().filter_map(|member| member.program).collect();
         let program = member.program.or_else(|| programs.first().copied()).unwrap_or("rusd");
         Step { on: Some(member.name.clone()), command: format!("journalctl -u {program} -n 20") }
     }

@@ -5,16 +5,16 @@ use super::ailments::days;
 use super::cluster::Cluster;
 use super::member::{Member, Role};
 use super::scene::Finding;
-use crate::print::{Text, iec_bytes};
+use crate::print::{OutputBuffer, iec_bytes};
 use rustix::termios::tcgetwinsize;
 use std::io::IsTerminal;
 
-const HEAD: [&str; 8] = ["NAME", "ROLE", "VERSION", "BEHIND", "SIZE", "FREE", "CERT", "ALARMS"];
+const HEADER: [&str; 8] = ["NAME", "ROLE", "VERSION", "BEHIND", "SIZE", "FREE", "CERT", "ALARMS"];
 const WIDTH: usize = 80;
 /// Names are never truncated below this width.
-const NAME_MIN: usize = 8;
+const MIN_NAME_WIDTH: usize = 8;
 /// Placeholder for an unreported value.
-const NOTHING: &str = "-";
+const UNKNOWN: &str = "-";
 
 /// The terminal width, or 80 if it is narrower or stdout is not a terminal.
 pub fn width() -> usize {
@@ -23,8 +23,8 @@ pub fn width() -> usize {
     columns.max(WIDTH)
 }
 
-pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize) -> Text {
-    let mut text = Text::default();
+pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize) -> OutputBuffer {
+    let mut text = OutputBuffer::default();
     table(&mut text, &cluster.members, now_secs, width);
     if findings.is_empty() {
         text.line("\nAll is well.");
@@ -33,8 +33,8 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
         text.line("");
         wrapped(&mut text, &finding.text, width);
         for step in &finding.next {
-            let on = step.on.as_ref().map(|on| format!("on {}: ", plain(on))).unwrap_or_default();
-            text.line(format!("    {on}{}", plain(&step.command)));
+            let on = step.on.as_ref().map(|on| format!("on {}: ", sanitize(on))).unwrap_or_default();
+            text.line(format!("    {on}{}", sanitize(&step.command)));
         }
     }
     for note in &cluster.notes {
@@ -44,69 +44,69 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
     text
 }
 
-fn table(text: &mut Text, members: &[Member], now_secs: i64, width: usize) {
+fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usize) {
     let rows: Vec<(&Member, [String; 8])> = members.iter().map(|member| (member, cells(member, now_secs))).collect();
-    let mut widths = HEAD.map(str::len);
+    let mut widths = HEADER.map(str::len);
     for (member, row) in &rows {
         // Unreachable members have an error message instead of values.
-        let counted = if member.answers() { HEAD.len() } else { 2 };
+        let counted = if member.is_reachable() { HEADER.len() } else { 2 };
         widths.iter_mut().zip(row).take(counted).for_each(|(width, cell)| *width = cell.chars().count().max(*width));
     }
     // An alarm in the last column may overflow.
-    let others: usize = widths[1..7].iter().sum::<usize>() + HEAD[7].len() + 2 * (HEAD.len() - 1);
-    widths[0] = widths[0].min(width.saturating_sub(others).max(NAME_MIN));
-    let head = HEAD.iter().zip(widths).map(|(name, width)| format!("{name:width$}"));
+    let others: usize = widths[1..7].iter().sum::<usize>() + HEADER[7].len() + 2 * (HEADER.len() - 1);
+    widths[0] = widths[0].min(width.saturating_sub(others).max(MIN_NAME_WIDTH));
+    let head = HEADER.iter().zip(widths).map(|(name, width)| format!("{name:width$}"));
     text.line(head.collect::<Vec<_>>().join("  ").trim_end());
     for (member, mut row) in rows {
-        if member.answers() {
+        if member.is_reachable() {
             // The last column needs no padding or truncation.
             let last = std::mem::take(&mut row[7]);
-            let padded = row.iter().zip(widths).take(7).map(|(cell, width)| format!("{:width$}", cut(cell, width)));
+            let padded = row.iter().zip(widths).take(7).map(|(cell, width)| format!("{:width$}", truncate(cell, width)));
             text.line(format!("{}  {last}", padded.collect::<Vec<_>>().join("  ")));
         } else {
             let left = width.saturating_sub(widths[0] + widths[1] + 4);
-            let why = cut(&plain(member.error.as_deref().unwrap_or_default()), left);
-            text.line(format!("{:name$}  {:role$}  {why}", cut(&row[0], widths[0]), row[1], name = widths[0], role = widths[1]));
+            let why = truncate(&sanitize(member.error.as_deref().unwrap_or_default()), left);
+            text.line(format!("{:name$}  {:role$}  {why}", truncate(&row[0], widths[0]), row[1], name = widths[0], role = widths[1]));
         }
     }
 }
 
 fn cells(member: &Member, now_secs: i64) -> [String; 8] {
-    let or_nothing = |cell: Option<String>| cell.unwrap_or_else(|| NOTHING.to_owned());
+    let or_nothing = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
     let percent = |size: u64, quota: u64| (u128::from(size) * 100).checked_div(u128::from(quota));
     let share = member.db_size_bytes.zip(member.quota_bytes).and_then(|(size, quota)| percent(size, quota));
     let share = share.map(|share| format!(" {share}%")).unwrap_or_default();
     let first_end = member.certificate_ends.into_iter().chain(member.peer_certificate_ends).min();
     let certificate = first_end.map(|ends| if ends <= now_secs { "expired".to_owned() } else { days(ends - now_secs) });
     let own = member.alarms.iter().filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
-    let alarms: Vec<String> = own.map(|alarm| plain(&alarm.name)).collect();
+    let alarms: Vec<String> = own.map(|alarm| sanitize(&alarm.name)).collect();
     let role = if member.role == Role::Unstarted { "new" } else { member.role.name() };
     [
-        plain(&member.name),
+        sanitize(&member.name),
         role.to_owned(),
-        or_nothing(member.own_version().map(plain)),
+        or_nothing(member.own_version().map(sanitize)),
         or_nothing(member.behind_entries.map(|behind| behind.to_string())),
         or_nothing(member.db_size_bytes.map(|size| iec_bytes(size) + &share)),
         or_nothing(member.disk_free_bytes.map(iec_bytes)),
         or_nothing(certificate),
-        if alarms.is_empty() { NOTHING.to_owned() } else { alarms.join(",") },
+        if alarms.is_empty() { UNKNOWN.to_owned() } else { alarms.join(",") },
     ]
 }
 
 /// Replaces control characters, to prevent terminal escape injection.
-fn plain(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.chars().map(|char| if char.is_control() { '?' } else { char }).collect()
 }
 
-fn cut(text: &str, width: usize) -> String {
+fn truncate(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
     }
     text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
 }
 
-fn wrapped(text: &mut Text, sentence: &str, width: usize) {
-    let sentence = plain(sentence);
+fn wrapped(text: &mut OutputBuffer, sentence: &str, width: usize) {
+    let sentence = sanitize(sentence);
     let mut line = String::new();
     for word in sentence.split(' ') {
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {

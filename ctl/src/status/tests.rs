@@ -3,7 +3,7 @@
 
 use super::cluster::Cluster;
 use super::member::{Alarm, Hash, Member, Role};
-use super::scene::{Finding, Scene, Typed};
+use super::scene::{Finding, CheckContext, ConnectionArgs};
 use super::show;
 
 const NOW: i64 = 1_800_000_000;
@@ -33,12 +33,12 @@ fn member(name: &str, role: Role) -> Member {
 
 fn three() -> Cluster {
     let members = vec![member("a", Role::Leader), member("b", Role::Follower), member("c", Role::Follower)];
-    Cluster { members, has_majority: true, is_listed: true, notes: Vec::new() }
+    Cluster { members, has_quorum: true, is_listed: true, notes: Vec::new() }
 }
 
 fn findings(cluster: &Cluster) -> Vec<Finding> {
-    let typed = Typed { endpoints: " --endpoints=http://a:2379".into(), ..Typed::default() };
-    Scene { cluster, typed: &typed, now_secs: NOW }.findings()
+    let typed = ConnectionArgs { endpoints: " --endpoints=http://a:2379".into(), ..ConnectionArgs::default() };
+    CheckContext { cluster, connection: &typed, now_secs: NOW }.findings()
 }
 
 /// Applies `change` to a healthy cluster and returns the findings.
@@ -49,13 +49,13 @@ fn found(change: impl Fn(&mut Cluster)) -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn nothing_is_found_where_all_is_well() {
+fn healthy_cluster_has_no_findings() {
     assert!(found(|_| {}).is_empty());
     assert!(found(|cluster| cluster.members.truncate(1)).is_empty());
 }
 
 #[test]
-fn each_ailment_has_a_name() {
+fn each_fault_has_a_named_finding() {
     let alarm = |name: &str, of: &str| Alarm { name: name.into(), member_id: of.into() };
     type Change<'a> = &'a dyn Fn(&mut Cluster);
     let cases: [(&str, &str, Change<'_>); 21] = [
@@ -80,8 +80,8 @@ fn each_ailment_has_a_name() {
         ("learner_ready", "d", &|cluster| cluster.members.push(member("d", Role::Learner))),
         ("even_voters", "", &|cluster| cluster.members.push(member("d", Role::Follower))),
         ("even_voters", "", &|cluster| drop(cluster.members.pop())),
-        ("no_leader", "a,b,c", &|cluster| cluster.has_majority = false),
-        ("no_agreement", "a,b,c", &|cluster| (cluster.has_majority, cluster.members[0].has_leader) = (false, true)),
+        ("no_leader", "a,b,c", &|cluster| cluster.has_quorum = false),
+        ("no_agreement", "a,b,c", &|cluster| (cluster.has_quorum, cluster.members[0].has_leader) = (false, true)),
         ("member_down", "c", &|cluster| cluster.members[2] = member("c", Role::Down)),
     ];
     for (name, members, change) in cases {
@@ -96,14 +96,14 @@ fn each_ailment_has_a_name() {
 }
 
 #[test]
-fn what_hangs_together_is_told_together() {
+fn related_findings_are_reported_together() {
     let mut cluster = three();
     cluster.members[2] = member("c", Role::Down);
     let down = &findings(&cluster)[0];
     assert_eq!(down.text, "Member c is unreachable at http://c:2379: connection refused. One more voter failure loses quorum.");
     assert_eq!(down.next[0].on.as_deref(), Some("c"));
     cluster.members[1] = member("b", Role::Down);
-    cluster.has_majority = false;
+    cluster.has_quorum = false;
     let names: Vec<&str> = findings(&cluster).iter().map(|finding| finding.name).collect();
     assert_eq!(names, ["no_majority", "member_down", "member_down"]);
     assert!(findings(&cluster)[0].text.contains("Quorum lost: 1 of 3 voters reachable, 2 needed"));
@@ -120,7 +120,7 @@ fn commands_reach_the_same_cluster() {
     // URLs are self-reported, so they may contain anything.
     cluster.members[0].endpoint = Some("http://a;x".into());
     let all: Vec<&Member> = cluster.members[..2].iter().collect();
-    let defragment = |has_variable| Typed { has_variable, ..Typed::default() }.ctl_at(&all, "defrag").command;
+    let defragment = |has_variable| ConnectionArgs { has_variable, ..ConnectionArgs::default() }.ctl_at(&all, "defrag").command;
     assert_eq!(defragment(false), "rusd ctl --endpoints='http://a;x,http://b:2379' defrag");
     assert_eq!(defragment(true), "ETCDCTL_ENDPOINTS='http://a;x,http://b:2379' rusd ctl defrag");
 }

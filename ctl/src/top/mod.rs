@@ -14,24 +14,24 @@ mod screen;
 mod table;
 mod view;
 
-use crate::Call;
-use crate::exit::{Outcome, refuse};
+use crate::Invocation;
+use crate::exit::{Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{BLANK, Command, Flag, FlagKind};
-use crate::own::{Environment, Listed, MISUSED, listed, start};
-use crate::print::{Format, Text, json};
+use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind};
+use crate::own::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
+use crate::print::{Format, OutputBuffer, json};
 use observer::Observer;
-use rates::{ByClients, ByPrefixes, Rates};
+use rates::{ClientOrder, PrefixOrder, Rates};
 use screen::{Key, Screen};
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
-use view::{Next, View};
+use view::{Action, View};
 
 /// Faster polling would itself be a load on the members.
-const INTERVAL_MIN: Duration = Duration::from_millis(200);
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
 static TOP: Command = Command {
     usage: "top [PREFIX]",
@@ -41,12 +41,12 @@ static TOP: Command = Command {
         Flag::new("sort", FlagKind::Text, "size", "Sort prefixes by size, growth or writes"),
         Flag::new("sort-clients", FlagKind::Text, "calls", "Sort clients by calls, bytes, bytes written, watches or refused calls"),
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 /// The flags of `rusd top`.
-pub fn flags() -> impl Iterator<Item = Listed> {
-    listed(&TOP)
+pub fn flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&TOP)
 }
 
 /// Runs `rusd top`. `arguments` are those after the command name.
@@ -55,17 +55,17 @@ pub fn top(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
     start(&TOP, arguments, environment, |call| Box::pin(run(call)))
 }
 
-async fn run(mut call: Call) -> Outcome {
-    let prefix = match &call.words[..] {
+async fn run(mut call: Invocation) -> Outcome {
+    let prefix = match &call.args[..] {
         [] => Vec::new(),
         [prefix] => prefix.clone(),
-        [_, second, ..] => return refuse(MISUSED, format!("unexpected argument {}: top takes one prefix", quote(second))),
+        [_, second, ..] => return fail(USAGE_ERROR, format!("unexpected argument {}: top takes one prefix", quote(second))),
     };
     let interval = call.flags.duration("interval");
-    if interval < INTERVAL_MIN {
-        return refuse(MISUSED, format!("--interval must be at least {INTERVAL_MIN:?}"));
+    if interval < MIN_INTERVAL {
+        return fail(USAGE_ERROR, format!("--interval must be at least {MIN_INTERVAL:?}"));
     }
-    let order = (ByPrefixes::named(&call.flags.text("sort"))?, ByClients::named(&call.flags.text("sort-clients"))?);
+    let order = (PrefixOrder::named(&call.flags.text("sort"))?, ClientOrder::named(&call.flags.text("sort-clients"))?);
     let is_patient = call.flags.is_set("command-timeout");
     let settings = call.settings().await?;
     let format = settings.printer.format;
@@ -78,11 +78,11 @@ async fn run(mut call: Call) -> Outcome {
 }
 
 /// Prints once. Takes two samples, since rates need a delta.
-async fn once(mut observer: Observer, prefix: &[u8], interval: Duration, order: (ByPrefixes, ByClients), format: Format) -> Outcome {
+async fn once(mut observer: Observer, prefix: &[u8], interval: Duration, order: (PrefixOrder, ClientOrder), format: Format) -> Outcome {
     let before = observer.observe(prefix).await?;
     sleep(interval).await;
     let rates = Rates::between(Some(&before), &observer.observe(prefix).await?, order);
-    let mut text = Text::default();
+    let mut text = OutputBuffer::default();
     match format {
         Format::Json => text.line(json::text(&rates)),
         _ => table::all(&rates).iter().for_each(|line| text.line(line)),
@@ -93,7 +93,7 @@ async fn once(mut observer: Observer, prefix: &[u8], interval: Duration, order: 
 
 /// Runs the interactive view until the user quits.
 async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Outcome {
-    let (screen, mut keys) = Screen::open().or_else(|error| refuse(crate::exit::FAILED, error))?;
+    let (screen, mut keys) = Screen::open().or_else(|error| fail(crate::exit::FAILED, error))?;
     let mut before = None;
     loop {
         let (next, prefix) = (Instant::now() + interval, view.prefix().to_vec());
@@ -106,9 +106,9 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
                 tokio::select! {
                     observed = &mut asking => seen = Some(observed?),
                     key = keys.recv() => match view.press(key.unwrap_or(Key::Quit)) {
-                        Next::End => return Ok(()),
-                        Next::Ask => break,
-                        Next::Show => screen.show(&view.lines(screen.size())),
+                        Action::Quit => return Ok(()),
+                        Action::Resample => break,
+                        Action::Redraw => screen.show(&view.lines(screen.size())),
                     }
                 }
             }
@@ -122,9 +122,9 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
             tokio::select! {
                 () = sleep_until(next) => break,
                 key = keys.recv() => match view.press(key.unwrap_or(Key::Quit)) {
-                    Next::End => return Ok(()),
-                    Next::Ask => break,
-                    Next::Show => {}
+                    Action::Quit => return Ok(()),
+                    Action::Resample => break,
+                    Action::Redraw => {}
                 }
             }
         }
@@ -132,12 +132,12 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
 }
 
 /// Parses the value of an enumerated flag.
-fn chosen<T: Copy>(flag: &str, word: &str, known: &[(&str, T)]) -> Outcome<T> {
+fn parse_choice<T: Copy>(flag: &str, word: &str, known: &[(&str, T)]) -> Outcome<T> {
     match known.iter().find(|(name, _)| *name == word) {
         Some((_, found)) => Ok(*found),
         None => {
             let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-            refuse(MISUSED, format!("--{flag} must be one of {}, not {}", names.join(", "), quote(word.as_bytes())))
+            fail(USAGE_ERROR, format!("--{flag} must be one of {}, not {}", names.join(", "), quote(word.as_bytes())))
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Samples all members concurrently, each over its own persistent connection.
 
-use crate::client::{Client, Failure, PERMISSION_DENIED, Page, Until, client_of, method, page};
+use crate::client::{Client, RpcError, PERMISSION_DENIED, HttpResponse, Deadline, client_of, method, http_get};
 use crate::exit::{Exit, Outcome};
 use crate::log;
 use crate::pb::inspect::{ClientsRequest, ClientsResponse, PrefixesRequest, PrefixesResponse};
@@ -13,17 +13,17 @@ use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 /// Per-member timeout, unless `--command-timeout` is set.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One sample of one member.
-pub struct Seen {
+pub struct MemberSample {
     pub member: Member,
     /// `None` if it is unreachable; `error` then has the reason.
     pub status: Option<StatusResponse>,
     pub error: Option<String>,
     /// Round-trip time of the Status RPC.
-    pub answered_in: Duration,
-    pub page: Page,
+    pub latency: Duration,
+    pub page: HttpResponse,
     /// `None` if the member is not rusd, or the user lacks permission.
     pub clients: Option<ClientsResponse>,
 }
@@ -31,7 +31,7 @@ pub struct Seen {
 /// One sample of the whole cluster.
 pub struct Observation {
     pub at: Instant,
-    pub members: Vec<Seen>,
+    pub members: Vec<MemberSample>,
     /// Prefix statistics from one member, or why they are unavailable.
     pub prefixes: Result<PrefixesResponse, String>,
     pub notes: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Observation {
 /// Polls the members.
 pub struct Observer {
     settings: Settings,
-    patience: Duration,
+    request_timeout: Duration,
     /// For requests that any member can serve.
     any: Client,
     members: Vec<Member>,
@@ -49,23 +49,23 @@ pub struct Observer {
 
 impl Observer {
     pub async fn new(settings: Settings, is_patient: bool) -> Outcome<Self> {
-        let any = client_of(&settings, &settings.endpoints, log::NOBODY).await?;
-        let patience = if is_patient { settings.command_timeout } else { PATIENCE };
-        let mut observer = Self { settings, patience, any, members: Vec::new(), clients: HashMap::new() };
+        let any = client_of(&settings, &settings.endpoints, log::SILENT).await?;
+        let patience = if is_patient { settings.command_timeout } else { REQUEST_TIMEOUT };
+        let mut observer = Self { settings, request_timeout: patience, any, members: Vec::new(), clients: HashMap::new() };
         // Advertised URLs may not resolve from here, so prefer the given endpoints.
         let known = join_all(observer.settings.endpoints.iter().map(|endpoint| observer.known(endpoint))).await;
         observer.clients = known.into_iter().flatten().collect();
         Ok(observer)
     }
 
-    fn until(&self) -> Until {
-        Some(Instant::now() + self.patience)
+    fn deadline(&self) -> Deadline {
+        Some(Instant::now() + self.request_timeout)
     }
 
     /// Identifies the member behind an endpoint.
     async fn known(&self, endpoint: &str) -> Option<(u64, Client)> {
-        let client = client_of(&self.settings, &[endpoint.to_owned()], log::NOBODY).await.ok()?;
-        let id = client.status(self.until()).await.ok()?.header?.member_id;
+        let client = client_of(&self.settings, &[endpoint.to_owned()], log::SILENT).await.ok()?;
+        let id = client.status(self.deadline()).await.ok()?.header?.member_id;
         Some((id, client))
     }
 
@@ -74,15 +74,15 @@ impl Observer {
     /// # Errors
     /// No member has ever responded, or authentication failed.
     pub async fn observe(&mut self, prefix: &[u8]) -> Outcome<Observation> {
-        match self.any.members(false, self.until()).await {
+        match self.any.members(false, self.deadline()).await {
             Ok(answer) => self.members = answer.members,
             // Keep using the last known member list.
             Err(failure) if self.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
         let asking = PrefixesRequest { prefix: prefix.to_vec() };
-        let prefixes = self.any.call::<_, PrefixesResponse>(method::PREFIXES, asking, self.until());
-        let asked = join_all(self.members.iter().map(|member| self.see(member, prefix)));
+        let prefixes = self.any.call::<_, PrefixesResponse>(method::PREFIXES, asking, self.deadline());
+        let asked = join_all(self.members.iter().map(|member| self.sample(member, prefix)));
         let (prefixes, seen) = join(prefixes, asked).await;
         let (mut members, mut refusal) = (Vec::new(), None);
         for (seen, client, why) in seen {
@@ -94,18 +94,18 @@ impl Observer {
             refusal = refusal.or(why);
         }
         let notes = refusal.map(|why| format!("Clients and slow requests unavailable: {why}.")).into_iter().collect();
-        Ok(Observation { at: Instant::now(), members, prefixes: prefixes.map_err(|failure| denied(&failure)), notes })
+        Ok(Observation { at: Instant::now(), members, prefixes: prefixes.map_err(|failure| describe_prefix_error(&failure)), notes })
     }
 
     /// Samples a member. Also returns its client for reuse, and why client statistics are
     /// unavailable.
-    async fn see(&self, member: &Member, prefix: &[u8]) -> (Seen, Option<Client>, Option<String>) {
-        let silent = |why| Seen {
+    async fn sample(&self, member: &Member, prefix: &[u8]) -> (MemberSample, Option<Client>, Option<String>) {
+        let silent = |why| MemberSample {
             member: member.clone(),
             status: None,
             error: Some(why),
-            answered_in: Duration::ZERO,
-            page: Page::default(),
+            latency: Duration::ZERO,
+            page: HttpResponse::default(),
             clients: None,
         };
         let client = match self.client(member).await {
@@ -113,20 +113,20 @@ impl Observer {
             Err(why) => return (silent(why), None, None),
         };
         let begun = Instant::now();
-        let status = match client.status(self.until()).await {
+        let status = match client.status(self.deadline()).await {
             Ok(status) => status,
             Err(failure) => return (silent(failure.text), None, None),
         };
         let answered_in = begun.elapsed();
-        let reading = async { page(&mut client.dial_http().await?, "/metrics").await };
-        let asking = client.call::<_, ClientsResponse>(method::CLIENTS, ClientsRequest { prefix: prefix.to_vec() }, self.until());
-        let (read, clients) = join(timeout(self.patience, reading), asking).await;
+        let reading = async { http_get(&mut client.dial_http().await?, "/metrics").await };
+        let asking = client.call::<_, ClientsResponse>(method::CLIENTS, ClientsRequest { prefix: prefix.to_vec() }, self.deadline());
+        let (read, clients) = join(timeout(self.request_timeout, reading), asking).await;
         let (clients, refusal) = match clients {
             Ok(clients) => (Some(clients), None),
-            Err(failure) => (None, Some(said(&failure))),
+            Err(failure) => (None, Some(describe(&failure))),
         };
         let page = read.ok().and_then(Result::ok).unwrap_or_default();
-        (Seen { member: member.clone(), status: Some(status), error: None, answered_in, page, clients }, Some(client), refusal)
+        (MemberSample { member: member.clone(), status: Some(status), error: None, latency: answered_in, page, clients }, Some(client), refusal)
     }
 
     async fn client(&self, member: &Member) -> Result<Client, String> {
@@ -136,15 +136,15 @@ impl Observer {
         if member.client_ur_ls.is_empty() {
             return Err("added but never started".into());
         }
-        client_of(&self.settings, &member.client_ur_ls, log::NOBODY).await.map_err(|exit| match exit {
-            Exit::Because(_, why) | Exit::Misused(why) => why,
-            Exit::Told(_) => "unreachable".into(),
+        client_of(&self.settings, &member.client_ur_ls, log::SILENT).await.map_err(|exit| match exit {
+            Exit::Error(_, why) | Exit::Usage(why) => why,
+            Exit::Reported(_) => "unreachable".into(),
         })
     }
 }
 
 /// Explains why statistics are unavailable.
-fn said(failure: &Failure) -> String {
+fn describe(failure: &RpcError) -> String {
     match &failure.text {
         text if failure.code == Code::Unimplemented || text.contains("unknown service") => "not supported by etcd members".into(),
         text => text.clone(),
@@ -153,7 +153,7 @@ fn said(failure: &Failure) -> String {
 
 /// Explains why prefix statistics are unavailable. The user may still have access to a narrower
 /// prefix.
-fn denied(failure: &Failure) -> String {
+fn describe_prefix_error(failure: &RpcError) -> String {
     let advice = if failure.is(PERMISSION_DENIED) { "; run `rusd top PREFIX` with a prefix that you can read" } else { "" };
-    format!("{}{advice}", said(failure))
+    format!("{}{advice}", describe(failure))
 }

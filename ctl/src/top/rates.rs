@@ -1,9 +1,9 @@
 //! Computes rates from two samples, as table rows. The field names are the schema of `-w json` and
 //! must not change.
 
-use super::chosen;
-use super::observer::{Observation, Seen};
-use crate::client::Page;
+use super::parse_choice;
+use super::observer::{Observation, MemberSample};
+use crate::client::HttpResponse;
 use crate::exit::Outcome;
 use rusd_gocompat::quote;
 use crate::pb::inspect::{self, ClientsResponse, PrefixesResponse};
@@ -13,17 +13,17 @@ use std::collections::HashMap;
 
 /// Sort order of prefixes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ByPrefixes {
+pub enum PrefixOrder {
     Size,
     Growth,
     Writes,
 }
 
-impl ByPrefixes {
+impl PrefixOrder {
     pub const NAMES: [(&str, Self); 3] = [("size", Self::Size), ("growth", Self::Growth), ("writes", Self::Writes)];
 
     pub fn named(word: &str) -> Outcome<Self> {
-        chosen("sort", word, &Self::NAMES)
+        parse_choice("sort", word, &Self::NAMES)
     }
 
     pub fn name(self) -> &'static str {
@@ -37,7 +37,7 @@ impl ByPrefixes {
 
 /// Sort order of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ByClients {
+pub enum ClientOrder {
     Calls,
     Bytes,
     /// Bytes written only, to find the client that fills the database.
@@ -46,7 +46,7 @@ pub enum ByClients {
     Refused,
 }
 
-impl ByClients {
+impl ClientOrder {
     pub const NAMES: [(&str, Self); 5] = [
         ("calls", Self::Calls),
         ("bytes", Self::Bytes),
@@ -56,7 +56,7 @@ impl ByClients {
     ];
 
     pub fn named(word: &str) -> Outcome<Self> {
-        chosen("sort-clients", word, &Self::NAMES)
+        parse_choice("sort-clients", word, &Self::NAMES)
     }
 }
 
@@ -150,7 +150,7 @@ pub struct SlowRow {
 
 impl Rates {
     /// Rates are `None` without an earlier sample.
-    pub fn between(before: Option<&Observation>, now: &Observation, order: (ByPrefixes, ByClients)) -> Self {
+    pub fn between(before: Option<&Observation>, now: &Observation, order: (PrefixOrder, ClientOrder)) -> Self {
         let seconds = before.map_or(0.0, |before| now.at.duration_since(before.at).as_secs_f64());
         let earlier = |id| before.and_then(|before| before.members.iter().find(|seen| seen.member.id == id));
         let committed =
@@ -183,25 +183,25 @@ impl Rates {
     }
 
     /// Sorts in descending order.
-    pub fn sort(&mut self, (prefixes, clients): (ByPrefixes, ByClients)) {
+    pub fn sort(&mut self, (prefixes, clients): (PrefixOrder, ClientOrder)) {
         let most = |figure: Option<f64>| Reverse(figure.unwrap_or_default() as i64);
         self.prefixes.sort_by_key(|row| match prefixes {
-            ByPrefixes::Size => (Reverse(i64::try_from(row.history).unwrap_or(i64::MAX)), Reverse(0)),
-            ByPrefixes::Growth => (most(row.history_growth_per_second), Reverse(row.history)),
-            ByPrefixes::Writes => (most(row.changes_per_second.map(|changes| changes * 100.0)), Reverse(row.history)),
+            PrefixOrder::Size => (Reverse(i64::try_from(row.history).unwrap_or(i64::MAX)), Reverse(0)),
+            PrefixOrder::Growth => (most(row.history_growth_per_second), Reverse(row.history)),
+            PrefixOrder::Writes => (most(row.changes_per_second.map(|changes| changes * 100.0)), Reverse(row.history)),
         });
         self.clients.sort_by_key(|row| match clients {
-            ByClients::Calls => (most(row.calls_per_second.map(|calls| calls * 100.0)), Reverse(row.watchers)),
-            ByClients::Bytes => {
+            ClientOrder::Calls => (most(row.calls_per_second.map(|calls| calls * 100.0)), Reverse(row.watchers)),
+            ClientOrder::Bytes => {
                 let bytes = row.written_bytes_per_second.unwrap_or_default() + row.sent_bytes_per_second.unwrap_or_default();
                 (most(Some(bytes)), Reverse(row.watchers))
             }
             // Break ties by the total: the client that filled the database may have stopped.
-            ByClients::Written => (most(row.written_bytes_per_second), Reverse(row.written_bytes)),
-            ByClients::Watches => (Reverse(i64::try_from(row.watchers).unwrap_or(i64::MAX)), Reverse(0)),
-            ByClients::Refused => (most(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.refused)),
+            ClientOrder::Written => (most(row.written_bytes_per_second), Reverse(row.written_bytes)),
+            ClientOrder::Watches => (Reverse(i64::try_from(row.watchers).unwrap_or(i64::MAX)), Reverse(0)),
+            ClientOrder::Refused => (most(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.refused)),
         });
-        if clients == ByClients::Written {
+        if clients == ClientOrder::Written {
             // Clients that write under the selected prefix come first.
             self.clients.sort_by_key(|row| !row.writes_here);
         }
@@ -221,7 +221,7 @@ fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-fn member(before: Option<&Seen>, now: &Seen, committed: u64, seconds: f64) -> MemberRow {
+fn member(before: Option<&MemberSample>, now: &MemberSample, committed: u64, seconds: f64) -> MemberRow {
     let listed = &now.member;
     let name = if listed.name.is_empty() { listed.client_ur_ls.first().or(listed.peer_ur_ls.first()) } else { Some(&listed.name) };
     let row = MemberRow { name: name.cloned().unwrap_or_default(), id: format!("{:x}", listed.id), ..MemberRow::default() };
@@ -239,7 +239,7 @@ fn member(before: Option<&Seen>, now: &Seen, committed: u64, seconds: f64) -> Me
             () => "follower",
         },
         behind_entries: committed.saturating_sub(status.raft_applied_index),
-        answer_millis: rounded(now.answered_in.as_secs_f64() * 1000.0),
+        answer_millis: rounded(now.latency.as_secs_f64() * 1000.0),
         sync_millis: synced.filter(|(_, count)| *count > 0.0).map(|(sum, count)| rounded(sum / count * 1000.0)),
         calls_per_second: grown("grpc_server_started_total").and_then(|more| rate(more, seconds)),
         size_bytes: u64::try_from(status.db_size).unwrap_or_default(),
@@ -248,7 +248,7 @@ fn member(before: Option<&Seen>, now: &Seen, committed: u64, seconds: f64) -> Me
 }
 
 /// Sums all series of a metric family; `None` if there is none.
-fn total(page: &Page, family: &str) -> Option<f64> {
+fn total(page: &HttpResponse, family: &str) -> Option<f64> {
     let series = page.text.lines().filter_map(|line| line.strip_prefix(family)).filter(|rest| rest.starts_with(['{', ' ']));
     series.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok()).reduce(|sum, value| sum + value)
 }
@@ -275,11 +275,11 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, lately_millis: u64, seconds:
 }
 
 /// Requests, writes, bytes written, bytes sent, watchers, late events, rejections.
-type Figures = [u64; 7];
+type Counters = [u64; 7];
 
 /// Sums each client's counters across members.
-fn sums<'a>(answers: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a str, &'a str), Figures> {
-    let mut sums: HashMap<(&str, &str), Figures> = HashMap::new();
+fn sums<'a>(answers: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a str, &'a str), Counters> {
+    let mut sums: HashMap<(&str, &str), Counters> = HashMap::new();
     for client in answers.flat_map(|answer| &answer.clients) {
         let (sent, late) = (client.sent_bytes, client.late_events);
         let more = [client.calls, client.writes, client.written_bytes, sent, client.watchers, late, client.refused];
@@ -290,7 +290,7 @@ fn sums<'a>(answers: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a 
 }
 
 fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec<ClientRow> {
-    let earlier = |seen: &Seen| before?.members.iter().find(|was| was.member.id == seen.member.id)?.clients.as_ref();
+    let earlier = |seen: &MemberSample| before?.members.iter().find(|was| was.member.id == seen.member.id)?.clients.as_ref();
     // A member without an earlier sample contributes no delta.
     let was = sums(now.members.iter().filter_map(|seen| earlier(seen).or(seen.clients.as_ref())));
     let mut asks: HashMap<(&str, &str), Vec<&inspect::Ask>> = HashMap::new();
@@ -322,7 +322,7 @@ fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec
     rows.collect()
 }
 
-fn slow(seen: &Seen) -> impl Iterator<Item = SlowRow> {
+fn slow(seen: &MemberSample) -> impl Iterator<Item = SlowRow> {
     seen.clients.iter().flat_map(|answer| &answer.slow).map(move |call| SlowRow {
         seconds_ago: call.ago_millis / 1000,
         took_millis: call.took_millis,
@@ -336,7 +336,7 @@ fn slow(seen: &Seen) -> impl Iterator<Item = SlowRow> {
 }
 
 #[test]
-fn who_fills_the_store_comes_before_who_reads_it() {
+fn writers_sort_before_readers() {
     let client = |name: &str, written: f64, sent: f64, written_bytes| ClientRow {
         client: name.into(),
         written_bytes_per_second: Some(written),
@@ -346,8 +346,8 @@ fn who_fills_the_store_comes_before_who_reads_it() {
     };
     let clients = vec![client("reads", 0.0, 1e9, 7), client("wrote", 0.0, 0.0, 1 << 30), client("writes", 100.0, 0.0, 200)];
     let mut rates = Rates { clients, ..Rates::default() };
-    for (order, names) in [(ByClients::Written, ["writes", "wrote", "reads"]), (ByClients::Bytes, ["reads", "writes", "wrote"])] {
-        rates.sort((ByPrefixes::Size, order));
+    for (order, names) in [(ClientOrder::Written, ["writes", "wrote", "reads"]), (ClientOrder::Bytes, ["reads", "writes", "wrote"])] {
+        rates.sort((PrefixOrder::Size, order));
         assert_eq!(rates.clients.iter().map(|row| &row.client[..]).collect::<Vec<_>>(), names);
     }
 }

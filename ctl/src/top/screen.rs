@@ -20,7 +20,7 @@ const DEFAULT_SIZE: (usize, usize) = (80, 24);
 /// A key press.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
-    Letter(char),
+    Char(char),
     Up,
     Down,
     Enter,
@@ -35,7 +35,7 @@ pub enum Style {
     Plain,
     Bold,
     /// Reverse video.
-    Chosen,
+    Selected,
 }
 
 /// A line without control characters.
@@ -84,7 +84,7 @@ impl Screen {
             let attribute = match style {
                 Style::Plain => Attribute::Reset,
                 Style::Bold => Attribute::Bold,
-                Style::Chosen => Attribute::Reverse,
+                Style::Selected => Attribute::Reverse,
             };
             let visible: String = line.chars().take(columns).collect();
             queue!(frame, MoveTo(0, row), SetAttribute(attribute), Print(visible))?;
@@ -124,7 +124,7 @@ fn binding(event: KeyEvent) -> Option<Key> {
         (KeyCode::Down | KeyCode::Char('j'), false) => Key::Down,
         (KeyCode::Enter | KeyCode::Right, false) | (KeyCode::Char('j'), true) => Key::Enter,
         (KeyCode::Backspace | KeyCode::Left, false) | (KeyCode::Char('h'), true) => Key::Back,
-        (KeyCode::Char(character), false) => Key::Letter(character),
+        (KeyCode::Char(character), false) => Key::Char(character),
         _ => return None,
     })
 }
@@ -135,6 +135,6 @@ fn keys_have_their_bindings() {
     let control = |character| binding(KeyEvent::new(KeyCode::Char(character), KeyModifiers::CONTROL));
     assert_eq!([KeyCode::Up, KeyCode::Char('j'), KeyCode::Right].map(plain), [Key::Up, Key::Down, Key::Enter].map(Some));
     assert_eq!([KeyCode::Left, KeyCode::Backspace, KeyCode::Esc].map(plain), [Key::Back, Key::Back, Key::Quit].map(Some));
-    assert_eq!((plain(KeyCode::Char('c')), control('c')), (Some(Key::Letter('c')), Some(Key::Quit)));
+    assert_eq!((plain(KeyCode::Char('c')), control('c')), (Some(Key::Char('c')), Some(Key::Quit)));
     assert_eq!((plain(KeyCode::F(5)), control('z')), (None, None));
 }

@@ -5,15 +5,15 @@ use rusd_gocompat::escape_unprintable;
 use crate::print::iec_bytes;
 
 /// Rows per table when there is no terminal height to fit.
-const ROWS: usize = 20;
+const MAX_ROWS: usize = 20;
 /// How many of a client's most frequent requests are shown.
-const ASKS: usize = 2;
+const MAX_TOP_REQUESTS: usize = 2;
 /// Placeholder for an unknown value.
-const NOTHING: &str = "-";
+const UNKNOWN: &str = "-";
 
 /// A rendered table: the header, and a line per row.
 pub struct Table {
-    pub head: String,
+    pub header: String,
     pub lines: Vec<String>,
 }
 
@@ -25,7 +25,7 @@ impl Table {
         let widths: Vec<usize> = (0..head.len()).map(width).collect();
         let words = head.len() - texts;
         let names: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();
-        Self { head: line(&names, &widths, words), lines: rows.iter().map(|row| line(row, &widths, words)).collect() }
+        Self { header: line(&names, &widths, words), lines: rows.iter().map(|row| line(row, &widths, words)).collect() }
     }
 }
 
@@ -50,9 +50,9 @@ pub fn all(rates: &Rates) -> Vec<String> {
         if table.lines.is_empty() {
             continue;
         }
-        lines.push(table.head);
-        let left = table.lines.len().saturating_sub(ROWS);
-        lines.extend(table.lines.into_iter().take(ROWS));
+        lines.push(table.header);
+        let left = table.lines.len().saturating_sub(MAX_ROWS);
+        lines.extend(table.lines.into_iter().take(MAX_ROWS));
         if left > 0 {
             lines.push(format!("and {left} more {what}"));
         }
@@ -68,13 +68,13 @@ pub fn members(rows: &[MemberRow]) -> Table {
         let why = row.error.as_ref().map(|why| format!(": {}", escape_unprintable(why))).unwrap_or_default();
         let name = format!("{}{why}", escape_unprintable(&row.name));
         if row.role == "down" {
-            let nothing = [NOTHING; 5].map(str::to_owned);
+            let nothing = [UNKNOWN; 5].map(str::to_owned);
             return nothing.into_iter().chain([row.role.to_owned(), name]).collect();
         }
         vec![
             row.behind_entries.to_string(),
             millis(row.answer_millis),
-            row.sync_millis.map_or_else(|| NOTHING.into(), millis),
+            row.sync_millis.map_or_else(|| UNKNOWN.into(), millis),
             figure(row.calls_per_second),
             iec_bytes(row.size_bytes),
             row.role.to_owned(),
@@ -112,7 +112,7 @@ pub fn clients(rows: &[ClientRow]) -> Table {
             row.refused.to_string(),
             escape_unprintable(&row.client),
             escape_unprintable(&row.user),
-            escape_unprintable(&row.asks_for[..row.asks_for.len().min(ASKS)].join(", ")),
+            escape_unprintable(&row.asks_for[..row.asks_for.len().min(MAX_TOP_REQUESTS)].join(", ")),
         ]
     };
     let head = ["REQ/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "TOP REQUESTS"];
@@ -135,7 +135,7 @@ pub fn slow_calls(rows: &[SlowRow]) -> Table {
 
 fn figure(value: Option<f64>) -> String {
     match value {
-        None => NOTHING.into(),
+        None => UNKNOWN.into(),
         Some(value) if value.abs() < 10.0 && value != 0.0 => format!("{value:.1}"),
         Some(value) => format!("{value:.0}"),
     }
@@ -143,12 +143,12 @@ fn figure(value: Option<f64>) -> String {
 
 /// Formats a signed byte rate: compaction shrinks the history.
 fn size(value: Option<f64>) -> String {
-    let Some(value) = value else { return NOTHING.into() };
+    let Some(value) = value else { return UNKNOWN.into() };
     format!("{}{}", if value <= -1.0 { "-" } else { "" }, iec_bytes(value.abs() as u64))
 }
 
 #[test]
-fn figures_stand_below_each_other_and_names_last() {
+fn numbers_are_aligned_and_names_come_last() {
     let row = |prefix: &str, keys, growth| PrefixRow {
         prefix: prefix.into(),
         keys,
@@ -159,7 +159,7 @@ fn figures_stand_below_each_other_and_names_last() {
         ..PrefixRow::default()
     };
     let table = prefixes(&[row("/a/", 7, Some(-2048.0)), PrefixRow { is_key: true, ..row("/b", 123_456, None) }]);
-    assert_eq!(table.head, "  KEYS     SIZE  WITH HISTORY  GROWTH/S  WRITES/S  WATCHERS  PREFIX");
+    assert_eq!(table.header, "  KEYS     SIZE  WITH HISTORY  GROWTH/S  WRITES/S  WATCHERS  PREFIX");
     assert_eq!(
         table.lines,
         [

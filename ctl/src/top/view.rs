@@ -1,6 +1,6 @@
 //! State of the interactive view: current prefix, sort order and selected row.
 
-use super::rates::{ByClients, ByPrefixes, Rates};
+use super::rates::{ClientOrder, PrefixOrder, Rates};
 use super::screen::{Key, Line, Style};
 use super::table::{self, Table};
 use rusd_gocompat::quote;
@@ -9,86 +9,86 @@ use crate::print::iec_bytes;
 /// The footer line.
 const HELP: &str = "q quit   up/down select   enter open   backspace back   s sort prefixes   c sort clients";
 /// Clients and slow requests each get at most 1/N of the lines.
-const PART: usize = 4;
+const SHARE_DIVISOR: usize = 4;
 
 /// The effect of a key press.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum Action {
     /// Exit.
-    End,
+    Quit,
     /// The prefix changed, so the members must be sampled again.
-    Ask,
+    Resample,
     /// Only the screen changes.
-    Show,
+    Redraw,
 }
 
 pub struct View {
     /// The prefixes navigated through, the current one last.
-    way: Vec<Vec<u8>>,
+    prefix_stack: Vec<Vec<u8>>,
     rates: Option<Rates>,
-    order: (ByPrefixes, ByClients),
+    order: (PrefixOrder, ClientOrder),
     /// Index of the selected prefix row.
-    chosen: usize,
+    selected: usize,
 }
 
 impl View {
-    pub fn new(prefix: Vec<u8>, order: (ByPrefixes, ByClients)) -> Self {
-        Self { way: vec![prefix], rates: None, order, chosen: 0 }
+    pub fn new(prefix: Vec<u8>, order: (PrefixOrder, ClientOrder)) -> Self {
+        Self { prefix_stack: vec![prefix], rates: None, order, selected: 0 }
     }
 
     pub fn prefix(&self) -> &[u8] {
-        self.way.last().map_or(&[], |prefix| prefix)
+        self.prefix_stack.last().map_or(&[], |prefix| prefix)
     }
 
-    pub fn order(&self) -> (ByPrefixes, ByClients) {
+    pub fn order(&self) -> (PrefixOrder, ClientOrder) {
         self.order
     }
 
     /// Replaces the displayed data. The selection follows its prefix.
     pub fn take(&mut self, rates: Rates) {
-        let name = self.rates.as_ref().and_then(|rates| rates.prefixes.get(self.chosen)).map(|row| (row.name.clone(), row.is_key));
+        let name = self.rates.as_ref().and_then(|rates| rates.prefixes.get(self.selected)).map(|row| (row.name.clone(), row.is_key));
         self.rates = Some(rates);
-        self.choose(name);
+        self.select(name);
     }
 
-    fn choose(&mut self, name: Option<(Vec<u8>, bool)>) {
+    fn select(&mut self, name: Option<(Vec<u8>, bool)>) {
         let Some(rates) = &self.rates else { return };
         // A selection on the first row stays there, to track the top entry.
         let place = name
-            .filter(|_| self.chosen > 0)
+            .filter(|_| self.selected > 0)
             .and_then(|(name, is_key)| rates.prefixes.iter().position(|row| row.name == name && row.is_key == is_key));
-        self.chosen = place.unwrap_or(self.chosen).min(rates.prefixes.len().saturating_sub(1));
+        self.selected = place.unwrap_or(self.selected).min(rates.prefixes.len().saturating_sub(1));
     }
 
-    pub fn press(&mut self, key: Key) -> Next {
-        let Some(rates) = &mut self.rates else { return if key == Key::Quit { Next::End } else { Next::Show } };
+    pub fn press(&mut self, key: Key) -> Action {
+        let Some(rates) = &mut self.rates else { return if key == Key::Quit { Action::Quit } else { Action::Redraw } };
         match key {
-            Key::Quit => return Next::End,
-            Key::Up => self.chosen = self.chosen.saturating_sub(1),
-            Key::Down => self.chosen = (self.chosen + 1).min(rates.prefixes.len().saturating_sub(1)),
+            Key::Quit => return Action::Quit,
+            Key::Up => self.selected = self.selected.saturating_sub(1),
+            Key::Down => self.selected = (self.selected + 1).min(rates.prefixes.len().saturating_sub(1)),
             Key::Enter => {
-                if let Some(row) = rates.prefixes.get(self.chosen).filter(|row| !row.is_key && Some(&row.name) != self.way.last()) {
-                    self.way.push(row.name.clone());
-                    self.chosen = 0;
-                    return Next::Ask;
+                if let Some(row) = rates.prefixes.get(self.selected).filter(|row| !row.is_key && Some(&row.name) != self.prefix_stack.last()) {
+                    self.prefix_stack.push(row.name.clone());
+                    self.selected = 0;
+                    return Action::Resample;
                 }
             }
-            Key::Back if self.way.len() > 1 => {
-                self.way.pop();
-                self.chosen = 0;
-                return Next::Ask;
+            Key::Back if self.prefix_stack.len() > 1 => {
+                self.prefix_stack.pop();
+                self.selected = 0;
+                return Action::Resample;
             }
-            Key::Letter('s') => {
-                self.order.0 = following(self.order.0, &ByPrefixes::NAMES);
+            Key::Char('s') => {
+                self.order.0 = next_choice(self.order.0, &PrefixOrder::NAMES);
                 rates.sort(self.order);
             }
-            Key::Letter('c') => {
-                self.order.1 = following(self.order.1, &ByClients::NAMES);
+            Key::Char('c') => {
+                self.order.1 = next_choice(self.order.1, &ClientOrder::NAMES);
                 rates.sort(self.order);
             }
-            Key::Back | Key::Letter(_) => {}
+            Key::Back | Key::Char(_) => {}
         }
-        Next::Show
+        Action::Redraw
     }
 
     /// Renders the screen.
@@ -99,9 +99,9 @@ impl View {
         lines.extend(rates.notes.iter().map(|note| (Style::Plain, rusd_gocompat::escape_unprintable(note))));
         // Reserve lines for the other tables' headers and separators, and the footer.
         let left = rows.saturating_sub(lines.len() + 7);
-        let part = |count: usize| count.min(left / PART);
+        let part = |count: usize| count.min(left / SHARE_DIVISOR);
         let (clients, slow) = (part(rates.clients.len()), part(rates.slow_calls.len()));
-        add(&mut lines, table::prefixes(&rates.prefixes), left.saturating_sub(clients + slow), Some(self.chosen));
+        add(&mut lines, table::prefixes(&rates.prefixes), left.saturating_sub(clients + slow), Some(self.selected));
         add(&mut lines, table::clients(&rates.clients), clients, None);
         add(&mut lines, table::slow_calls(&rates.slow_calls), slow, None);
         lines.truncate(rows.saturating_sub(1));
@@ -125,15 +125,15 @@ fn add(lines: &mut Vec<Line>, table: Table, rows: usize, chosen: Option<usize>) 
     if table.lines.is_empty() || rows == 0 {
         return;
     }
-    lines.push((Style::Bold, table.head));
+    lines.push((Style::Bold, table.header));
     let first = chosen.map_or(0, |chosen| (chosen + 1).saturating_sub(rows));
     for (place, line) in table.lines.into_iter().enumerate().skip(first).take(rows) {
-        lines.push((if chosen == Some(place) { Style::Chosen } else { Style::Plain }, line));
+        lines.push((if chosen == Some(place) { Style::Selected } else { Style::Plain }, line));
     }
     lines.push((Style::Plain, String::new()));
 }
 
-fn following<T: Copy + PartialEq>(now: T, known: &[(&str, T)]) -> T {
+fn next_choice<T: Copy + PartialEq>(now: T, known: &[(&str, T)]) -> T {
     let place = known.iter().position(|(_, one)| *one == now).map_or(0, |place| (place + 1) % known.len());
     known[place].1
 }
@@ -151,40 +151,40 @@ mod tests {
             changes_per_second: Some(number as f64),
             ..PrefixRow::default()
         };
-        let mut view = View::new(Vec::new(), (ByPrefixes::Size, ByClients::Calls));
+        let mut view = View::new(Vec::new(), (PrefixOrder::Size, ClientOrder::Calls));
         view.take(Rates { prefixes: (0..count).map(row).collect(), ..Rates::default() });
         view
     }
 
-    fn chosen(view: &View, rows: usize) -> String {
+    fn selected(view: &View, rows: usize) -> String {
         let lines = view.lines((80, rows));
         assert!(lines.len() <= rows, "{} of {rows}", lines.len());
-        lines.into_iter().filter(|(style, _)| *style == Style::Chosen).map(|(_, line)| line).collect()
+        lines.into_iter().filter(|(style, _)| *style == Style::Selected).map(|(_, line)| line).collect()
     }
 
     #[test]
-    fn the_chosen_row_is_always_on_the_screen() {
+    fn selected_row_is_always_visible() {
         let mut view = view(100);
         for place in 0..150 {
-            assert!(chosen(&view, 24).ends_with(&format!(" /{}/*", place.min(99))), "{place}");
-            assert_eq!(view.press(Key::Down), Next::Show);
+            assert!(selected(&view, 24).ends_with(&format!(" /{}/*", place.min(99))), "{place}");
+            assert_eq!(view.press(Key::Down), Action::Redraw);
         }
         view.press(Key::Up);
         // After re-sorting, the selection keeps its index.
-        view.press(Key::Letter('s'));
-        view.press(Key::Letter('s'));
-        assert!(chosen(&view, 24).ends_with(" /1/*"), "{}", chosen(&view, 24));
+        view.press(Key::Char('s'));
+        view.press(Key::Char('s'));
+        assert!(selected(&view, 24).ends_with(" /1/*"), "{}", selected(&view, 24));
         assert!(view.lines((80, 3)).len() <= 3);
     }
 
     #[test]
-    fn enter_leads_deeper_and_back() {
+    fn enter_descends_and_backspace_returns() {
         let mut view = view(3);
         view.press(Key::Down);
-        assert_eq!((view.press(Key::Enter), view.prefix()), (Next::Ask, &b"/1/"[..]));
-        assert_eq!((view.press(Key::Back), view.prefix()), (Next::Ask, &b""[..]));
-        assert_eq!((view.press(Key::Back), view.press(Key::Quit)), (Next::Show, Next::End));
-        let mut empty = View::new(Vec::new(), (ByPrefixes::Size, ByClients::Calls));
-        assert_eq!((empty.press(Key::Enter), empty.press(Key::Quit)), (Next::Show, Next::End));
+        assert_eq!((view.press(Key::Enter), view.prefix()), (Action::Resample, &b"/1/"[..]));
+        assert_eq!((view.press(Key::Back), view.prefix()), (Action::Resample, &b""[..]));
+        assert_eq!((view.press(Key::Back), view.press(Key::Quit)), (Action::Redraw, Action::Quit));
+        let mut empty = View::new(Vec::new(), (PrefixOrder::Size, ClientOrder::Calls));
+        assert_eq!((empty.press(Key::Enter), empty.press(Key::Quit)), (Action::Redraw, Action::Quit));
     }
 }

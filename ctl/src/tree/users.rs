@@ -2,13 +2,13 @@
 
 use super::string;
 use crate::commands::{access, role};
-use crate::line::{ACCESS, BLANK, Command, Flag, FlagKind};
+use crate::line::{ACCESS, DEFAULT_COMMAND, Command, Flag, FlagKind};
 
 pub const USER: Command = Command {
     usage: "user <subcommand>",
     about: "Manage users",
     group: ACCESS,
-    below: &[
+    subcommands: &[
         Command {
             usage: "add <user name or user:password> [options]",
             about: "Add a user",
@@ -18,63 +18,63 @@ pub const USER: Command = Command {
                 Flag::bool("no-password", "Create the user without a password (client certificate authentication only)"),
             ],
             run: Some(|call| Box::pin(access::add_user(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
-        Command { usage: "delete <user name>", about: "Delete a user", run: Some(|call| Box::pin(access::delete_user(call))), ..BLANK },
+        Command { usage: "delete <user name>", about: "Delete a user", run: Some(|call| Box::pin(access::delete_user(call))), ..DEFAULT_COMMAND },
         Command {
             usage: "get <user name> [options]",
             about: "Print a user's roles",
             flags: &[Flag::bool("detail", "Also print the roles' permissions")],
             run: Some(|call| Box::pin(access::get_user(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
-        Command { usage: "list", about: "List all users", run: Some(|call| Box::pin(access::users(call))), ..BLANK },
+        Command { usage: "list", about: "List all users", run: Some(|call| Box::pin(access::users(call))), ..DEFAULT_COMMAND },
         Command {
             usage: "passwd <user name> [options]",
             about: "Change a user's password",
             flags: &[Flag::new("interactive", FlagKind::Bool, "true", "Prompt for the password; with =false, read it from stdin")],
             run: Some(|call| Box::pin(access::change_password(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "grant-role <user name> <role name>",
             about: "Grant a role to a user",
             run: Some(|call| Box::pin(access::grant_role(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "revoke-role <user name> <role name>",
             about: "Revoke a role from a user",
             run: Some(|call| Box::pin(access::revoke_role(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 pub const ROLE: Command = Command {
     usage: "role <subcommand>",
     about: "Manage roles",
     group: ACCESS,
-    below: &[
-        Command { usage: "add <role name>", about: "Add a role", run: Some(|call| Box::pin(role::add(call))), ..BLANK },
-        Command { usage: "delete <role name>", about: "Delete a role", run: Some(|call| Box::pin(role::delete(call))), ..BLANK },
-        Command { usage: "get <role name>", about: "Print a role's permissions", run: Some(|call| Box::pin(role::get(call))), ..BLANK },
-        Command { usage: "list", about: "List all roles", run: Some(|call| Box::pin(role::list(call))), ..BLANK },
+    subcommands: &[
+        Command { usage: "add <role name>", about: "Add a role", run: Some(|call| Box::pin(role::add(call))), ..DEFAULT_COMMAND },
+        Command { usage: "delete <role name>", about: "Delete a role", run: Some(|call| Box::pin(role::delete(call))), ..DEFAULT_COMMAND },
+        Command { usage: "get <role name>", about: "Print a role's permissions", run: Some(|call| Box::pin(role::get(call))), ..DEFAULT_COMMAND },
+        Command { usage: "list", about: "List all roles", run: Some(|call| Box::pin(role::list(call))), ..DEFAULT_COMMAND },
         Command {
             usage: "grant-permission [options] <role name> <permission type> <key> [endkey]",
             about: "Grant a role read or write access to keys",
             flags: &[Flag::bool("prefix", "Apply to all keys with this prefix"), Flag::bool("from-key", "Apply to all keys greater than or equal to this key")],
             run: Some(|call| Box::pin(role::grant(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
         Command {
             usage: "revoke-permission <role name> <key> [endkey]",
             about: "Revoke a role's access to keys",
             flags: &[Flag::bool("prefix", "Apply to all keys with this prefix"), Flag::bool("from-key", "Apply to all keys greater than or equal to this key")],
             run: Some(|call| Box::pin(role::revoke(call))),
-            ..BLANK
+            ..DEFAULT_COMMAND
         },
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };

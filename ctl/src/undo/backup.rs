@@ -1,22 +1,22 @@
 //! Streams the keys of a backup in the output formats of `etcdctl get`, without holding them all in
 //! memory.
 
-use crate::exit::{FAILED, Outcome, refuse};
+use crate::exit::{FAILED, Outcome, fail};
 use crate::line::Flags;
-use crate::own::MISUSED;
+use crate::own::USAGE_ERROR;
 use crate::pb::{KeyValue, RangeResponse, ResponseHeader};
-use crate::print::{Fields, Format, Keys as _, Printer, Text, json};
+use crate::print::{Fields, Format, PrintKv as _, Printer, OutputBuffer, json};
 use prost::Message;
 use std::error::Error;
 use std::path::PathBuf;
 
 /// Output is flushed once this many bytes are buffered.
-const PIECE_BYTES: usize = 64 << 10;
+const FLUSH_BYTES: usize = 64 << 10;
 
 /// A key-value pair in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct Kept {
+pub struct BackupKey {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
     pub create_revision: i64,
@@ -26,18 +26,18 @@ pub struct Kept {
     pub lease: i64,
 }
 
-impl From<Kept> for KeyValue {
-    fn from(Kept { key, value, create_revision, mod_revision, version, lease }: Kept) -> Self {
+impl From<BackupKey> for KeyValue {
+    fn from(BackupKey { key, value, create_revision, mod_revision, version, lease }: BackupKey) -> Self {
         Self { key, create_revision, mod_revision, version, value, lease }
     }
 }
 
 /// The keys of a backup, in key order.
-pub type BackupKeys = Box<dyn Iterator<Item = Result<Kept, Box<dyn Error + Send + Sync>>>>;
+pub type BackupKeys = Box<dyn Iterator<Item = Result<BackupKey, Box<dyn Error + Send + Sync>>>>;
 
 /// A range to read from a backup.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct BackupQuery {
     /// Path of the backup.
     pub path: PathBuf,
     /// The first key.
@@ -57,22 +57,22 @@ pub struct Backup {
 }
 
 /// Opens a backup and runs a query on it.
-pub type Open = fn(&Wanted) -> Result<Backup, Box<dyn Error + Send + Sync>>;
+pub type OpenBackup = fn(&BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>>;
 
 /// Prints the keys of a backup in the format selected by the flags.
 pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
     let printer = Printer { value_only: flags.bool("print-value-only"), ..printer };
     if printer.value_only && (printer.format != Format::Simple || flags.bool("keys-only")) {
-        return refuse(MISUSED, "--print-value-only requires the \"simple\" format and conflicts with --keys-only");
+        return fail(USAGE_ERROR, "--print-value-only requires the \"simple\" format and conflicts with --keys-only");
     }
     if printer.format == Format::Table {
         return printer.format.unsupported();
     }
     let limit = usize::try_from(flags.int("limit")).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-    let (mut keys, mut out) = (backup.keys, Out::begin(printer, backup.revision));
+    let (mut keys, mut out) = (backup.keys, RangePrinter::begin(printer, backup.revision));
     while out.count < limit {
         let Some(kept) = keys.next() else { return out.end(false) };
-        let mut kv = KeyValue::from(kept.or_else(|error| refuse(FAILED, error))?);
+        let mut kv = KeyValue::from(kept.or_else(|error| fail(FAILED, error))?);
         if flags.bool("keys-only") {
             kv.value.clear();
         }
@@ -83,17 +83,17 @@ pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
 }
 
 /// Prints a range response incrementally.
-struct Out {
+struct RangePrinter {
     printer: Printer,
-    text: Text,
+    text: OutputBuffer,
     fields: Fields,
     count: usize,
 }
 
-impl Out {
+impl RangePrinter {
     fn begin(printer: Printer, revision: i64) -> Self {
         let header = ResponseHeader { revision, ..ResponseHeader::default() };
-        let mut out = Self { printer, text: Text::default(), fields: Fields::new(printer.hex), count: 0 };
+        let mut out = Self { printer, text: OutputBuffer::default(), fields: Fields::new(printer.hex), count: 0 };
         match printer.format {
             Format::Json => {
                 out.text.add("{\"header\":");
@@ -124,7 +124,7 @@ impl Out {
             }
         }
         self.count += 1;
-        if self.text.len() + self.fields.text.len() > PIECE_BYTES {
+        if self.text.len() + self.fields.text.len() > FLUSH_BYTES {
             self.flush();
         }
     }

@@ -2,19 +2,19 @@
 //! `rusd history` lists them.
 
 use super::cluster::{Cluster, Pages};
-use super::difference::{Detail, is_text};
-use super::pairs::{Batch, Pair, Pairs, Stock, fill, is_same};
-use super::past::When;
-use super::plan::Permission;
+use super::difference::{DiffOptions, is_text};
+use super::pairs::{Batch, Pair, Pairs, OldKeys, fetch_values, is_same};
+use super::past::RevisionTime;
+use super::plan::Confirmation;
 use super::progress::Progress;
-use super::target::{self, Times, times};
-use super::words::Keys;
-use crate::exit::{FAILED, Outcome, refuse};
+use super::target::{self, RevisionTimes, times};
+use super::words::KeyRange;
+use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::quote;
 use crate::line::Flags;
-use crate::own::MISUSED;
+use crate::own::USAGE_ERROR;
 use crate::pb::KeyValue;
-use crate::print::{Format, Text, iec_bytes, json};
+use crate::print::{Format, OutputBuffer, iec_bytes, json};
 use serde::Serialize;
 
 /// A key at one of the two revisions.
@@ -53,71 +53,71 @@ struct Count {
 }
 
 /// Prints the keys that differ, in key order.
-pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
-    let detail = Detail::read(flags)?;
-    let Some(from) = target::find("from", flags, cluster, keys, Permission::OnlyShow).await? else {
-        return refuse(MISUSED, "missing revision to compare with: use --from=N, or --before=5m");
+pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome {
+    let detail = DiffOptions::read(flags)?;
+    let Some(from) = target::find("from", flags, cluster, keys, Confirmation::DryRun).await? else {
+        return fail(USAGE_ERROR, "missing revision to compare with: use --from=N, or --before=5m");
     };
-    let newest = cluster.newest(keys).await?;
+    let newest = cluster.current_revision(keys).await?;
     let to = if flags.is_set("to") { flags.int("to") } else { newest };
     if from.max(to) > newest {
-        return refuse(FAILED, format!("revision {} is in the future; the current revision is {newest}", from.max(to)));
+        return fail(FAILED, format!("revision {} is in the future; the current revision is {newest}", from.max(to)));
     }
     if to < from {
-        return refuse(MISUSED, format!("--to={to} is older than --from={from}; swap them"));
+        return fail(USAGE_ERROR, format!("--to={to} is older than --from={from}; swap them"));
     }
     let times = times(cluster).await;
-    let mut teller = Teller { cluster, keys, revisions: (from, to), detail, keys_only: flags.bool("keys-only"), count: Count::default() };
+    let mut teller = DiffPrinter { cluster, keys, revisions: (from, to), detail, keys_only: flags.bool("keys-only"), count: Count::default() };
     teller.begin(&times);
-    let were = Stock::Revision(Pages::new(cluster, keys, from));
-    let (mut pairs, mut batch) = (Pairs { were, are: Pages::new(cluster, keys, to) }, Batch::new());
+    let were = OldKeys::Revision(Pages::new(cluster, keys, from));
+    let (mut pairs, mut batch) = (Pairs { before: were, after: Pages::new(cluster, keys, to) }, Batch::new());
     let mut progress = Progress::new("compared");
     while let Some(pair) = pairs.next().await? {
         progress.step(1);
         if !is_same(&pair) && batch.add(pair) {
-            teller.tell(&mut batch).await?;
+            teller.print_batch(&mut batch).await?;
         }
     }
-    teller.tell(&mut batch).await?;
+    teller.print_batch(&mut batch).await?;
     teller.end();
     Ok(())
 }
 
-struct Teller<'a> {
+struct DiffPrinter<'a> {
     cluster: &'a Cluster,
-    keys: &'a Keys,
+    keys: &'a KeyRange,
     revisions: (i64, i64),
-    detail: Detail,
+    detail: DiffOptions,
     keys_only: bool,
     count: Count,
 }
 
-impl Teller<'_> {
+impl DiffPrinter<'_> {
     fn is_json(&self) -> bool {
         self.cluster.settings.printer.format == Format::Json
     }
 
-    fn begin(&self, times: &[Times]) {
-        let ((from, to), mut text) = (self.revisions, Text::default());
+    fn begin(&self, times: &[RevisionTimes]) {
+        let ((from, to), mut text) = (self.revisions, OutputBuffer::default());
         if self.is_json() {
             text.add(format!("{{\"from\":{from},\"to\":{to},\"keys\":["));
         } else {
-            let when = |revision| When::words(When::of(times, revision).as_ref());
+            let when = |revision| RevisionTime::describe(RevisionTime::of(times, revision).as_ref());
             text.line(format!("From revision {from}{} to {to}{}: {}", when(from), when(to), self.keys.described));
         }
         text.print();
     }
 
     /// Fetches the values of a batch of pairs and prints them.
-    async fn tell(&mut self, batch: &mut Batch) -> Outcome {
+    async fn print_batch(&mut self, batch: &mut Batch) -> Outcome {
         let mut pairs = batch.take();
         if !self.keys_only {
             let (from, to) = self.revisions;
-            fill(self.cluster, self.keys, pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(), from).await?;
-            fill(self.cluster, self.keys, pairs.iter_mut().filter_map(|(_, is)| is.as_mut()).collect(), to).await?;
-            batch.learn(&pairs);
+            fetch_values(self.cluster, self.keys, pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(), from).await?;
+            fetch_values(self.cluster, self.keys, pairs.iter_mut().filter_map(|(_, is)| is.as_mut()).collect(), to).await?;
+            batch.adapt_size(&pairs);
         }
-        let mut text = Text::default();
+        let mut text = OutputBuffer::default();
         for pair in &pairs {
             if self.is_json() {
                 let is_first = self.count.created + self.count.changed + self.count.deleted == 0;
@@ -135,7 +135,7 @@ impl Teller<'_> {
         Ok(())
     }
 
-    fn pair(&self, change: &'static str, (was, is): &Pair, text: &mut Text) {
+    fn pair(&self, change: &'static str, (was, is): &Pair, text: &mut OutputBuffer) {
         let Some(key) = was.as_ref().or(is.as_ref()).map(|kv| &kv.key) else { return };
         let (old, new) = (was.as_ref().map_or(&b""[..], |was| &was.value[..]), is.as_ref().map_or(&b""[..], |is| &is.value[..]));
         let difference = if self.keys_only { Vec::new() } else { self.detail.difference(old, new) };
@@ -175,7 +175,7 @@ impl Teller<'_> {
     }
 
     fn end(&self) {
-        let (Count { created, changed, deleted }, mut text) = (&self.count, Text::default());
+        let (Count { created, changed, deleted }, mut text) = (&self.count, OutputBuffer::default());
         if self.is_json() {
             text.add("],");
             text.line(&json::text(&self.count)[1..]);

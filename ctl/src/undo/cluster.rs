@@ -1,10 +1,10 @@
 //! Paginated MVCC reads at fixed revisions, so that concurrent writes do not affect the result.
 
-use super::words::Keys;
-use crate::client::{COMPACTED, Client, Failure, TOO_MANY_OPS, Watcher, method};
-use crate::exit::{FAILED, Outcome, refuse};
+use super::words::KeyRange;
+use crate::client::{COMPACTED, Client, RpcError, TOO_MANY_OPS, Watcher, method};
+use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::format_duration;
-use crate::line::Word;
+use crate::line::Arg;
 use crate::pb::request_op::Request;
 use crate::pb::response_op::Response;
 use crate::pb::{
@@ -17,58 +17,58 @@ use tokio::time::timeout;
 use tonic::Code;
 
 /// Keys per page of a keys-only range request.
-const PAGE: i64 = 1000;
+const PAGE_KEYS: i64 = 1000;
 /// etcd's default for `--max-txn-ops`.
-pub const OPS_MAX: usize = 128;
+pub const DEFAULT_MAX_TXN_OPS: usize = 128;
 /// Capacity of the lease cache. Each lookup costs an RPC.
-const LEASES_MAX: usize = 100_000;
+const MAX_CACHED_LEASES: usize = 100_000;
 
 /// A running cluster.
 pub struct Cluster {
     pub client: Client,
     pub settings: Settings,
     /// Lowered when the server rejects a transaction for too many operations.
-    pub ops_max: Cell<usize>,
+    pub max_txn_ops: Cell<usize>,
     /// Cache of whether each lease is alive.
     leases: RefCell<HashMap<i64, bool>>,
 }
 
 impl Cluster {
     pub fn new(client: Client, settings: &Settings) -> Self {
-        Self { client, settings: settings.clone(), ops_max: Cell::new(OPS_MAX), leases: RefCell::default() }
+        Self { client, settings: settings.clone(), max_txn_ops: Cell::new(DEFAULT_MAX_TXN_OPS), leases: RefCell::default() }
     }
 
     /// Returns the current revision. Reads only within `keys`, so it needs no further permission.
-    pub async fn newest(&self, keys: &Keys) -> Outcome<i64> {
-        let request = RangeRequest { limit: 1, ..self.question(keys.key.clone(), keys, 0) };
-        match self.client.range(request, self.settings.until()).await {
+    pub async fn current_revision(&self, keys: &KeyRange) -> Outcome<i64> {
+        let request = RangeRequest { limit: 1, ..self.page_request(keys.key.clone(), keys, 0) };
+        match self.client.range(request, self.settings.deadline()).await {
             Ok(answer) => Ok(answer.header.map_or(0, |header| header.revision)),
             // This is the first RPC, so a wrong endpoint is more likely than a slow one.
-            Err(failure) if failure.is_late => {
+            Err(failure) if failure.is_timeout => {
                 let (endpoints, waited) = (self.client.endpoints.join(", "), format_duration(self.settings.command_timeout));
-                refuse(FAILED, format!("no response from {endpoints} within {waited}: {}", failure.text))
+                fail(FAILED, format!("no response from {endpoints} within {waited}: {}", failure.text))
             }
             Err(failure) => Err(failure.into()),
         }
     }
 
-    fn question(&self, key: Word, keys: &Keys, revision: i64) -> RangeRequest {
-        RangeRequest { key, range_end: keys.end.clone(), revision, limit: PAGE, keys_only: true, ..RangeRequest::default() }
+    fn page_request(&self, key: Arg, keys: &KeyRange, revision: i64) -> RangeRequest {
+        RangeRequest { key, range_end: keys.end.clone(), revision, limit: PAGE_KEYS, keys_only: true, ..RangeRequest::default() }
     }
 
     /// Reads individual keys at a revision; 0 is the current one.
-    pub async fn read(&self, keys: &[&[u8]], revision: i64) -> Result<Vec<Option<KeyValue>>, Failure> {
+    pub async fn read(&self, keys: &[&[u8]], revision: i64) -> Result<Vec<Option<KeyValue>>, RpcError> {
         let mut found = Vec::with_capacity(keys.len());
         while found.len() < keys.len() {
             let rest = &keys[found.len()..];
-            let some = &rest[..self.ops_max.get().min(rest.len())];
+            let some = &rest[..self.max_txn_ops.get().min(rest.len())];
             let ask = |key: &&[u8]| RequestOp {
                 request: Some(Request::RequestRange(RangeRequest { key: key.to_vec(), revision, ..RangeRequest::default() })),
             };
             let request = TxnRequest { success: some.iter().map(ask).collect(), ..TxnRequest::default() };
-            match self.client.txn(request, self.settings.until()).await {
-                Ok(answer) => found.extend(answers(answer, some.len())?),
-                Err(failure) if failure.is(TOO_MANY_OPS) && some.len() > 1 => self.ops_max.set(some.len() / 2),
+            match self.client.txn(request, self.settings.deadline()).await {
+                Ok(answer) => found.extend(range_results(answer, some.len())?),
+                Err(failure) if failure.is(TOO_MANY_OPS) && some.len() > 1 => self.max_txn_ops.set(some.len() / 2),
                 Err(failure) => return Err(failure),
             }
         }
@@ -76,14 +76,14 @@ impl Cluster {
     }
 
     /// Whether a lease is alive.
-    pub async fn lives(&self, id: i64) -> Result<bool, Failure> {
+    pub async fn is_lease_alive(&self, id: i64) -> Result<bool, RpcError> {
         let known = self.leases.borrow().get(&id).copied();
         if let Some(lives) = known {
             return Ok(lives);
         }
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let answer: Result<LeaseTimeToLiveResponse, Failure> =
-            self.client.call(method::LEASE_TIME_TO_LIVE, request, self.settings.until()).await;
+        let answer: Result<LeaseTimeToLiveResponse, RpcError> =
+            self.client.call(method::LEASE_TIME_TO_LIVE, request, self.settings.deadline()).await;
         let lives = match answer {
             Ok(answer) => answer.ttl >= 0,
             Err(failure) if failure.is(crate::client::LEASE_NOT_FOUND) => false,
@@ -92,7 +92,7 @@ impl Cluster {
             Err(failure) => return Err(failure),
         };
         let mut leases = self.leases.borrow_mut();
-        if leases.len() >= LEASES_MAX {
+        if leases.len() >= MAX_CACHED_LEASES {
             leases.clear();
         }
         leases.insert(id, lives);
@@ -100,13 +100,13 @@ impl Cluster {
     }
 
     /// Clears the lease cache, after a lease turned out to have expired.
-    pub fn forget_leases(&self) {
+    pub fn clear_lease_cache(&self) {
         self.leases.borrow_mut().clear();
     }
 
     /// Returns the compaction revision, given a revision below it. No RPC reports it, but a watch
     /// that starts too early is cancelled with it.
-    pub async fn oldest(&self, keys: &Keys, compacted: i64) -> Option<i64> {
+    pub async fn oldest_revision(&self, keys: &KeyRange, compacted: i64) -> Option<i64> {
         let request = WatchCreateRequest {
             key: keys.key.clone(),
             range_end: keys.end.clone(),
@@ -119,12 +119,12 @@ impl Cluster {
     }
 
     /// Fails a command that needs a compacted revision, naming the oldest available one.
-    pub async fn refuse_compacted<T>(&self, keys: &Keys, revision: i64) -> Outcome<T> {
-        let oldest = match self.oldest(keys, revision).await {
+    pub async fn fail_compacted<T>(&self, keys: &KeyRange, revision: i64) -> Outcome<T> {
+        let oldest = match self.oldest_revision(keys, revision).await {
             Some(oldest) => format!("the oldest available revision is {oldest}"),
             None => "later revisions may still be available".into(),
         };
-        refuse(
+        fail(
             FAILED,
             format!(
                 "revision {revision} was compacted: {oldest}. Older data exists only in backups; restore keys from one with `rusd snapshot get BACKUP --prefix=... --put`"
@@ -133,10 +133,10 @@ impl Cluster {
     }
 }
 
-fn answers(answer: TxnResponse, asked: usize) -> Result<impl Iterator<Item = Option<KeyValue>>, Failure> {
+fn range_results(answer: TxnResponse, asked: usize) -> Result<impl Iterator<Item = Option<KeyValue>>, RpcError> {
     if answer.responses.len() != asked {
         let text = format!("the server returned {} responses to {asked} requests", answer.responses.len());
-        return Err(Failure { code: Code::Internal, text, is_late: false });
+        return Err(RpcError { code: Code::Internal, text, is_timeout: false });
     }
     Ok(answer.responses.into_iter().map(|answer| match answer.response {
         Some(Response::ResponseRange(mut answer)) => answer.kvs.pop(),
@@ -148,15 +148,15 @@ fn answers(answer: TxnResponse, asked: usize) -> Result<impl Iterator<Item = Opt
 /// time.
 pub struct Pages<'a> {
     cluster: &'a Cluster,
-    keys: &'a Keys,
+    keys: &'a KeyRange,
     revision: i64,
     /// Start key of the next page; `None` after the last.
-    next: Option<Word>,
+    next: Option<Arg>,
     page: VecDeque<KeyValue>,
 }
 
 impl<'a> Pages<'a> {
-    pub fn new(cluster: &'a Cluster, keys: &'a Keys, revision: i64) -> Self {
+    pub fn new(cluster: &'a Cluster, keys: &'a KeyRange, revision: i64) -> Self {
         Self { cluster, keys, revision, next: Some(keys.key.clone()), page: VecDeque::new() }
     }
 
@@ -165,9 +165,9 @@ impl<'a> Pages<'a> {
         while self.page.is_empty()
             && let Some(key) = self.next.take()
         {
-            let request = self.cluster.question(key, self.keys, self.revision);
-            let answer = match self.cluster.client.range(request, self.cluster.settings.until()).await {
-                Err(failure) if failure.is(COMPACTED) => return self.cluster.refuse_compacted(self.keys, self.revision).await,
+            let request = self.cluster.page_request(key, self.keys, self.revision);
+            let answer = match self.cluster.client.range(request, self.cluster.settings.deadline()).await {
+                Err(failure) if failure.is(COMPACTED) => return self.cluster.fail_compacted(self.keys, self.revision).await,
                 answer => answer?,
             };
             self.next = answer.kvs.last().filter(|_| answer.more).map(|last| [&last.key[..], &[0]].concat());

@@ -1,37 +1,37 @@
 //! Line diff of two values (longest common subsequence), safe to print on a terminal: control
 //! characters are escaped, and binary values are shown as a hex dump.
 
-use crate::exit::{Outcome, refuse};
+use crate::exit::{Outcome, fail};
 use rusd_gocompat::escape_unprintable;
 use crate::line::Flags;
-use crate::own::MISUSED;
+use crate::own::USAGE_ERROR;
 use std::fmt::Write as _;
 use std::ops::Range;
 
 /// Bytes per line of a hex dump.
-const ROW: usize = 16;
+const HEX_ROW_BYTES: usize = 16;
 /// Maximum size of the LCS table. Beyond it, all lines count as replaced.
-const STEPS_MAX: usize = 1 << 20;
+const MAX_LCS_CELLS: usize = 1 << 20;
 /// Longer lines show only the changed part, with `CONTEXT_BYTES` on each side.
-const WIDTH: usize = 160;
-const SIDE: usize = 40;
+const MAX_LINE_BYTES: usize = 160;
+const CONTEXT_BYTES: usize = 40;
 /// Maximum length of such an excerpt.
-const PART_MAX: usize = 1000;
+const MAX_EXCERPT_BYTES: usize = 1000;
 
 /// Controls how much of a diff is shown.
 #[derive(Clone, Copy, Debug)]
-pub struct Detail {
-    lines_max: usize,
+pub struct DiffOptions {
+    max_lines: usize,
     /// Whether text is also shown as a hex dump.
     hex: bool,
 }
 
-impl Detail {
+impl DiffOptions {
     pub fn read(flags: &Flags) -> Outcome<Self> {
         match usize::try_from(flags.int("lines")) {
-            Ok(0) => Ok(Self { lines_max: usize::MAX, hex: flags.bool("hex") }),
-            Ok(lines_max) => Ok(Self { lines_max, hex: flags.bool("hex") }),
-            Err(_) => refuse(MISUSED, "--lines must be the number of lines to show per diff, or 0 for all"),
+            Ok(0) => Ok(Self { max_lines: usize::MAX, hex: flags.bool("hex") }),
+            Ok(lines_max) => Ok(Self { max_lines: lines_max, hex: flags.bool("hex") }),
+            Err(_) => fail(USAGE_ERROR, "--lines must be the number of lines to show per diff, or 0 for all"),
         }
     }
 
@@ -47,13 +47,13 @@ impl Detail {
             let sides = [("-", &old, gone.clone(), &new, come.start), ("+", &new, come, &old, gone.start)];
             for (sign, own, places, others, beside) in sides {
                 for (step, place) in places.enumerate() {
-                    if shown.len() >= self.lines_max {
+                    if shown.len() >= self.max_lines {
                         left += 1;
                         continue;
                     }
                     let line = match are_texts {
-                        true => part(own[place], is_pair.then(|| others[beside + step])),
-                        false => row(own[place], place * ROW),
+                        true => excerpt(own[place], is_pair.then(|| others[beside + step])),
+                        false => row(own[place], place * HEX_ROW_BYTES),
                     };
                     shown.push(format!("{sign} {line}"));
                 }
@@ -76,7 +76,7 @@ fn lines(value: &[u8]) -> Vec<&[u8]> {
 }
 
 fn rows(value: &[u8]) -> Vec<&[u8]> {
-    value.chunks(ROW).collect()
+    value.chunks(HEX_ROW_BYTES).collect()
 }
 
 /// Returns the differing ranges of the two lists, as pairs.
@@ -89,7 +89,7 @@ fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
         return Vec::new();
     }
     let width = new.len() + 1;
-    if (old.len() + 1).saturating_mul(width) > STEPS_MAX {
+    if (old.len() + 1).saturating_mul(width) > MAX_LCS_CELLS {
         return vec![(before..before + old.len(), before..before + new.len())];
     }
     // LCS length of the two suffixes, for each pair of start indexes.
@@ -124,19 +124,19 @@ fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
 }
 
 /// Formats a line; a long one is cut down to where it differs from its counterpart.
-fn part(line: &[u8], other: Option<&[u8]>) -> String {
+fn excerpt(line: &[u8], other: Option<&[u8]>) -> String {
     let line = std::str::from_utf8(line).expect("a line of UTF-8 is UTF-8");
     let (mut start, mut end) = (0, line.len());
-    if line.len() > WIDTH
+    if line.len() > MAX_LINE_BYTES
         && let Some(other) = other
     {
         let same = |(own, other): &(&u8, &u8)| own == other;
         let before = line.as_bytes().iter().zip(other).take_while(same).count();
         let after = line.as_bytes()[before..].iter().rev().zip(other[before..].iter().rev()).take_while(same).count();
-        (start, end) = (before.saturating_sub(SIDE), (line.len() - after + SIDE).min(line.len()));
+        (start, end) = (before.saturating_sub(CONTEXT_BYTES), (line.len() - after + CONTEXT_BYTES).min(line.len()));
     }
     let start = line.floor_char_boundary(start);
-    let end = line.floor_char_boundary(end.min(start + PART_MAX));
+    let end = line.floor_char_boundary(end.min(start + MAX_EXCERPT_BYTES));
     let (before, after) = (if start > 0 { "..." } else { "" }, if end < line.len() { "..." } else { "" });
     format!("{before}{}{after}", escape_unprintable(&line[start..end]))
 }
@@ -148,14 +148,14 @@ fn row(bytes: &[u8], place: usize) -> String {
         let _ = write!(digits, " {byte:02x}");
     }
     let letters = bytes.iter().map(|byte| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' });
-    format!("{place:08x} {digits:width$}  |{}|", letters.collect::<String>(), width = 3 * ROW)
+    format!("{place:08x} {digits:width$}  |{}|", letters.collect::<String>(), width = 3 * HEX_ROW_BYTES)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const DETAIL: Detail = Detail { lines_max: 20, hex: false };
+    const DETAIL: DiffOptions = DiffOptions { max_lines: 20, hex: false };
 
     #[test]
     fn only_lines_that_differ_are_shown() {
@@ -171,7 +171,7 @@ mod tests {
 
     /// JSON is often a single line.
     #[test]
-    fn of_a_long_line_the_changed_part_is_shown() {
+    fn long_lines_are_excerpted() {
         let long = |number: u32| format!("{}\"replicas\":{number},{}", "ü".repeat(500), "b".repeat(500));
         let shown = DETAIL.difference(long(2).as_bytes(), long(3).as_bytes());
         assert_eq!(shown.len(), 2);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_controls_the_terminal() {
+    fn control_characters_are_escaped() {
         assert_eq!(DETAIL.difference(b"", b"\x1b]0;title\x07\r\t\"\\"), ["+ \\x1b]0;title\\a\\r\t\"\\"]);
         assert_eq!(DETAIL.difference(b"", "\u{202e}\u{9b}".as_bytes()), ["+ \\u202e\\u009b"]);
         let gap = " ".repeat(44);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_thousands_of_lines_take_no_memory_without_bound() {
+    fn large_values_use_bounded_memory() {
         let many = |first: u32| (first..first + 100_000).map(|line| line.to_string()).collect::<Vec<_>>().join("\n");
         assert_eq!(DETAIL.difference(many(0).as_bytes(), many(200_000).as_bytes()).len(), 21);
     }

@@ -2,54 +2,54 @@
 //! transaction with a lost response was applied, even if its keys were deleted again.
 
 use super::cluster::Cluster;
-use crate::client::{Failure, Watcher};
+use crate::client::{RpcError, Watcher};
 use crate::pb::{Event, RangeRequest, WatchCreateRequest};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// Idle time after which a progress notification is requested.
-const PAUSE: Duration = Duration::from_millis(200);
+const PROGRESS_REQUEST_DELAY: Duration = Duration::from_millis(200);
 /// Gives up after this long without an event or confirmation of the end. `--command-timeout` can
 /// extend it.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Before 3.5.8, etcd may send a progress notification ahead of pending events. So a second one is
 /// requested after a delay in which those would have arrived.
-const ASSURANCES: u32 = 2;
+const PROGRESS_CONFIRMATIONS: u32 = 2;
 
 /// How a replay ended.
 #[derive(Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ReplayEnd {
     /// It reached the newest revision.
-    Told,
+    Complete,
     /// History before this revision is compacted. Some of it may have been delivered already.
     Compacted(i64),
     /// The server went quiet. Old servers do not confirm that there are no events.
-    Silent,
+    TimedOut,
     /// The server cancelled the watch, with this reason.
-    Refused(String),
+    Canceled(String),
 }
 
 /// Passes all events of a watch up to revision `newest` to `on_event`.
-pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, mut see: impl FnMut(&Event)) -> End {
+pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, mut see: impl FnMut(&Event)) -> ReplayEnd {
     if request.start_revision > newest {
-        return End::Told;
+        return ReplayEnd::Complete;
     }
     let watcher = Watcher::new(&cluster.client, false);
     let (mut watching, mut heard, mut assured) = (watcher.watch(request).await, Instant::now(), 0);
-    while heard.elapsed() < SILENCE_MAX.max(cluster.settings.command_timeout) {
-        let said = match timeout(PAUSE, watching.next()).await {
+    while heard.elapsed() < IDLE_TIMEOUT.max(cluster.settings.command_timeout) {
+        let said = match timeout(PROGRESS_REQUEST_DELAY, watching.next()).await {
             Ok(Some(said)) => said,
-            Ok(None) => return End::Refused("the history watch was closed".into()),
+            Ok(None) => return ReplayEnd::Canceled("the history watch was closed".into()),
             Err(_) => {
                 watcher.progress().await;
                 continue;
             }
         };
         if said.compact_revision > 0 {
-            return End::Compacted(said.compact_revision);
+            return ReplayEnd::Compacted(said.compact_revision);
         }
         if said.canceled {
-            return End::Refused(said.reason());
+            return ReplayEnd::Canceled(said.reason());
         }
         if said.is_progress() {
             assured += u32::from(said.header.revision >= newest);
@@ -58,19 +58,19 @@ pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, m
             said.events().iter().for_each(&mut see);
         }
         let told = said.events().last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
-        if told >= newest || assured >= ASSURANCES {
-            return End::Told;
+        if told >= newest || assured >= PROGRESS_CONFIRMATIONS {
+            return ReplayEnd::Complete;
         }
     }
-    End::Silent
+    ReplayEnd::TimedOut
 }
 
 /// Replays all changes after `revision` in the range that spans `keys`. Returns whether the history
 /// was complete; if not, it is compacted or unreadable.
-pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, see: impl FnMut(&Event)) -> Result<bool, Failure> {
+pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, see: impl FnMut(&Event)) -> Result<bool, RpcError> {
     let (Some(first), Some(last)) = (keys.iter().min(), keys.iter().max()) else { return Ok(true) };
     let question = RangeRequest { key: first.to_vec(), limit: 1, keys_only: true, ..RangeRequest::default() };
-    let Some(header) = cluster.client.range(question, cluster.settings.until()).await?.header else { return Ok(false) };
+    let Some(header) = cluster.client.range(question, cluster.settings.deadline()).await?.header else { return Ok(false) };
     let newest = header.revision;
     if newest <= revision {
         return Ok(newest == revision);
@@ -82,5 +82,5 @@ pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, see: impl F
         start_revision: revision + 1,
         ..WatchCreateRequest::default()
     };
-    Ok(read(cluster, request, newest, see).await == End::Told)
+    Ok(read(cluster, request, newest, see).await == ReplayEnd::Complete)
 }

@@ -3,36 +3,36 @@
 use crate::pb::Event;
 
 /// Safely below the default `--max-request-bytes` of 1.5 MiB.
-const REQUEST_BYTES: usize = 1 << 20;
+const MAX_TXN_BYTES: usize = 1 << 20;
 /// Approximate overhead of a change beyond its value and its key, which appears twice.
-const FRAME_BYTES: usize = 64;
+const OP_OVERHEAD_BYTES: usize = 64;
 
 /// The size of the transaction being built.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Load {
+pub struct TxnSize {
     ops: usize,
     bytes: usize,
 }
 
-impl Load {
+impl TxnSize {
     /// Adds a change. Returns whether it starts a new transaction.
-    pub fn begins_anew(&mut self, change: &Event, ops_max: usize) -> bool {
-        let bytes = change.kv.as_ref().map_or(0, |kv| 2 * kv.key.len() + kv.value.len()) + FRAME_BYTES;
-        let is_full = self.ops == 0 || self.ops >= ops_max || self.bytes + bytes > REQUEST_BYTES;
+    pub fn starts_new_txn(&mut self, change: &Event, ops_max: usize) -> bool {
+        let bytes = change.kv.as_ref().map_or(0, |kv| 2 * kv.key.len() + kv.value.len()) + OP_OVERHEAD_BYTES;
+        let is_full = self.ops == 0 || self.ops >= ops_max || self.bytes + bytes > MAX_TXN_BYTES;
         *self = if is_full { Self { ops: 1, bytes } } else { Self { ops: self.ops + 1, bytes: self.bytes + bytes } };
         is_full
     }
 }
 
 #[test]
-fn transactions_are_full_at_so_many_changes_or_bytes() {
+fn transactions_are_split_by_ops_and_bytes() {
     let count = |sizes: &[usize]| {
-        let mut load = Load::default();
+        let mut load = TxnSize::default();
         let change = |size: &usize| Event {
             kv: Some(crate::pb::KeyValue { value: vec![0; *size], ..crate::pb::KeyValue::default() }),
             ..Event::default()
         };
-        sizes.iter().filter(|size| load.begins_anew(&change(size), 128)).count()
+        sizes.iter().filter(|size| load.starts_new_txn(&change(size), 128)).count()
     };
     assert_eq!((count(&[]), count(&[1]), count(&[1; 128]), count(&[1; 129])), (0, 1, 1, 2));
     // An oversized change gets a transaction of its own.

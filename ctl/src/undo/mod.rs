@@ -39,96 +39,96 @@ mod target;
 mod words;
 mod write;
 
-pub use backup::{Backup, Kept, Open, Wanted};
+pub use backup::{Backup, BackupKey, OpenBackup, BackupQuery};
 pub use words::{diff_flags, get_flags, history_flags, undo_flags};
 
-use crate::Call;
+use crate::Invocation;
 use crate::client::client;
-use crate::exit::{FAILED, Outcome, refuse};
-use crate::own::{Environment, MISUSED, start};
+use crate::exit::{FAILED, Outcome, fail};
+use crate::own::{Environment, USAGE_ERROR, start};
 use crate::print::Format;
 use crate::settings::Settings;
 use cluster::Cluster;
-use plan::{Order, Permission, Plan, Source};
+use plan::{RestoreOptions, Confirmation, Plan, Source};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
-use words::Keys;
+use words::KeyRange;
 
 /// Runs `rusd undo`. `arguments` are those after the command name.
 #[must_use]
 pub fn undo(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&words::UNDO, arguments, environment, |call| Box::pin(take_back(call)))
+    start(&words::UNDO, arguments, environment, |call| Box::pin(run_undo(call)))
 }
 
 /// Runs `rusd history`. `arguments` are those after the command name.
 #[must_use]
 pub fn history(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&words::HISTORY, arguments, environment, |call| Box::pin(look_back(call)))
+    start(&words::HISTORY, arguments, environment, |call| Box::pin(run_history(call)))
 }
 
 /// Runs `rusd diff`. `arguments` are those after the command name.
 #[must_use]
 pub fn diff(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&words::DIFF, arguments, environment, |call| Box::pin(compare(call)))
+    start(&words::DIFF, arguments, environment, |call| Box::pin(run_diff(call)))
 }
 
 /// Runs `rusd snapshot get`. `arguments` are those after the command name. `open` reads the backup,
 /// whose format this crate does not know.
 #[must_use]
-pub fn snapshot_get(arguments: Vec<OsString>, environment: Environment, open: Open) -> ExitCode {
+pub fn snapshot_get(arguments: Vec<OsString>, environment: Environment, open: OpenBackup) -> ExitCode {
     start(&words::GET, arguments, environment, move |call| Box::pin(get(call, open)))
 }
 
-async fn look_back(mut call: Call) -> Outcome {
-    let keys = Keys::one(&call.words)?;
+async fn run_history(mut call: Invocation) -> Outcome {
+    let keys = KeyRange::one(&call.args)?;
     let settings = call.settings().await?;
     past::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
-async fn compare(mut call: Call) -> Outcome {
-    let keys = Keys::alike(&call.flags, &call.words)?;
+async fn run_diff(mut call: Invocation) -> Outcome {
+    let keys = KeyRange::from_prefix(&call.flags, &call.args)?;
     let settings = call.settings().await?;
     between::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
-async fn take_back(mut call: Call) -> Outcome {
-    let keys = Keys::read(&call.flags, &call.words)?;
-    let order = Order::read(&call.flags)?;
+async fn run_undo(mut call: Invocation) -> Outcome {
+    let keys = KeyRange::read(&call.flags, &call.args)?;
+    let order = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
     let cluster = connect(&settings).await?;
-    let Some(target) = target::find("to-revision", &call.flags, &cluster, &keys, order.permission).await? else {
+    let Some(target) = target::find("to-revision", &call.flags, &cluster, &keys, order.confirmation).await? else {
         return recent::show(&cluster, &keys).await;
     };
     let plan = Plan::make(&cluster, &keys, Source::Revision(target), order).await?;
     let again = format!("Run `rusd undo` with --to-revision={target} to resume");
-    carry_out(&cluster, &keys, plan, &format!("revision {target}"), &again).await
+    confirm_and_apply(&cluster, &keys, plan, &format!("revision {target}"), &again).await
 }
 
-async fn get(mut call: Call, open: Open) -> Outcome {
-    let Some((file, rest)) = call.words.split_first() else { return refuse(MISUSED, "snapshot get needs a file") };
-    let keys = Keys::read(&call.flags, rest)?;
+async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
+    let Some((file, rest)) = call.args.split_first() else { return fail(USAGE_ERROR, "snapshot get needs a file") };
+    let keys = KeyRange::read(&call.flags, rest)?;
     if call.flags.bool("put")
         && let Some(flag) = ["limit", "keys-only", "print-value-only"].into_iter().find(|flag| call.flags.is_set(flag))
     {
-        return refuse(MISUSED, format!("--{flag} only affects printing and conflicts with --put"));
+        return fail(USAGE_ERROR, format!("--{flag} only affects printing and conflicts with --put"));
     }
-    let wanted = Wanted {
+    let wanted = BackupQuery {
         path: OsString::from_vec(file.clone()).into(),
         key: keys.key.clone(),
         range_end: keys.end.clone(),
         revision: call.flags.int("rev").max(0),
     };
-    let order = Order::read(&call.flags)?;
+    let order = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
-    let found = open(&wanted).or_else(|error| refuse(FAILED, error))?;
+    let found = open(&wanted).or_else(|error| fail(FAILED, error))?;
     if !call.flags.bool("put") {
         return backup::print(found, &call.flags, settings.printer);
     }
     let cluster = connect(&settings).await?;
     let source = format!("revision {} of the backup", found.revision);
     let plan = Plan::make(&cluster, &keys, Source::Backup(found.keys), order).await?;
-    carry_out(&cluster, &keys, plan, &source, "Run the same command again to resume").await
+    confirm_and_apply(&cluster, &keys, plan, &source, "Run the same command again to resume").await
 }
 
 async fn connect(settings: &Settings) -> Outcome<Cluster> {
@@ -140,14 +140,14 @@ async fn connect(settings: &Settings) -> Outcome<Cluster> {
 
 /// Prints a plan, and applies it once confirmed. `source` names where the old state comes from;
 /// `resume_hint` is printed if writing fails partway.
-async fn carry_out(cluster: &Cluster, keys: &Keys, plan: Plan, source: &str, again: &str) -> Outcome {
+async fn confirm_and_apply(cluster: &Cluster, keys: &KeyRange, plan: Plan, source: &str, again: &str) -> Outcome {
     let format = cluster.settings.printer.format;
     show::plan(&plan, keys, source, format);
-    match plan.order.permission {
+    match plan.options.confirmation {
         _ if plan.is_empty() => return Ok(()),
-        Permission::OnlyShow => return Ok(()),
-        Permission::Given => {}
-        Permission::Asked => show::ask()?,
+        Confirmation::DryRun => return Ok(()),
+        Confirmation::Yes => {}
+        Confirmation::Prompt => show::confirm()?,
     }
     let done = write::all(cluster, plan, format, again).await?;
     show::done(done, format);

@@ -3,28 +3,28 @@
 
 use super::backup::BackupKeys;
 use super::cluster::{Cluster, Pages};
-use super::words::Keys;
+use super::words::KeyRange;
 use crate::client::COMPACTED;
-use crate::exit::{FAILED, Outcome, refuse};
+use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::Word;
+use crate::line::Arg;
 use crate::pb::KeyValue;
 use std::cmp::Ordering;
 use std::iter::Peekable;
 
 /// Initial and maximum number of values fetched per batch.
-const BATCH: (usize, usize) = (16, 128);
+const BATCH_KEYS: (usize, usize) = (16, 128);
 /// Batches grow while below the first size, and shrink above the second.
 const BATCH_BYTES: (usize, usize) = (1 << 20, 4 << 20);
 
 /// The source of the old state.
-pub enum Stock<'a> {
+pub enum OldKeys<'a> {
     /// A past revision of the cluster, without values.
     Revision(Pages<'a>),
     Backup(Peekable<BackupKeys>),
 }
 
-impl Stock<'_> {
+impl OldKeys<'_> {
     async fn peek(&mut self) -> Outcome<Option<&[u8]>> {
         match self {
             Self::Revision(pages) => Ok(pages.peek().await?.map(|kv| &kv.key[..])),
@@ -36,7 +36,7 @@ impl Stock<'_> {
     fn take(&mut self) -> Outcome<Option<KeyValue>> {
         match self {
             Self::Revision(pages) => Ok(pages.take()),
-            Self::Backup(kept) => kept.next().transpose().map(|kept| kept.map(KeyValue::from)).or_else(|error| refuse(FAILED, error)),
+            Self::Backup(kept) => kept.next().transpose().map(|kept| kept.map(KeyValue::from)).or_else(|error| fail(FAILED, error)),
         }
     }
 }
@@ -46,20 +46,20 @@ pub type Pair = (Option<KeyValue>, Option<KeyValue>);
 
 /// The merge join.
 pub struct Pairs<'a> {
-    pub were: Stock<'a>,
-    pub are: Pages<'a>,
+    pub before: OldKeys<'a>,
+    pub after: Pages<'a>,
 }
 
 impl Pairs<'_> {
     pub async fn next(&mut self) -> Outcome<Option<Pair>> {
-        let order = match (self.were.peek().await?, self.are.peek().await?) {
+        let order = match (self.before.peek().await?, self.after.peek().await?) {
             (None, None) => return Ok(None),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
             (Some(was), Some(is)) => was.cmp(&is.key),
         };
-        let was = if order.is_le() { self.were.take()? } else { None };
-        let is = if order.is_ge() { self.are.take() } else { None };
+        let was = if order.is_le() { self.before.take()? } else { None };
+        let is = if order.is_ge() { self.after.take() } else { None };
         Ok(Some((was, is)))
     }
 }
@@ -74,32 +74,32 @@ pub fn is_same((was, is): &Pair) -> bool {
 pub struct Batch {
     pairs: Vec<Pair>,
     /// Bytes of the values that are already loaded.
-    held: usize,
+    buffered_bytes: usize,
     size: usize,
 }
 
 impl Batch {
     pub fn new() -> Self {
-        Self { pairs: Vec::new(), held: 0, size: BATCH.0 }
+        Self { pairs: Vec::new(), buffered_bytes: 0, size: BATCH_KEYS.0 }
     }
 
     /// Returns whether it is full.
     pub fn add(&mut self, pair: Pair) -> bool {
-        self.held += pair.0.as_ref().map_or(0, |was| was.value.len());
+        self.buffered_bytes += pair.0.as_ref().map_or(0, |was| was.value.len());
         self.pairs.push(pair);
-        self.pairs.len() >= self.size || self.held > BATCH_BYTES.1
+        self.pairs.len() >= self.size || self.buffered_bytes > BATCH_BYTES.1
     }
 
     pub fn take(&mut self) -> Vec<Pair> {
-        self.held = 0;
+        self.buffered_bytes = 0;
         std::mem::take(&mut self.pairs)
     }
 
     /// Sizes the next batch from the value sizes of the last one.
-    pub fn learn(&mut self, pairs: &[Pair]) {
+    pub fn adapt_size(&mut self, pairs: &[Pair]) {
         let bytes: usize = pairs.iter().flat_map(|(was, is)| was.iter().chain(is)).map(|kv| kv.value.len()).sum();
         match bytes {
-            bytes if bytes < BATCH_BYTES.0 => self.size = (self.size * 2).min(BATCH.1),
+            bytes if bytes < BATCH_BYTES.0 => self.size = (self.size * 2).min(BATCH_KEYS.1),
             bytes if bytes > BATCH_BYTES.1 => self.size = (self.size / 2).max(1),
             _ => {}
         }
@@ -107,10 +107,10 @@ impl Batch {
 }
 
 /// Replaces keys-only records with complete ones.
-pub async fn fill(cluster: &Cluster, keys: &Keys, bare: Vec<&mut KeyValue>, revision: i64) -> Outcome {
-    let names: Vec<Word> = bare.iter().map(|kv| kv.key.clone()).collect();
+pub async fn fetch_values(cluster: &Cluster, keys: &KeyRange, bare: Vec<&mut KeyValue>, revision: i64) -> Outcome {
+    let names: Vec<Arg> = bare.iter().map(|kv| kv.key.clone()).collect();
     let found = match cluster.read(&names.iter().map(Vec::as_slice).collect::<Vec<_>>(), revision).await {
-        Err(failure) if failure.is(COMPACTED) => return cluster.refuse_compacted(keys, revision).await,
+        Err(failure) if failure.is(COMPACTED) => return cluster.fail_compacted(keys, revision).await,
         found => found?,
     };
     for (bare, found) in bare.into_iter().zip(found) {
@@ -118,7 +118,7 @@ pub async fn fill(cluster: &Cluster, keys: &Keys, bare: Vec<&mut KeyValue>, revi
             Some(found) => *bare = found,
             None => {
                 let key = quote(&bare.key);
-                return refuse(FAILED, format!("the cluster lists {key} at revision {revision} but returned no value for it"));
+                return fail(FAILED, format!("the cluster lists {key} at revision {revision} but returned no value for it"));
             }
         }
     }

@@ -3,18 +3,18 @@
 //! change can be diffed against its predecessor.
 
 use super::cluster::Cluster;
-use super::difference::{Detail, is_text};
-use super::history::{self, End};
-use super::target::{Times, age, times};
-use super::words::Keys;
+use super::difference::{DiffOptions, is_text};
+use super::history::{self, ReplayEnd};
+use super::target::{RevisionTimes, age, times};
+use super::words::KeyRange;
 use crate::client::COMPACTED;
-use crate::exit::{FAILED, Outcome, refuse};
+use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::format_duration;
 use crate::line::Flags;
-use crate::own::MISUSED;
+use crate::own::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue, WatchCreateRequest};
-use crate::print::{Format, Text, iec_bytes, json, lease};
+use crate::print::{Format, OutputBuffer, iec_bytes, json, lease};
 use chrono::{SecondsFormat, Utc};
 use serde::Serialize;
 use std::collections::VecDeque;
@@ -22,21 +22,21 @@ use std::time::Duration;
 
 /// The approximate time of a revision, if a rusd member recorded it.
 #[derive(Clone, Debug, Serialize)]
-pub struct When {
+pub struct RevisionTime {
     /// By the local clock.
     time: String,
     seconds_ago: u64,
 }
 
-impl When {
-    pub fn of(times: &[Times], revision: i64) -> Option<Self> {
+impl RevisionTime {
+    pub fn of(times: &[RevisionTimes], revision: i64) -> Option<Self> {
         let age = age(times, revision)?;
         let time = Utc::now() - chrono::Duration::from_std(age).ok()?;
         Some(Self { time: time.to_rfc3339_opts(SecondsFormat::Secs, true), seconds_ago: age.as_secs() })
     }
 
     /// Formats the time as a suffix for a revision number.
-    pub fn words(when: Option<&Self>) -> String {
+    pub fn describe(when: Option<&Self>) -> String {
         when.map(|when| format!(", about {} ago ({})", format_duration(Duration::from_secs(when.seconds_ago)), when.time)).unwrap_or_default()
     }
 }
@@ -52,7 +52,7 @@ struct KeyJson<'a> {
 struct ChangeJson<'a> {
     revision: i64,
     #[serde(flatten)]
-    when: Option<When>,
+    when: Option<RevisionTime>,
     change: &'static str,
     /// Whether earlier changes were compacted.
     #[serde(skip_serializing_if = "json::is_zero")]
@@ -81,20 +81,20 @@ struct EndJson {
 }
 
 /// Prints the history of one key.
-pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
+pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome {
     let Ok(limit) = usize::try_from(flags.int("limit")) else {
-        return refuse(MISUSED, "--limit must be the number of most recent changes to show, or 0 for all");
+        return fail(USAGE_ERROR, "--limit must be the number of most recent changes to show, or 0 for all");
     };
-    let detail = Detail::read(flags)?;
-    let newest = cluster.newest(keys).await?;
+    let detail = DiffOptions::read(flags)?;
+    let newest = cluster.current_revision(keys).await?;
     let format = cluster.settings.printer.format;
-    let mut teller = Teller {
+    let mut teller = HistoryPrinter {
         detail,
         times: times(cluster).await,
         was: None,
         last: 0,
         is_gap: false,
-        out: Out { format, limit, kept: VecDeque::new(), count: 0, left_out: 0 },
+        out: ChangeWriter { format, limit, tail: VecDeque::new(), count: 0, left_out: 0 },
     };
     teller.out.begin(keys);
     let mut oldest = 1;
@@ -102,11 +102,11 @@ pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
     loop {
         let request = WatchCreateRequest { key: keys.key.clone(), start_revision: from, ..WatchCreateRequest::default() };
         match history::read(cluster, request, newest, |event| teller.event(event)).await {
-            End::Told => break,
-            End::Compacted(revision) if revision > oldest => oldest = revision,
-            End::Compacted(_) => return refuse(FAILED, COMPACTED),
-            End::Silent => return refuse(FAILED, "timed out waiting for the end of the history; raise --command-timeout"),
-            End::Refused(reason) => return refuse(FAILED, reason),
+            ReplayEnd::Complete => break,
+            ReplayEnd::Compacted(revision) if revision > oldest => oldest = revision,
+            ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
+            ReplayEnd::TimedOut => return fail(FAILED, "timed out waiting for the end of the history; raise --command-timeout"),
+            ReplayEnd::Canceled(reason) => return fail(FAILED, reason),
         }
         // Read the key at the compaction revision; the watch resumes after it.
         let then = match cluster.read(&[&keys.key], oldest).await {
@@ -126,19 +126,19 @@ pub async fn show(cluster: &Cluster, keys: &Keys, flags: &Flags) -> Outcome {
 }
 
 /// Formats changes, each diffed against the previous one.
-struct Teller {
-    detail: Detail,
-    times: Vec<Times>,
+struct HistoryPrinter {
+    detail: DiffOptions,
+    times: Vec<RevisionTimes>,
     /// The key's previous state; `None` if absent or unknown.
     was: Option<KeyValue>,
     /// The last revision printed.
     last: i64,
     /// Whether changes between that revision and the next may have been compacted.
     is_gap: bool,
-    out: Out,
+    out: ChangeWriter,
 }
 
-impl Teller {
+impl HistoryPrinter {
     fn event(&mut self, event: &Event) {
         let Some(kv) = &event.kv else { return };
         self.change((event.r#type() == EventType::Put).then_some(kv), kv.mod_revision);
@@ -160,7 +160,7 @@ impl Teller {
     }
 
     fn change(&mut self, kv: Option<&KeyValue>, revision: i64) {
-        let when = When::of(&self.times, revision);
+        let when = RevisionTime::of(&self.times, revision);
         let was = self.was.as_ref().map_or(&b""[..], |was| &was.value[..]);
         let difference = kv.map(|kv| self.detail.difference(was, &kv.value)).unwrap_or_default();
         let shown = if self.out.format == Format::Json {
@@ -175,7 +175,7 @@ impl Teller {
             let change = if kv.is_some() { "put" } else { "delete" };
             json::text(&ChangeJson { revision, when, change, is_first_known: self.is_gap, put })
         } else {
-            let mut text = format!("revision {revision}{}: {}\n", When::words(when.as_ref()), described(self.was.as_ref(), kv));
+            let mut text = format!("revision {revision}{}: {}\n", RevisionTime::describe(when.as_ref()), described(self.was.as_ref(), kv));
             difference.iter().for_each(|line| text += &format!("  {line}\n"));
             text.into_bytes()
         };
@@ -195,19 +195,19 @@ fn described(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
 
 /// Streams changes to stdout. With a limit, the most recent ones are buffered until the end of the
 /// history.
-struct Out {
+struct ChangeWriter {
     format: Format,
     /// 0 for none.
     limit: usize,
-    kept: VecDeque<Vec<u8>>,
+    tail: VecDeque<Vec<u8>>,
     count: u64,
     left_out: u64,
 }
 
-impl Out {
-    fn begin(&self, keys: &Keys) {
+impl ChangeWriter {
+    fn begin(&self, keys: &KeyRange) {
         if self.format == Format::Json {
-            let (mut text, head) = (Text::default(), json::text(&KeyJson { key: &keys.key }));
+            let (mut text, head) = (OutputBuffer::default(), json::text(&KeyJson { key: &keys.key }));
             text.add(&head[..head.len() - 1]);
             text.add(",\"changes\":[");
             text.print();
@@ -219,15 +219,15 @@ impl Out {
         if !is_change || self.limit == 0 {
             return self.print(shown, is_change);
         }
-        self.kept.push_back(shown);
-        if self.kept.len() > self.limit {
-            self.kept.pop_front();
+        self.tail.push_back(shown);
+        if self.tail.len() > self.limit {
+            self.tail.pop_front();
             self.left_out += 1;
         }
     }
 
     fn print(&mut self, shown: Vec<u8>, is_change: bool) {
-        let mut text = Text::default();
+        let mut text = OutputBuffer::default();
         if self.format == Format::Json && self.count > 0 {
             text.add(",");
         }
@@ -236,16 +236,16 @@ impl Out {
         self.count += u64::from(is_change);
     }
 
-    fn end(mut self, newest: i64, oldest: i64, keys: &Keys) {
-        let mut text = Text::default();
+    fn end(mut self, newest: i64, oldest: i64, keys: &KeyRange) {
+        let mut text = OutputBuffer::default();
         if self.left_out > 0 && self.format != Format::Json {
             text.line(format!("{} older changes omitted.", self.left_out));
             text.print();
         }
-        for shown in std::mem::take(&mut self.kept) {
+        for shown in std::mem::take(&mut self.tail) {
             self.print(shown, true);
         }
-        let mut text = Text::default();
+        let mut text = OutputBuffer::default();
         if self.format == Format::Json {
             let end = json::text(&EndJson { left_out: self.left_out, revision: newest, compacted_before: oldest });
             text.add("],");

@@ -3,51 +3,51 @@
 
 use super::backup::BackupKeys;
 use super::cluster::{Cluster, Pages};
-use super::load::Load;
-use super::pairs::{Batch, Pair, Pairs, Stock, fill, is_same};
+use super::load::TxnSize;
+use super::pairs::{Batch, Pair, Pairs, OldKeys, fetch_values, is_same};
 use super::progress::Progress;
 use super::spool::Spool;
-use super::words::Keys;
-use crate::exit::{FAILED, Outcome, refuse};
-use crate::line::{Flags, Word};
-use crate::own::MISUSED;
+use super::words::KeyRange;
+use crate::exit::{FAILED, Outcome, fail};
+use crate::line::{Flags, Arg};
+use crate::own::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue};
 
 /// Maximum number of keys listed in the plan's output.
-const FIRST: usize = 20;
+const MAX_LISTED_KEYS: usize = 20;
 
 /// The flags that control a restore.
 #[derive(Clone, Copy, Debug)]
-pub struct Order {
+pub struct RestoreOptions {
     pub delete_new: bool,
     /// Whether keys whose lease has expired are restored, without a lease.
     pub with_expired: bool,
-    pub permission: Permission,
+    pub confirmation: Confirmation,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permission {
+pub enum Confirmation {
     /// `--dry-run`
-    OnlyShow,
+    DryRun,
     /// `--yes`
-    Given,
-    Asked,
+    Yes,
+    Prompt,
 }
 
-impl Order {
+impl RestoreOptions {
     pub fn read(flags: &Flags) -> Outcome<Self> {
         let permission = match (flags.bool("dry-run"), flags.bool("yes")) {
-            (true, true) => return refuse(MISUSED, "--dry-run and --yes are mutually exclusive"),
-            (true, _) => Permission::OnlyShow,
-            (_, true) => Permission::Given,
-            _ => Permission::Asked,
+            (true, true) => return fail(USAGE_ERROR, "--dry-run and --yes are mutually exclusive"),
+            (true, _) => Confirmation::DryRun,
+            (_, true) => Confirmation::Yes,
+            _ => Confirmation::Prompt,
         };
         let with_expired = flags.bool("with-expired");
         if with_expired && flags.bool("skip-expired") {
-            return refuse(MISUSED, "--with-expired and --skip-expired are mutually exclusive");
+            return fail(USAGE_ERROR, "--with-expired and --skip-expired are mutually exclusive");
         }
-        Ok(Self { delete_new: flags.bool("delete-new"), with_expired, permission })
+        Ok(Self { delete_new: flags.bool("delete-new"), with_expired, confirmation: permission })
     }
 }
 
@@ -60,7 +60,7 @@ pub enum Source {
 
 /// What has happened to a key since the old state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Since {
+pub enum ChangeKind {
     Deleted,
     Changed,
     Created,
@@ -84,7 +84,7 @@ impl Tally {
 
 /// The differences, and the changes that will undo them.
 pub struct Plan {
-    pub order: Order,
+    pub options: RestoreOptions,
     /// The current revision that the plan was computed against.
     pub now: i64,
     pub deleted: Tally,
@@ -99,24 +99,24 @@ pub struct Plan {
     pub held: u64,
     pub transactions: u64,
     /// The first keys with their sizes; those left unchanged come last.
-    pub first: Vec<(Since, Word, u64)>,
+    pub first: Vec<(ChangeKind, Arg, u64)>,
     pub changes: Spool,
 }
 
 impl Plan {
     /// Computes the plan. Writes nothing.
-    pub async fn make(cluster: &Cluster, keys: &Keys, source: Source, order: Order) -> Outcome<Self> {
-        let now = cluster.newest(keys).await?;
+    pub async fn make(cluster: &Cluster, keys: &KeyRange, source: Source, order: RestoreOptions) -> Outcome<Self> {
+        let now = cluster.current_revision(keys).await?;
         let (were, revision) = match source {
             Source::Revision(revision) if revision > now => {
-                return refuse(FAILED, format!("revision {revision} is in the future; the current revision is {now}"));
+                return fail(FAILED, format!("revision {revision} is in the future; the current revision is {now}"));
             }
-            Source::Revision(revision) => (Stock::Revision(Pages::new(cluster, keys, revision)), Some(revision)),
-            Source::Backup(kept) => (Stock::Backup(kept.peekable()), None),
+            Source::Revision(revision) => (OldKeys::Revision(Pages::new(cluster, keys, revision)), Some(revision)),
+            Source::Backup(kept) => (OldKeys::Backup(kept.peekable()), None),
         };
-        let mut pairs = Pairs { were, are: Pages::new(cluster, keys, now) };
+        let mut pairs = Pairs { before: were, after: Pages::new(cluster, keys, now) };
         let plan = Self {
-            order,
+            options: order,
             now,
             deleted: Tally::default(),
             changed: Tally::default(),
@@ -129,16 +129,16 @@ impl Plan {
             first: Vec::new(),
             changes: Spool::new(),
         };
-        let mut planner = Planner { cluster, keys, revision, plan, stay: Vec::new(), batch: Batch::new(), load: Load::default() };
+        let mut planner = Planner { cluster, keys, revision, plan, unchanged: Vec::new(), batch: Batch::new(), txn_size: TxnSize::default() };
         let mut progress = Progress::new("compared");
         while let Some(pair) = pairs.next().await? {
             planner.add(pair).await?;
             progress.step(1);
         }
-        planner.settle().await?;
-        let Planner { mut plan, stay, .. } = planner;
+        planner.flush_batch().await?;
+        let Planner { mut plan, unchanged: stay, .. } = planner;
         plan.first.extend(stay);
-        plan.first.truncate(FIRST);
+        plan.first.truncate(MAX_LISTED_KEYS);
         Ok(plan)
     }
 
@@ -156,14 +156,14 @@ impl Plan {
 /// Builds a plan.
 struct Planner<'a> {
     cluster: &'a Cluster,
-    keys: &'a Keys,
+    keys: &'a KeyRange,
     /// The revision of the old state; `None` for a backup.
     revision: Option<i64>,
     plan: Plan,
     /// The first keys that are left unchanged.
-    stay: Vec<(Since, Word, u64)>,
+    unchanged: Vec<(ChangeKind, Arg, u64)>,
     batch: Batch,
-    load: Load,
+    txn_size: TxnSize,
 }
 
 impl Planner<'_> {
@@ -171,23 +171,23 @@ impl Planner<'_> {
         if self.revision.is_some() && is_same(&pair) {
             return Ok(());
         }
-        if self.batch.add(pair) { self.settle().await } else { Ok(()) }
+        if self.batch.add(pair) { self.flush_batch().await } else { Ok(()) }
     }
 
     /// Fetches the values of the batch and plans each pair.
-    async fn settle(&mut self) -> Outcome {
+    async fn flush_batch(&mut self) -> Outcome {
         let mut pairs = self.batch.take();
         if let Some(revision) = self.revision {
-            fill(self.cluster, self.keys, pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(), revision).await?;
+            fetch_values(self.cluster, self.keys, pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(), revision).await?;
         }
         // Keys-only results lack the lease, and only keys without a lease are deleted.
-        let deletes = self.plan.order.delete_new;
+        let deletes = self.plan.options.delete_new;
         let both = pairs.iter_mut().filter(|(was, _)| deletes || was.is_some()).filter_map(|(_, is)| is.as_mut()).collect();
-        fill(self.cluster, self.keys, both, self.plan.now).await?;
-        self.batch.learn(&pairs);
+        fetch_values(self.cluster, self.keys, both, self.plan.now).await?;
+        self.batch.adapt_size(&pairs);
         for (was, is) in pairs {
             match (was, is) {
-                (Some(was), is) => self.bring_back(was, is).await?,
+                (Some(was), is) => self.restore(was, is).await?,
                 (None, Some(is)) => self.created(is)?,
                 (None, None) => {}
             }
@@ -195,7 +195,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    async fn bring_back(&mut self, was: KeyValue, is: Option<KeyValue>) -> Outcome {
+    async fn restore(&mut self, was: KeyValue, is: Option<KeyValue>) -> Outcome {
         let holder = is.as_ref().map_or(0, |is| is.lease);
         // Keys are deleted with their lease, so this lease is alive and a client relies on it, such
         // as a newly elected leader.
@@ -203,24 +203,24 @@ impl Planner<'_> {
             self.plan.held += 1;
             return Ok(());
         }
-        let lives = was.lease != 0 && (holder == was.lease || self.cluster.lives(was.lease).await?);
+        let lives = was.lease != 0 && (holder == was.lease || self.cluster.is_lease_alive(was.lease).await?);
         let lease = if lives { was.lease } else { 0 };
         if is.as_ref().is_some_and(|is| is.value == was.value && is.lease == lease) {
             return Ok(());
         }
         // Without its lease the key would never expire, although its lock holder or leader is gone.
-        if was.lease != lease && !self.plan.order.with_expired {
+        if was.lease != lease && !self.plan.options.with_expired {
             self.plan.skipped += 1;
             return Ok(());
         }
         self.plan.leased += u64::from(lives);
         self.plan.expired += u64::from(was.lease != lease);
         let (since, tally) = match is {
-            Some(_) => (Since::Changed, &mut self.plan.changed),
-            None => (Since::Deleted, &mut self.plan.deleted),
+            Some(_) => (ChangeKind::Changed, &mut self.plan.changed),
+            None => (ChangeKind::Deleted, &mut self.plan.deleted),
         };
         let bytes = tally.add(&was);
-        if self.plan.first.len() < FIRST {
+        if self.plan.first.len() < MAX_LISTED_KEYS {
             self.plan.first.push((since, was.key.clone(), bytes));
         }
         let mod_revision = is.map_or(0, |is| is.mod_revision);
@@ -233,10 +233,10 @@ impl Planner<'_> {
             return Ok(());
         }
         self.plan.created += 1;
-        let is_deleted = self.plan.order.delete_new;
-        let shown = if is_deleted { &mut self.plan.first } else { &mut self.stay };
-        if shown.len() < FIRST {
-            shown.push((Since::Created, is.key.clone(), 0));
+        let is_deleted = self.plan.options.delete_new;
+        let shown = if is_deleted { &mut self.plan.first } else { &mut self.unchanged };
+        if shown.len() < MAX_LISTED_KEYS {
+            shown.push((ChangeKind::Created, is.key.clone(), 0));
         }
         if !is_deleted {
             return Ok(());
@@ -246,7 +246,7 @@ impl Planner<'_> {
 
     fn change(&mut self, kind: EventType, kv: KeyValue) -> Outcome {
         let change = Event { r#type: kind.into(), kv: Some(kv), prev_kv: None };
-        self.plan.transactions += u64::from(self.load.begins_anew(&change, self.cluster.ops_max.get()));
+        self.plan.transactions += u64::from(self.txn_size.starts_new_txn(&change, self.cluster.max_txn_ops.get()));
         self.plan.changes.add(&change)
     }
 }

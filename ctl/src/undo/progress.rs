@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often progress is printed.
-const TELL: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Periodically prints a count of processed keys.
 pub struct Progress {
@@ -22,15 +22,15 @@ impl Progress {
 
     pub fn step(&mut self, count: u64) {
         self.count += count;
-        if self.printed_at.elapsed() > TELL {
-            crate::print::tell(format_args!("{} keys {} so far", self.count, self.verb));
+        if self.printed_at.elapsed() > REPORT_INTERVAL {
+            crate::print::stderr_line(format_args!("{} keys {} so far", self.count, self.verb));
             self.printed_at = Instant::now();
         }
     }
 }
 
 /// Reports a key that was not restored, and why.
-pub fn left_alone(key: &[u8], why: &str, format: Format) {
+pub fn report_skipped(key: &[u8], why: &str, format: Format) {
     if format != Format::Json {
         stdout(format!("skipped: {} {why}\n", quote(key)).as_bytes());
     }

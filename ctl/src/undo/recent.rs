@@ -1,40 +1,40 @@
 //! Lists recent deletions in a range, to help an operator choose the revision to restore.
 
 use super::cluster::Cluster;
-use super::history::{self, End};
+use super::history::{self, ReplayEnd};
 use super::target::{age, times};
-use super::words::Keys;
+use super::words::KeyRange;
 use crate::client::COMPACTED;
-use crate::exit::{Exit, FAILED, Outcome, refuse};
+use crate::exit::{Exit, FAILED, Outcome, fail};
 use rusd_gocompat::{format_duration, quote};
-use crate::line::Word;
-use crate::own::MISUSED;
+use crate::line::Arg;
+use crate::own::USAGE_ERROR;
 use crate::pb::watch_create_request::FilterType;
 use crate::pb::{Event, WatchCreateRequest};
-use crate::print::Text;
+use crate::print::OutputBuffer;
 use std::collections::VecDeque;
 
 /// How many revisions are listed.
-const LISTED: usize = 10;
+const MAX_LISTED: usize = 10;
 
 /// The keys deleted by one revision.
 struct Deletion {
     revision: i64,
     count: u64,
-    first: Word,
+    first: Arg,
 }
 
 /// Prints the list, then fails, because nothing was restored.
-pub async fn show(cluster: &Cluster, keys: &Keys) -> Outcome {
+pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
     let (deletions, oldest) = find(cluster, keys).await?;
-    let mut text = Text::default();
+    let mut text = OutputBuffer::default();
     if oldest > 1 {
         text.line(format!("History before revision {oldest} is compacted; only backups have it."));
     }
     if deletions.is_empty() {
         text.line(format!("No deletions in the retained history of {}.", keys.described));
         text.print();
-        return refuse(MISUSED, "missing revision to restore: use --to-revision=N, or --before=5m");
+        return fail(USAGE_ERROR, "missing revision to restore: use --to-revision=N, or --before=5m");
     }
     let times = times(cluster).await;
     text.line(format!("Recent deletions of {}:", keys.described));
@@ -44,12 +44,12 @@ pub async fn show(cluster: &Cluster, keys: &Keys) -> Outcome {
         text.line(format!("  --to-revision={} restores {}{others}{ago}", revision - 1, quote(first)));
     }
     text.print();
-    Err(Exit::Because(MISUSED, "choose one of these revisions, or a time with --before=5m".into()))
+    Err(Exit::Error(USAGE_ERROR, "choose one of these revisions, or a time with --before=5m".into()))
 }
 
 /// Returns the most recent deletions, newest last, and the oldest retained revision.
-async fn find(cluster: &Cluster, keys: &Keys) -> Outcome<(VecDeque<Deletion>, i64)> {
-    let newest = cluster.newest(keys).await?;
+async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(VecDeque<Deletion>, i64)> {
+    let newest = cluster.current_revision(keys).await?;
     let (mut deletions, mut oldest) = (VecDeque::new(), 1);
     loop {
         let request = WatchCreateRequest {
@@ -60,14 +60,14 @@ async fn find(cluster: &Cluster, keys: &Keys) -> Outcome<(VecDeque<Deletion>, i6
             ..WatchCreateRequest::default()
         };
         match history::read(cluster, request, newest, |event| add(&mut deletions, event)).await {
-            End::Told | End::Silent => return Ok((deletions, oldest)),
+            ReplayEnd::Complete | ReplayEnd::TimedOut => return Ok((deletions, oldest)),
             // The next watch delivers the retained events again.
-            End::Compacted(revision) if revision > oldest => {
+            ReplayEnd::Compacted(revision) if revision > oldest => {
                 deletions.clear();
                 oldest = revision;
             }
-            End::Compacted(_) => return refuse(FAILED, COMPACTED),
-            End::Refused(reason) => return refuse(FAILED, reason),
+            ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
+            ReplayEnd::Canceled(reason) => return fail(FAILED, reason),
         }
     }
 }
@@ -78,7 +78,7 @@ fn add(deletions: &mut VecDeque<Deletion>, event: &Event) {
         Some(last) => last.count += 1,
         None => deletions.push_back(Deletion { revision: kv.mod_revision, count: 1, first: kv.key.clone() }),
     }
-    if deletions.len() > LISTED {
+    if deletions.len() > MAX_LISTED {
         deletions.pop_front();
     }
 }

@@ -1,17 +1,17 @@
 //! Output of a restore, as text or JSON: the plan, the confirmation prompt, and the result.
 
-use super::plan::{Plan, Since, Tally};
-use super::words::Keys;
-use super::write::Done;
-use crate::exit::{FAILED, Outcome, refuse};
+use super::plan::{Plan, ChangeKind, Tally};
+use super::words::KeyRange;
+use super::write::WriteSummary;
+use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::Word;
-use crate::print::{Format, Text, iec_bytes, json, stdout};
+use crate::line::Arg;
+use crate::print::{Format, OutputBuffer, iec_bytes, json, stdout};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
 /// Maximum length of the reply to the prompt.
-const ANSWER_BYTES: u64 = 100;
+const MAX_INPUT_BYTES: u64 = 100;
 
 #[derive(Serialize)]
 struct PlanJson<'a> {
@@ -42,30 +42,30 @@ struct LineJson<'a> {
     bytes: u64,
 }
 
-fn word(since: Since) -> &'static str {
+fn label(since: ChangeKind) -> &'static str {
     match since {
-        Since::Deleted => "deleted",
-        Since::Changed => "changed",
-        Since::Created => "created",
+        ChangeKind::Deleted => "deleted",
+        ChangeKind::Changed => "changed",
+        ChangeKind::Created => "created",
     }
 }
 
 /// Prints the plan.
-pub fn plan(plan: &Plan, keys: &Keys, source: &str, format: Format) {
-    let mut text = Text::default();
+pub fn plan(plan: &Plan, keys: &KeyRange, source: &str, format: Format) {
+    let mut text = OutputBuffer::default();
     if format == Format::Json {
         text.line(json::text(&PlanJson {
             from: source,
             compared_with_revision: plan.now,
             deleted: plan.deleted,
             changed: plan.changed,
-            created: Created { keys: plan.created, is_deleted: plan.order.delete_new },
+            created: Created { keys: plan.created, is_deleted: plan.options.delete_new },
             with_lease: plan.leased,
             without_expired_lease: plan.expired,
             skipped_expired: plan.skipped,
             held_by_other_leases: plan.held,
             transactions: plan.transactions,
-            first: plan.first.iter().map(|(since, key, bytes)| LineJson { key, since: word(*since), bytes: *bytes }).collect(),
+            first: plan.first.iter().map(|(since, key, bytes)| LineJson { key, since: label(*since), bytes: *bytes }).collect(),
         }));
     } else {
         lines(plan, keys, source, &mut text);
@@ -73,13 +73,13 @@ pub fn plan(plan: &Plan, keys: &Keys, source: &str, format: Format) {
     text.print();
 }
 
-fn lines(plan: &Plan, keys: &Keys, source: &str, text: &mut Text) {
+fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
     text.line(format!("From {source}, compared with the cluster at revision {}: {}", plan.now, keys.described));
     if plan.differing() == 0 {
         let is_same = plan.skipped + plan.held == 0;
         text.line(if is_same { "Nothing to do: the keys are unchanged." } else { "Nothing to do." });
     } else {
-        let gone = if plan.order.delete_new { "will be deleted" } else { "will be kept (use --delete-new to delete)" };
+        let gone = if plan.options.delete_new { "will be deleted" } else { "will be kept (use --delete-new to delete)" };
         let rows = [
             (plan.deleted.keys, "deleted since", "will be restored", Some(plan.deleted.bytes)),
             (plan.changed.keys, "changed since", "will be reverted", Some(plan.changed.bytes)),
@@ -91,7 +91,7 @@ fn lines(plan: &Plan, keys: &Keys, source: &str, text: &mut Text) {
         }
         for (since, key, size) in &plan.first {
             let size = if *size > 0 { format!(", {}", iec_bytes(*size)) } else { String::new() };
-            text.line(format!("  {} {}{size}", word(*since), quote(key)));
+            text.line(format!("  {} {}{size}", label(*since), quote(key)));
         }
         let more = plan.differing() - plan.first.len() as u64;
         if more > 0 {
@@ -102,7 +102,7 @@ fn lines(plan: &Plan, keys: &Keys, source: &str, text: &mut Text) {
 }
 
 /// Prints the caveats that matter before confirming.
-fn notes(plan: &Plan, text: &mut Text) {
+fn notes(plan: &Plan, text: &mut OutputBuffer) {
     if plan.skipped > 0 {
         text.line(format!(
             "Skipped because their leases have expired: {}. --with-expired restores them without a lease,\nso they never expire.",
@@ -134,18 +134,18 @@ fn notes(plan: &Plan, text: &mut Text) {
 }
 
 /// Prompts for confirmation.
-pub fn ask() -> Outcome {
-    crate::print::tell_part("Proceed? (yes/no) ");
+pub fn confirm() -> Outcome {
+    crate::print::stderr("Proceed? (yes/no) ");
     let _ = std::io::stderr().flush();
     let mut answer = String::new();
-    let read = std::io::BufRead::read_line(&mut std::io::Read::take(std::io::stdin().lock(), ANSWER_BYTES), &mut answer);
+    let read = std::io::BufRead::read_line(&mut std::io::Read::take(std::io::stdin().lock(), MAX_INPUT_BYTES), &mut answer);
     if !std::io::stdin().is_terminal() {
-        crate::print::tell("");
+        crate::print::stderr_line("");
     }
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" if read.is_ok() => Ok(()),
-        "" => refuse(FAILED, "not confirmed, so nothing was changed; use --yes to skip the prompt, or --dry-run to preview"),
-        _ => refuse(FAILED, "nothing was changed"),
+        "" => fail(FAILED, "not confirmed, so nothing was changed; use --yes to skip the prompt, or --dry-run to preview"),
+        _ => fail(FAILED, "nothing was changed"),
     }
 }
 
@@ -154,14 +154,14 @@ struct DoneJson {
     written: u64,
     left_alone: u64,
     #[serde(serialize_with = "json::each_base64")]
-    left_keys: Vec<Word>,
+    left_keys: Vec<Arg>,
 }
 
 /// Prints the result.
-pub fn done(done: Done, format: Format) {
-    let (written, count) = (done.written, done.left);
+pub fn done(done: WriteSummary, format: Format) {
+    let (written, count) = (done.written, done.skipped);
     if format == Format::Json {
-        let mut text = json::text(&DoneJson { written, left_alone: count, left_keys: done.left_keys });
+        let mut text = json::text(&DoneJson { written, left_alone: count, left_keys: done.skipped_keys });
         text.push(b'\n');
         return stdout(&text);
     }

@@ -2,14 +2,14 @@
 //! may remove them from the cluster while the operator is still deciding. So they are buffered
 //! here: in memory at first, then in an anonymous temporary file.
 
-use crate::exit::{FAILED, Outcome, refuse};
+use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::Event;
 use prost::Message;
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use tempfile::{SpooledTempFile, spooled_tempfile};
 
 /// Changes beyond this size spill to a file.
-const MEMORY_BYTES: usize = 16 << 20;
+const MAX_MEMORY_BYTES: usize = 16 << 20;
 
 /// Changes, each stored as the event it will cause. `mod_revision` is the key's current one, or 0
 /// if it does not exist.
@@ -20,7 +20,7 @@ pub struct Spool {
 
 impl Spool {
     pub fn new() -> Self {
-        Self { file: BufWriter::new(spooled_tempfile(MEMORY_BYTES)), count: 0 }
+        Self { file: BufWriter::new(spooled_tempfile(MAX_MEMORY_BYTES)), count: 0 }
     }
 
     pub fn add(&mut self, change: &Event) -> Outcome {
@@ -41,7 +41,7 @@ impl Spool {
 
 fn failed<T>(error: io::Error) -> Outcome<T> {
     let directory = std::env::temp_dir();
-    refuse(
+    fail(
         FAILED,
         format!("cannot spool changes to a temporary file in {}: {error}. Set TMPDIR to use another disk", directory.display()),
     )
@@ -71,7 +71,7 @@ impl Changes {
 }
 
 #[test]
-fn what_is_spooled_comes_back_in_order() {
+fn spooled_changes_are_read_in_order() {
     let change = |number: i64| Event {
         kv: Some(crate::pb::KeyValue { mod_revision: number, value: vec![7; 3 << 20], ..crate::pb::KeyValue::default() }),
         ..Event::default()

@@ -2,12 +2,12 @@
 //! members sample their revision and keep the samples for a while.
 
 use super::cluster::Cluster;
-use super::plan::Permission;
-use super::words::Keys;
-use crate::exit::{FAILED, Outcome, refuse};
+use super::plan::Confirmation;
+use super::words::KeyRange;
+use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::format_duration;
 use crate::line::Flags;
-use crate::own::MISUSED;
+use crate::own::USAGE_ERROR;
 use serde::Deserialize;
 use std::cmp::Reverse;
 use std::io;
@@ -16,23 +16,23 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// The HTTP path at which a member serves its samples.
-const PAGE: &str = "/rusd/revisions";
+const TIMES_PATH: &str = "/rusd/revisions";
 /// Upper bound on that response.
-const PAGE_BYTES_MAX: u64 = 1 << 20;
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 /// A sample may be older than requested by this much, or by 10%: members take one every 5 seconds
 /// while there are writes, and thin out old ones.
-const OLDER_MAX: Duration = Duration::from_secs(10);
+const MAX_SAMPLE_GAP: Duration = Duration::from_secs(10);
 
 /// One member's samples.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-pub struct Times {
+pub struct RevisionTimes {
     /// How long it has been sampling.
     known_seconds: f64,
     /// Pairs of an age in seconds and the revision current at that time, oldest first.
     revisions: Vec<(f64, i64)>,
 }
 
-impl Times {
+impl RevisionTimes {
     /// The newest sampled revision that is at least `ago` old, and its age.
     fn before(&self, ago: Duration) -> Option<(i64, Duration)> {
         let (seconds, revision) = self.revisions.iter().rfind(|(seconds, _)| *seconds >= ago.as_secs_f64())?;
@@ -47,76 +47,76 @@ impl Times {
 }
 
 /// A revision's age, from the endpoint with the tightest bound.
-pub fn age(times: &[Times], revision: i64) -> Option<Duration> {
+pub fn age(times: &[RevisionTimes], revision: i64) -> Option<Duration> {
     times.iter().filter_map(|times| times.of(revision)).max().map(|age| Duration::from_secs(age.as_secs()))
 }
 
 /// Resolves `--before`, or the revision flag named `flag`. `None` if neither is set.
-pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &Keys, permission: Permission) -> Outcome<Option<i64>> {
+pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &KeyRange, permission: Confirmation) -> Outcome<Option<i64>> {
     match (flags.is_set(flag), flags.is_set("before")) {
-        (true, true) => refuse(MISUSED, format!("--{flag} and --before are mutually exclusive")),
-        (true, _) if flags.int(flag) < 1 => refuse(MISUSED, "revisions begin at 1"),
+        (true, true) => fail(USAGE_ERROR, format!("--{flag} and --before are mutually exclusive")),
+        (true, _) if flags.int(flag) < 1 => fail(USAGE_ERROR, "revisions begin at 1"),
         (true, _) => Ok(Some(flags.int(flag))),
-        (_, true) if flags.duration("before").is_zero() => refuse(MISUSED, "--before must be a positive duration, such as 5m"),
+        (_, true) if flags.duration("before").is_zero() => fail(USAGE_ERROR, "--before must be a positive duration, such as 5m"),
         (_, true) => at(flags.duration("before"), cluster, keys, permission).await.map(Some),
         _ => Ok(None),
     }
 }
 
-async fn at(ago: Duration, cluster: &Cluster, keys: &Keys, permission: Permission) -> Outcome<i64> {
+async fn at(ago: Duration, cluster: &Cluster, keys: &KeyRange, permission: Confirmation) -> Outcome<i64> {
     let times = times(cluster).await;
     let advice =
         format!("Run `rusd undo` without --before and --to-revision to list recent deletions of {} with their revisions", keys.described);
     let Some(longest) = times.iter().map(|times| times.known_seconds).reduce(f64::max) else {
-        return refuse(FAILED, format!("no endpoint has revision timestamps: etcd does not record them. {advice}"));
+        return fail(FAILED, format!("no endpoint has revision timestamps: etcd does not record them. {advice}"));
     };
     let nearest = times.iter().filter_map(|times| times.before(ago)).max_by_key(|(revision, age)| (*revision, Reverse(*age)));
     let Some((revision, age)) = nearest else {
         let known = format_duration(Duration::from_secs(longest as u64));
-        return refuse(FAILED, format!("members have revision timestamps only since they started, at most {known} ago. {advice}"));
+        return fail(FAILED, format!("members have revision timestamps only since they started, at most {known} ago. {advice}"));
     };
     let (asked, noted) = (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
     if !is_too_old(age, ago) {
-        crate::print::tell(format_args!("{noted} ago the current revision was {revision}."));
+        crate::print::stderr_line(format_args!("{noted} ago the current revision was {revision}."));
         return Ok(revision);
     }
     // Either nothing was written in between, or it was not sampled.
     let sentence = format!("the latest known revision from at least {asked} ago is {revision}, sampled {noted} ago");
-    if permission == Permission::Given {
-        return refuse(FAILED, format!("{sentence}. To go back that far, use --to-revision={revision} instead of --before"));
+    if permission == Confirmation::Yes {
+        return fail(FAILED, format!("{sentence}. To go back that far, use --to-revision={revision} instead of --before"));
     }
-    crate::print::tell(format_args!("Warning: {sentence}."));
+    crate::print::stderr_line(format_args!("Warning: {sentence}."));
     Ok(revision)
 }
 
 /// Whether a sample of this age is so much older than `ago` that the operator may not want it.
 fn is_too_old(age: Duration, ago: Duration) -> bool {
-    age.saturating_sub(ago) > OLDER_MAX.max(ago / 10)
+    age.saturating_sub(ago) > MAX_SAMPLE_GAP.max(ago / 10)
 }
 
 /// Fetches the samples of every endpoint that has them.
-pub async fn times(cluster: &Cluster) -> Vec<Times> {
-    let ask = |endpoint| async move { timeout(cluster.settings.command_timeout, page(cluster, endpoint)).await.ok()?.ok()? };
+pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
+    let ask = |endpoint| async move { timeout(cluster.settings.command_timeout, fetch_times(cluster, endpoint)).await.ok()?.ok()? };
     futures::future::join_all(cluster.client.endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten().collect()
 }
 
-async fn page(cluster: &Cluster, endpoint: &str) -> io::Result<Option<Times>> {
+async fn fetch_times(cluster: &Cluster, endpoint: &str) -> io::Result<Option<RevisionTimes>> {
     let mut stream = cluster.client.dial_http_at(endpoint).await?;
     // An HTTP/1.0 response is not chunked and ends with the connection.
-    stream.write_all(format!("GET {PAGE} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
+    stream.write_all(format!("GET {TIMES_PATH} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
     let mut answer = Vec::new();
-    stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await?;
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut answer).await?;
     Ok(read(&answer))
 }
 
-fn read(answer: &[u8]) -> Option<Times> {
+fn read(answer: &[u8]) -> Option<RevisionTimes> {
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let is_found = answer.split(|byte| *byte == b' ').nth(1) == Some(&b"200"[..]);
     serde_json::from_slice(&answer[end + 4..]).ok().filter(|_| is_found)
 }
 
 #[test]
-fn a_time_leads_to_the_revision_before_it_and_back() {
+fn times_map_to_revisions_and_back() {
     let answer = b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{\"known_seconds\":90.5,\"revisions\":[[90.5,7],[60,9],[5,20]]}";
     let times = read(answer).expect("a valid response");
     let before = |seconds| times.before(Duration::from_secs(seconds)).map(|(revision, _)| revision);
@@ -132,7 +132,7 @@ fn a_time_leads_to_the_revision_before_it_and_back() {
 }
 
 #[test]
-fn a_note_may_be_a_little_older_than_asked_for() {
+fn sample_may_be_slightly_older_than_requested() {
     let is_too_old = |age, ago| is_too_old(Duration::from_secs(age), Duration::from_secs(ago));
     assert_eq!([(11, 1), (12, 1), (330, 300), (331, 300)].map(|(age, ago)| is_too_old(age, ago)), [false, true, false, true]);
 }

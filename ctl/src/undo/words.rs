@@ -2,13 +2,13 @@
 //! ranges.
 
 use crate::client::prefix_end;
-use crate::exit::{Outcome, refuse};
+use crate::exit::{Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{BLANK, Command, Flag, FlagKind, Flags, Word, text};
-use crate::own::{Listed, MISUSED, listed};
+use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind, Flags, Arg, text};
+use crate::own::{FlagInfo, USAGE_ERROR, flag_infos};
 
 /// The `range_end` that extends to the last key.
-const TO_THE_END: &[u8] = b"\0";
+const UNBOUNDED_END: &[u8] = b"\0";
 
 const PREFIX: Flag = Flag::new("prefix", FlagKind::Text, "", "Select keys with this prefix; an empty --prefix= selects all keys");
 const FROM_KEY: Flag = Flag::new("from-key", FlagKind::Text, "", "Select keys greater than or equal to this key");
@@ -32,7 +32,7 @@ pub static UNDO: Command = Command {
         YES,
         DRY_RUN,
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 pub static GET: Command = Command {
@@ -51,7 +51,7 @@ pub static GET: Command = Command {
         YES,
         DRY_RUN,
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 const LINES: Flag = Flag::new("lines", FlagKind::Int, "20", "Maximum number of lines per diff; 0 for all");
@@ -59,7 +59,7 @@ const LINES: Flag = Flag::new("lines", FlagKind::Int, "20", "Maximum number of l
 pub static HISTORY: Command = Command {
     usage: "history KEY",
     flags: &[Flag::new("limit", FlagKind::Int, "0", "Maximum number of most recent changes to show"), LINES],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 pub static DIFF: Command = Command {
@@ -72,95 +72,95 @@ pub static DIFF: Command = Command {
         Flag::bool("keys-only", "Do not fetch or show values"),
         LINES,
     ],
-    ..BLANK
+    ..DEFAULT_COMMAND
 };
 
 /// The flags of `rusd undo`.
-pub fn undo_flags() -> impl Iterator<Item = Listed> {
-    listed(&UNDO)
+pub fn undo_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&UNDO)
 }
 
 /// The flags of `rusd snapshot get`.
-pub fn get_flags() -> impl Iterator<Item = Listed> {
-    listed(&GET)
+pub fn get_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&GET)
 }
 
 /// The flags of `rusd history`.
-pub fn history_flags() -> impl Iterator<Item = Listed> {
-    listed(&HISTORY)
+pub fn history_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&HISTORY)
 }
 
 /// The flags of `rusd diff`.
-pub fn diff_flags() -> impl Iterator<Item = Listed> {
-    listed(&DIFF)
+pub fn diff_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&DIFF)
 }
 
 /// The selected key range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keys {
+pub struct KeyRange {
     /// Inclusive start.
-    pub key: Word,
+    pub key: Arg,
     /// Exclusive end; empty for a single key.
-    pub end: Word,
+    pub end: Arg,
     /// Description for messages.
     pub described: String,
 }
 
-impl Keys {
+impl KeyRange {
     /// Parses the only argument as a single key.
-    pub fn one(words: &[Word]) -> Outcome<Self> {
+    pub fn one(words: &[Arg]) -> Outcome<Self> {
         match words {
-            [] => refuse(MISUSED, "missing key"),
-            [key] if key.is_empty() => refuse(MISUSED, "the key must not be empty"),
-            [key] => Ok(Self { key: key.clone(), end: Word::new(), described: format!("the key {}", quote(key)) }),
-            [_, second, ..] => refuse(MISUSED, format!("unexpected argument {}: history takes one key; use `rusd diff` for many", quote(second))),
+            [] => fail(USAGE_ERROR, "missing key"),
+            [key] if key.is_empty() => fail(USAGE_ERROR, "the key must not be empty"),
+            [key] => Ok(Self { key: key.clone(), end: Arg::new(), described: format!("the key {}", quote(key)) }),
+            [_, second, ..] => fail(USAGE_ERROR, format!("unexpected argument {}: history takes one key; use `rusd diff` for many", quote(second))),
         }
     }
 
     /// Parses a prefix from the only argument, or from `--prefix`.
-    pub fn alike(flags: &Flags, words: &[Word]) -> Outcome<Self> {
+    pub fn from_prefix(flags: &Flags, words: &[Arg]) -> Outcome<Self> {
         match (flags.is_set("prefix"), words) {
             (true, []) => Ok(Self::prefixed(&flags.bytes("prefix"))),
             (false, [prefix]) => Ok(Self::prefixed(prefix)),
-            (false, []) => refuse(MISUSED, "missing prefix: give one, or --prefix= for all keys"),
+            (false, []) => fail(USAGE_ERROR, "missing prefix: give one, or --prefix= for all keys"),
             (true, [word, ..]) | (false, [_, word, ..]) => {
-                refuse(MISUSED, format!("unexpected argument {}: diff takes one prefix", quote(word)))
+                fail(USAGE_ERROR, format!("unexpected argument {}: diff takes one prefix", quote(word)))
             }
         }
     }
 
     fn prefixed(prefix: &[u8]) -> Self {
         match prefix {
-            [] => Self { key: TO_THE_END.to_vec(), end: TO_THE_END.to_vec(), described: "all keys".into() },
+            [] => Self { key: UNBOUNDED_END.to_vec(), end: UNBOUNDED_END.to_vec(), described: "all keys".into() },
             _ => Self { key: prefix.to_vec(), end: prefix_end(prefix), described: format!("keys with the prefix {}", quote(prefix)) },
         }
     }
 
     /// Parses a key range from the arguments, `--prefix` or `--from-key`.
-    pub fn read(flags: &Flags, words: &[Word]) -> Outcome<Self> {
+    pub fn read(flags: &Flags, words: &[Arg]) -> Outcome<Self> {
         let (prefix, first) = (flags.bytes("prefix"), flags.bytes("from-key"));
         let keys = |key: &[u8], end: &[u8], described: String| Ok(Self { key: key.to_vec(), end: end.to_vec(), described });
         match (flags.is_set("prefix"), flags.is_set("from-key"), words) {
-            (true, true, _) => refuse(MISUSED, "--prefix and --from-key are mutually exclusive"),
-            (true, _, [word, ..]) => refuse(
-                MISUSED,
+            (true, true, _) => fail(USAGE_ERROR, "--prefix and --from-key are mutually exclusive"),
+            (true, _, [word, ..]) => fail(
+                USAGE_ERROR,
                 format!("--prefix takes a value here, as in --prefix={}; unexpected argument {}", text(word), quote(word)),
             ),
-            (_, true, [word, ..]) => refuse(
-                MISUSED,
+            (_, true, [word, ..]) => fail(
+                USAGE_ERROR,
                 format!("--from-key takes a value here, as in --from-key={}; unexpected argument {}", text(word), quote(word)),
             ),
             (true, ..) => Ok(Self::prefixed(&prefix)),
-            (_, true, _) if first.is_empty() => keys(TO_THE_END, TO_THE_END, "all keys".into()),
-            (_, true, _) => keys(&first, TO_THE_END, format!("keys from {} on", quote(&first))),
-            (.., []) => refuse(MISUSED, "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for all keys"),
-            (.., [key, ..]) if key.is_empty() => refuse(MISUSED, "the key must not be empty; --prefix= means all keys"),
+            (_, true, _) if first.is_empty() => keys(UNBOUNDED_END, UNBOUNDED_END, "all keys".into()),
+            (_, true, _) => keys(&first, UNBOUNDED_END, format!("keys from {} on", quote(&first))),
+            (.., []) => fail(USAGE_ERROR, "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for all keys"),
+            (.., [key, ..]) if key.is_empty() => fail(USAGE_ERROR, "the key must not be empty; --prefix= means all keys"),
             (.., [key]) => keys(key, b"", format!("the key {}", quote(key))),
             (.., [key, end]) if end <= key => {
-                refuse(MISUSED, format!("empty range from {} to {}: the end must be greater than the key", quote(key), quote(end)))
+                fail(USAGE_ERROR, format!("empty range from {} to {}: the end must be greater than the key", quote(key), quote(end)))
             }
             (.., [key, end]) => keys(key, end, format!("keys from {} up to {}", quote(key), quote(end))),
-            (.., [_, _, third, ..]) => refuse(MISUSED, format!("unexpected argument {}: expected a key and a range end", quote(third))),
+            (.., [_, _, third, ..]) => fail(USAGE_ERROR, format!("unexpected argument {}: expected a key and a range end", quote(third))),
         }
     }
 }
@@ -169,16 +169,16 @@ impl Keys {
 mod tests {
     use super::*;
     use crate::exit::Exit;
-    use crate::line::Path;
+    use crate::line::CommandPath;
     use crate::own::PROGRAM;
 
     fn read(words: &[&str]) -> Result<(String, String, String), String> {
-        let mut flags = Path(vec![&PROGRAM, &UNDO]).flags();
-        let words: Vec<Word> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
+        let mut flags = CommandPath(vec![&PROGRAM, &UNDO]).flags();
+        let words: Vec<Arg> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
         let words = flags.parse(&words)?;
-        match Keys::read(&flags, &words) {
-            Ok(Keys { key, end, described }) => Ok((text(&key), text(&end), described)),
-            Err(Exit::Because(MISUSED, sentence)) => Err(sentence),
+        match KeyRange::read(&flags, &words) {
+            Ok(KeyRange { key, end, described }) => Ok((text(&key), text(&end), described)),
+            Err(Exit::Error(USAGE_ERROR, sentence)) => Err(sentence),
             Err(other) => panic!("{other:?}"),
         }
     }
@@ -197,28 +197,28 @@ mod tests {
     }
 
     #[test]
-    fn one_word_is_a_key_or_a_prefix() {
+    fn single_argument_is_a_key_or_a_prefix() {
         let flags = |typed: &[&str]| {
-            let mut flags = Path(vec![&PROGRAM, &DIFF]).flags();
+            let mut flags = CommandPath(vec![&PROGRAM, &DIFF]).flags();
             let words = flags.parse(&typed.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>()).expect("valid arguments");
             (flags, words)
         };
         for typed in [&["/a/"][..], &["--prefix=/a/", "--from=3"]] {
             let (flags, words) = flags(typed);
-            assert_eq!(Keys::alike(&flags, &words).expect("valid arguments").end, b"/a0");
+            assert_eq!(KeyRange::from_prefix(&flags, &words).expect("valid arguments").end, b"/a0");
         }
         for typed in [&[][..], &["/a/", "--prefix=/a/"], &["a", "b"]] {
             let (flags, words) = flags(typed);
-            assert!(matches!(Keys::alike(&flags, &words), Err(Exit::Because(MISUSED, _))), "{typed:?}");
+            assert!(matches!(KeyRange::from_prefix(&flags, &words), Err(Exit::Error(USAGE_ERROR, _))), "{typed:?}");
         }
-        assert_eq!(Keys::one(&[b"a".to_vec()]).expect("valid arguments").end, b"");
-        for words in [&[][..], &[Word::new()], &[b"a".to_vec(), b"b".to_vec()]] {
-            assert!(matches!(Keys::one(words), Err(Exit::Because(MISUSED, _))), "{words:?}");
+        assert_eq!(KeyRange::one(&[b"a".to_vec()]).expect("valid arguments").end, b"");
+        for words in [&[][..], &[Arg::new()], &[b"a".to_vec(), b"b".to_vec()]] {
+            assert!(matches!(KeyRange::one(words), Err(Exit::Error(USAGE_ERROR, _))), "{words:?}");
         }
     }
 
     #[test]
-    fn what_is_meant_is_said_to_who_writes_as_for_etcdctl() {
+    fn etcdctl_style_arguments_get_a_hint() {
         for (words, part) in [
             (&[][..], "missing keys"),
             (&["/a/", "--prefix", "--to-revision=5"], "as in --prefix=/a/"),

@@ -5,12 +5,12 @@
 
 use super::cluster::Cluster;
 use super::history;
-use super::load::Load;
+use super::load::TxnSize;
 use super::plan::Plan;
-use super::progress::{Progress, left_alone};
-use crate::client::{Failure, LATE, LEASE_NOT_FOUND, TOO_LARGE, TOO_MANY_OPS};
-use crate::exit::{FAILED, Outcome, refuse};
-use crate::line::Word;
+use super::progress::{Progress, report_skipped};
+use crate::client::{RpcError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, TOO_LARGE, TOO_MANY_OPS};
+use crate::exit::{FAILED, Outcome, fail};
+use crate::line::Arg;
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
@@ -22,37 +22,37 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 /// Gives up after this long without a successful request. Elections take less.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum number of skipped keys listed in JSON output.
-const LEFT_MAX: usize = 1000;
+const MAX_SKIPPED_KEYS: usize = 1000;
 
 /// The result of applying a plan.
 #[derive(Debug, Default)]
-pub struct Done {
+pub struct WriteSummary {
     pub written: u64,
-    pub left: u64,
+    pub skipped: u64,
     /// The first keys that were skipped.
-    pub left_keys: Vec<Word>,
+    pub skipped_keys: Vec<Arg>,
 }
 
 /// Writes all changes. After any interruption the restore can be rerun: keys already written no
 /// longer differ.
-pub async fn all(cluster: &Cluster, plan: Plan, format: Format, again: &str) -> Outcome<Done> {
-    let Plan { changes, order, now: planned, .. } = plan;
+pub async fn all(cluster: &Cluster, plan: Plan, format: Format, again: &str) -> Outcome<WriteSummary> {
+    let Plan { changes, options: order, now: planned, .. } = plan;
     let total = changes.count;
-    let mut writer = Writer { cluster, planned, with_expired: order.with_expired, done: Done::default(), heard: Instant::now(), format };
-    let (mut changes, mut load, mut group) = (changes.read()?, Load::default(), Vec::new());
+    let mut writer = Writer { cluster, planned, with_expired: order.with_expired, done: WriteSummary::default(), last_success_at: Instant::now(), format };
+    let (mut changes, mut load, mut group) = (changes.read()?, TxnSize::default(), Vec::new());
     let mut progress = Progress::new("written");
     loop {
         let change = changes.next()?;
-        let is_full = change.as_ref().is_none_or(|change| load.begins_anew(change, cluster.ops_max.get()));
+        let is_full = change.as_ref().is_none_or(|change| load.starts_new_txn(change, cluster.max_txn_ops.get()));
         if is_full && !group.is_empty() {
             let count = group.len() as u64;
             if let Err(failure) = writer.write(std::mem::take(&mut group)).await {
                 let advice = if failure.is(NO_SPACE) { " Free space first: `etcdctl alarm list` names the affected members." } else { "" };
                 let written = writer.done.written;
-                return refuse(FAILED, format!("{failure}\nAt least {written} of {total} keys were written.{advice} {again}"));
+                return fail(FAILED, format!("{failure}\nAt least {written} of {total} keys were written.{advice} {again}"));
             }
             progress.step(count);
         }
@@ -72,24 +72,24 @@ struct Writer<'a> {
     /// The revision that the plan was computed against.
     planned: i64,
     with_expired: bool,
-    done: Done,
+    done: WriteSummary,
     /// When a request last succeeded.
-    heard: Instant,
+    last_success_at: Instant,
     format: Format,
 }
 
 impl Writer<'_> {
     /// Writes one transaction's changes, splitting them if the cluster's limits are lower than the
     /// defaults.
-    async fn write(&mut self, group: Vec<Event>) -> Result<(), Failure> {
-        self.heard = Instant::now();
+    async fn write(&mut self, group: Vec<Event>) -> Result<(), RpcError> {
+        self.last_success_at = Instant::now();
         // Whether a transaction without a response may have been applied, or may still be.
         let mut is_doubtful = false;
         let mut groups = vec![group];
         while let Some(mut group) = groups.pop() {
-            let failure = match self.cluster.client.txn(request(&group), self.cluster.settings.until()).await {
+            let failure = match self.cluster.client.txn(request(&group), self.cluster.settings.deadline()).await {
                 Ok(answer) if answer.succeeded => {
-                    self.heard = Instant::now();
+                    self.last_success_at = Instant::now();
                     self.done.written += group.len() as u64;
                     continue;
                 }
@@ -97,9 +97,9 @@ impl Writer<'_> {
                 Err(failure) => Some(failure),
             };
             match failure {
-                Some(failure) if is_too_much(&failure) && group.len() > 1 => {
+                Some(failure) if is_too_large(&failure) && group.len() > 1 => {
                     if failure.is(TOO_MANY_OPS) {
-                        self.cluster.ops_max.set(group.len() / 2);
+                        self.cluster.max_txn_ops.set(group.len() / 2);
                     }
                     let rest = group.split_off(group.len() / 2);
                     groups.extend([rest, group]);
@@ -107,26 +107,26 @@ impl Writer<'_> {
                 }
                 // The cluster once held this value, but its request size limit may have been
                 // lowered since.
-                Some(failure) if is_too_much(&failure) => {
-                    group.iter().for_each(|change| self.leave_alone(change, "exceeds the members' --max-request-bytes"));
+                Some(failure) if is_too_large(&failure) => {
+                    group.iter().for_each(|change| self.skip(change, "exceeds the members' --max-request-bytes"));
                     continue;
                 }
-                Some(failure) if self.heard.elapsed() > PATIENCE => return Err(failure),
+                Some(failure) if self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
                 Some(failure) if failure.is(LEASE_NOT_FOUND) => {
-                    sleep(PAUSE).await;
-                    self.without_ended_leases(&mut group).await?;
+                    sleep(RETRY_DELAY).await;
+                    self.drop_expired_leases(&mut group).await?;
                 }
-                Some(failure) if !may_pass(&failure) => return Err(failure),
+                Some(failure) if !is_transient(&failure) => return Err(failure),
                 Some(failure) => {
                     is_doubtful |= !failure.is(BUSY);
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 None => {}
             }
             // A key was modified concurrently, or the transaction's outcome is unknown.
-            self.look_again(&mut group).await?;
+            self.recheck(&mut group).await?;
             if is_doubtful {
-                self.look_back(&mut group).await?;
+                self.recheck_history(&mut group).await?;
             }
             if !group.is_empty() {
                 groups.push(group);
@@ -136,13 +136,13 @@ impl Writer<'_> {
     }
 
     /// Removes the changes that are already applied, and those whose key was modified concurrently.
-    async fn look_again(&mut self, group: &mut Vec<Event>) -> Result<(), Failure> {
+    async fn recheck(&mut self, group: &mut Vec<Event>) -> Result<(), RpcError> {
         let found = loop {
             let keys: Vec<&[u8]> = group.iter().map(|change| &kv(change).key[..]).collect();
             match self.cluster.read(&keys, 0).await {
                 Ok(found) => break found,
-                Err(failure) if !may_pass(&failure) || self.heard.elapsed() > PATIENCE => return Err(failure),
-                Err(_) => sleep(PAUSE).await,
+                Err(failure) if !is_transient(&failure) || self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         };
         for (change, is) in std::mem::take(group).into_iter().zip(found) {
@@ -158,8 +158,8 @@ impl Writer<'_> {
             };
             match (is_done, is) {
                 (true, _) => self.done.written += 1,
-                (_, Some(_)) => self.leave_alone(&change, &format!("was modified concurrently, at revision {now}")),
-                (_, None) => self.leave_alone(&change, "was deleted concurrently"),
+                (_, Some(_)) => self.skip(&change, &format!("was modified concurrently, at revision {now}")),
+                (_, None) => self.skip(&change, "was deleted concurrently"),
             }
         }
         Ok(())
@@ -167,13 +167,13 @@ impl Writer<'_> {
 
     /// Removes keys that were restored and then deleted again, which look as absent as before. No
     /// other key can be written twice, since its mod revision would differ.
-    async fn look_back(&mut self, group: &mut Vec<Event>) -> Result<(), Failure> {
+    async fn recheck_history(&mut self, group: &mut Vec<Event>) -> Result<(), RpcError> {
         let (absent, others): (Vec<_>, Vec<_>) = std::mem::take(group).into_iter().partition(|change| kv(change).mod_revision == 0);
         *group = others;
         let wanted: BTreeMap<&[u8], &[u8]> = absent.iter().map(kv).map(|kv| (&kv.key[..], &kv.value[..])).collect();
         let keys: Vec<&[u8]> = wanted.keys().copied().collect();
         // The keys that changed, and whether one of the changes was the planned one.
-        let mut changed: HashMap<Word, bool> = HashMap::new();
+        let mut changed: HashMap<Arg, bool> = HashMap::new();
         let is_all = loop {
             let see = |event: &Event| {
                 let Some(was) = &event.kv else { return };
@@ -183,8 +183,8 @@ impl Writer<'_> {
             };
             match history::since(self.cluster, &keys, self.planned, see).await {
                 Ok(is_all) => break is_all,
-                Err(failure) if !may_pass(&failure) || self.heard.elapsed() > PATIENCE => return Err(failure),
-                Err(_) => sleep(PAUSE).await,
+                Err(failure) if !is_transient(&failure) || self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         };
         for change in absent {
@@ -192,32 +192,32 @@ impl Writer<'_> {
                 Some(true) => self.done.written += 1,
                 _ if !is_all => {
                     let why = "may have been restored and deleted again: the response was lost, and the history is unavailable";
-                    self.leave_alone(&change, why);
+                    self.skip(&change, why);
                 }
-                Some(false) => self.leave_alone(&change, "was modified and deleted concurrently"),
+                Some(false) => self.skip(&change, "was modified and deleted concurrently"),
                 None => group.push(change),
             }
         }
         Ok(())
     }
 
-    fn leave_alone(&mut self, change: &Event, why: &str) {
+    fn skip(&mut self, change: &Event, why: &str) {
         let key = &kv(change).key;
-        self.done.left += 1;
-        if self.done.left_keys.len() < LEFT_MAX {
-            self.done.left_keys.push(key.clone());
+        self.done.skipped += 1;
+        if self.done.skipped_keys.len() < MAX_SKIPPED_KEYS {
+            self.done.skipped_keys.push(key.clone());
         }
-        left_alone(key, why, self.format);
+        report_skipped(key, why, self.format);
     }
 
     /// Handles a lease that expired after planning, like one that had expired before.
-    async fn without_ended_leases(&mut self, group: &mut Vec<Event>) -> Result<(), Failure> {
-        self.cluster.forget_leases();
+    async fn drop_expired_leases(&mut self, group: &mut Vec<Event>) -> Result<(), RpcError> {
+        self.cluster.clear_lease_cache();
         for mut change in std::mem::take(group) {
             let lease = kv(&change).lease;
-            if lease != 0 && !self.cluster.lives(lease).await? {
+            if lease != 0 && !self.cluster.is_lease_alive(lease).await? {
                 if !self.with_expired {
-                    self.leave_alone(&change, "had a lease that has just expired; --with-expired restores it without one");
+                    self.skip(&change, "had a lease that has just expired; --with-expired restores it without one");
                     continue;
                 }
                 change.kv.iter_mut().for_each(|kv| kv.lease = 0);
@@ -233,14 +233,14 @@ fn kv(change: &Event) -> &KeyValue {
 }
 
 /// Whether smaller transactions may succeed.
-fn is_too_much(failure: &Failure) -> bool {
+fn is_too_large(failure: &RpcError) -> bool {
     failure.is(TOO_MANY_OPS) || failure.is(TOO_LARGE) || failure.text.contains("message larger than max")
 }
 
 /// Whether a retry may succeed: after an election, or on another member.
-fn may_pass(failure: &Failure) -> bool {
-    let is_busy = failure.is(BUSY) || failure.is(LATE);
-    failure.is_late || is_busy || matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+fn is_transient(failure: &RpcError) -> bool {
+    let is_busy = failure.is(BUSY) || failure.is(DEADLINE_EXCEEDED);
+    failure.is_timeout || is_busy || matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
 
 /// Builds the transaction that applies a group atomically.

@@ -6,10 +6,10 @@
 mod show;
 
 use crate::commands::about;
-use crate::exit::{BAD_VALUE, BAD_WORDS, Exit, FAILED, Outcome, refuse};
-use crate::line::{BLANK, Command, Flag, FlagKind, text};
+use crate::exit::{BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
+use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind, text};
 use crate::print::Format;
-use crate::{Call, start};
+use crate::{Invocation, start};
 use std::ffi::OsString;
 use std::marker::PhantomData;
 use std::os::unix::ffi::OsStringExt;
@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// The operations on snapshots and data directories. Errors are messages for the user.
-pub trait Files: 'static {
+pub trait DataFiles: 'static {
     /// Restores a member's data dir from a snapshot.
     ///
     /// # Errors
@@ -35,24 +35,24 @@ pub trait Files: 'static {
     ///
     /// # Errors
     /// It is unreadable or lacks that revision.
-    fn hash(file: &Path, revision: i64, patience: Patience) -> Result<Hash, String>;
+    fn hash(file: &Path, revision: i64, patience: LockTimeout) -> Result<Hash, String>;
 
     /// Defragments a store to release unused disk space.
     ///
     /// # Errors
     /// There is no store, or it is in use.
-    fn defragment(data_dir: &Path, patience: Patience) -> Result<(), String>;
+    fn defragment(data_dir: &Path, patience: LockTimeout) -> Result<(), String>;
 
     /// Migrates a store to the schema of another minor version of etcd. `forced` skips the
     /// compatibility checks.
     ///
     /// # Errors
     /// That version cannot read the data.
-    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, patience: Patience) -> Result<(), String>;
+    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, patience: LockTimeout) -> Result<(), String>;
 }
 
 /// How long to wait for a file lock; `None` waits forever.
-pub type Patience = Option<Duration>;
+pub type LockTimeout = Option<Duration>;
 
 /// The flags of `snapshot restore`. Lists are unparsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,10 +108,10 @@ pub struct Hash {
 /// The binary name.
 pub const NAME: &str = "etcdutl";
 /// The versions of older data dirs cannot be detected.
-const OLDEST: (i64, i64) = (3, 5);
+const MIN_MIGRATE_VERSION: (i64, i64) = (3, 5);
 
 /// Entry point of etcdutl. `arguments` exclude the binary name.
-pub fn main<F: Files>(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
+pub fn main<F: DataFiles>(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
     start(Tree::<F>::PROGRAM, arguments, environment)
 }
 
@@ -122,41 +122,41 @@ const fn string(name: &'static str, default: &'static str, help: &'static str) -
     Flag::new(name, FlagKind::Text, default, help)
 }
 
-impl<F: Files> Tree<F> {
+impl<F: DataFiles> Tree<F> {
     const PROGRAM: &'static Command = &Command {
         usage: NAME,
         about: "Offline maintenance of rusd and etcd snapshots and data directories.",
-        shared: &[
+        persistent_flags: &[
             Flag::new("timeout", FlagKind::Duration, "10s", "Time to wait for a file lock, 0 to wait forever"),
             Flag::new("write-out", FlagKind::Text, "simple", "Output format (fields, json, protobuf, simple, table)").short('w'),
         ],
-        below: &[
+        subcommands: &[
             Command {
                 usage: "defrag",
                 about: "Defragment a data dir to release unused disk space",
                 flags: &[string("data-dir", "", "Data dir of a stopped member (required)")],
                 run: Some(|call| Box::pin(defragment::<F>(call))),
-                ..BLANK
+                ..DEFAULT_COMMAND
             },
             Command {
                 usage: "snapshot <subcommand>",
                 about: "Restore or inspect a snapshot",
-                below: &[Self::RESTORE, Self::STATUS],
-                ..BLANK
+                subcommands: &[Self::RESTORE, Self::STATUS],
+                ..DEFAULT_COMMAND
             },
             Command {
                 usage: "hashkv <filename>",
                 about: "Print the KV history hash of a file",
                 flags: &[Flag::new("rev", FlagKind::Int, "0", "Highest revision to hash (default: the latest)")],
                 run: Some(|call| Box::pin(hash::<F>(call))),
-                ..BLANK
+                ..DEFAULT_COMMAND
             },
-            Command { usage: "version", about: "Print the version", run: Some(|call| Box::pin(about::version(call))), ..BLANK },
+            Command { usage: "version", about: "Print the version", run: Some(|call| Box::pin(about::version(call))), ..DEFAULT_COMMAND },
             Command {
                 usage: "completion [bash|zsh|fish|powershell]",
                 about: "Generate a shell completion script",
                 run: Some(|call| Box::pin(about::completion(call))),
-                ..BLANK
+                ..DEFAULT_COMMAND
             },
             Command {
                 usage: "migrate",
@@ -167,11 +167,11 @@ impl<F: Files> Tree<F> {
                     Flag::bool("force", "Change the storage version even if the target may not support the data"),
                 ],
                 run: Some(|call| Box::pin(migrate::<F>(call))),
-                ..BLANK
+                ..DEFAULT_COMMAND
             },
-            Command { usage: "help [command]", about: "Show help for a command", run: Some(|call| Box::pin(about::help(call))), ..BLANK },
+            Command { usage: "help [command]", about: "Show help for a command", run: Some(|call| Box::pin(about::help(call))), ..DEFAULT_COMMAND },
         ],
-        ..BLANK
+        ..DEFAULT_COMMAND
     };
 
     const RESTORE: Command = Command {
@@ -191,41 +191,41 @@ impl<F: Files> Tree<F> {
             Flag::bool("mark-compacted", "Mark all revisions below the new one as compacted (required with --bump-revision)"),
         ],
         run: Some(|call| Box::pin(restore::<F>(call))),
-        ..BLANK
+        ..DEFAULT_COMMAND
     };
 
     const STATUS: Command = Command {
         usage: "status <filename>",
         about: "Print the hash, revision, key count, size and version of a snapshot",
         run: Some(|call| Box::pin(status::<F>(call))),
-        ..BLANK
+        ..DEFAULT_COMMAND
     };
 }
 
-fn path(call: &Call, place: usize) -> PathBuf {
-    OsString::from_vec(call.words[place].clone()).into()
+fn path(call: &Invocation, place: usize) -> PathBuf {
+    OsString::from_vec(call.args[place].clone()).into()
 }
 
-fn path_of(call: &Call, flag: &str) -> PathBuf {
+fn path_of(call: &Invocation, flag: &str) -> PathBuf {
     OsString::from_vec(call.flags.bytes(flag)).into()
 }
 
 fn failed<T>(outcome: Result<T, String>) -> Outcome<T> {
-    outcome.or_else(|sentence| refuse(FAILED, sentence))
+    outcome.or_else(|sentence| fail(FAILED, sentence))
 }
 
-fn patience(call: &Call) -> Patience {
+fn lock_timeout(call: &Invocation) -> LockTimeout {
     Some(call.flags.duration("timeout")).filter(|time| !time.is_zero())
 }
 
-fn format(call: &Call) -> Outcome<Format> {
-    Format::named(&call.flags.text("write-out")).map_or_else(|| refuse(BAD_VALUE, "unsupported output format"), Ok)
+fn format(call: &Invocation) -> Outcome<Format> {
+    Format::named(&call.flags.text("write-out")).map_or_else(|| fail(BAD_VALUE, "unsupported output format"), Ok)
 }
 
 /// Fails if a required flag is missing.
-fn require(call: &Call, flags: &[&str]) -> Outcome {
+fn require(call: &Invocation, flags: &[&str]) -> Outcome {
     let missing: Vec<String> = flags.iter().filter(|name| !call.flags.is_set(name)).map(|name| format!("\"{name}\"")).collect();
-    if missing.is_empty() { Ok(()) } else { Err(Exit::Misused(format!("required flag(s) {} not set", missing.join(", ")))) }
+    if missing.is_empty() { Ok(()) } else { Err(Exit::Usage(format!("required flag(s) {} not set", missing.join(", ")))) }
 }
 
 /// Fails with etcdutl's message if the file does not exist.
@@ -235,19 +235,19 @@ fn must_exist(path: &Path) -> Outcome {
         Err(error) => {
             let error = error.to_string();
             let why = error.split(" (os error").next().unwrap_or_default().to_lowercase();
-            refuse(FAILED, format!("stat {}: {why}", path.display()))
+            fail(FAILED, format!("stat {}: {why}", path.display()))
         }
     }
 }
 
-async fn restore<F: Files>(call: Call) -> Outcome {
-    if call.words.len() != 1 {
-        return refuse(BAD_WORDS, "snapshot restore requires exactly one argument");
+async fn restore<F: DataFiles>(call: Invocation) -> Outcome {
+    if call.args.len() != 1 {
+        return fail(BAD_ARGS, "snapshot restore requires exactly one argument");
     }
     let flags = &call.flags;
     let bump = flags.uint("bump-revision");
     if (bump > 0) != flags.bool("mark-compacted") {
-        return refuse(BAD_WORDS, "--mark-compacted required if --revision-bump > 0");
+        return fail(BAD_ARGS, "--mark-compacted required if --revision-bump > 0");
     }
     let name = flags.text("name");
     let data_dir = path_of(&call, "data-dir");
@@ -264,9 +264,9 @@ async fn restore<F: Files>(call: Call) -> Outcome {
     }))
 }
 
-async fn status<F: Files>(call: Call) -> Outcome {
-    if call.words.len() != 1 {
-        return refuse(BAD_WORDS, "snapshot status requires exactly one argument");
+async fn status<F: DataFiles>(call: Invocation) -> Outcome {
+    if call.args.len() != 1 {
+        return fail(BAD_ARGS, "snapshot status requires exactly one argument");
     }
     let file = path(&call, 0);
     must_exist(&file)?;
@@ -274,38 +274,38 @@ async fn status<F: Files>(call: Call) -> Outcome {
     show::status(format, &failed(F::status(&file))?)
 }
 
-async fn hash<F: Files>(call: Call) -> Outcome {
-    if call.words.len() != 1 {
-        return Err(Exit::Misused(format!("accepts 1 arg(s), received {}", call.words.len())));
+async fn hash<F: DataFiles>(call: Invocation) -> Outcome {
+    if call.args.len() != 1 {
+        return Err(Exit::Usage(format!("accepts 1 arg(s), received {}", call.args.len())));
     }
     let format = format(&call)?;
     let file = path(&call, 0);
     must_exist(&file)?;
-    show::hash(format, &failed(F::hash(&file, call.flags.int("rev"), patience(&call)))?)
+    show::hash(format, &failed(F::hash(&file, call.flags.int("rev"), lock_timeout(&call)))?)
 }
 
-async fn defragment<F: Files>(call: Call) -> Outcome {
+async fn defragment<F: DataFiles>(call: Invocation) -> Outcome {
     require(&call, &["data-dir"])?;
     let data_dir = path_of(&call, "data-dir");
-    let done = F::defragment(&data_dir, patience(&call));
+    let done = F::defragment(&data_dir, lock_timeout(&call));
     failed(done.map_err(|error| format!("Failed to defragment etcd data[{}] ({error})", data_dir.display())))
 }
 
-async fn migrate<F: Files>(call: Call) -> Outcome {
+async fn migrate<F: DataFiles>(call: Invocation) -> Outcome {
     require(&call, &["data-dir", "target-version"])?;
     let typed = call.flags.bytes("target-version");
     let version = text(&typed);
     let Some((major, minor)) = version.split_once('.').filter(|(_, minor)| !minor.contains('.')) else {
         let quoted = rusd_gocompat::quote(&typed);
-        return refuse(BAD_WORDS, format!("wrong target version format, expected \"X.Y\", got {quoted}"));
+        return fail(BAD_ARGS, format!("wrong target version format, expected \"X.Y\", got {quoted}"));
     };
     let number = |digits| {
         let parsed = rusd_gocompat::parse_int(digits, 10).map_err(|error| error.to_string());
-        parsed.or_else(|sentence| refuse(BAD_WORDS, format!("failed to parse target version: {sentence}")))
+        parsed.or_else(|sentence| fail(BAD_ARGS, format!("failed to parse target version: {sentence}")))
     };
     let target = (number(major)?, number(minor)?);
-    if target < OLDEST {
-        return refuse(BAD_WORDS, format!("target version \"{}.{}\" not supported. Minimal \"3.5\"", target.0, target.1));
+    if target < MIN_MIGRATE_VERSION {
+        return fail(BAD_ARGS, format!("target version \"{}.{}\" not supported. Minimal \"3.5\"", target.0, target.1));
     }
-    failed(F::migrate(&path_of(&call, "data-dir"), target, call.flags.bool("force"), patience(&call)))
+    failed(F::migrate(&path_of(&call, "data-dir"), target, call.flags.bool("force"), lock_timeout(&call)))
 }

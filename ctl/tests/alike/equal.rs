@@ -5,26 +5,26 @@ use std::fmt;
 use std::process::Output;
 
 /// Log fields that do not depend on time or host.
-const OF_LOGS: [&str; 9] = ["level", "logger", "msg", "method", "error", "environment-variable", "path", "size", "etcd-version"];
+const STABLE_LOG_FIELDS: [&str; 9] = ["level", "logger", "msg", "method", "error", "environment-variable", "path", "size", "etcd-version"];
 /// A number with at least this many digits is an ID.
 const ID_DIGITS: usize = 14;
 
 /// A command's normalized output and exit status.
 #[derive(PartialEq, Eq)]
-pub struct Equal {
+pub struct Normalized {
     status: String,
     stdout: String,
     stderr: String,
 }
 
-impl fmt::Display for Equal {
+impl fmt::Display for Normalized {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\n{}", self.status, self.stdout)?;
         if self.stderr.is_empty() { Ok(()) } else { write!(f, "stderr:\n{}", self.stderr) }
     }
 }
 
-impl Equal {
+impl Normalized {
     pub fn new(line: &str, side: &Side, output: &Output) -> Self {
         let (stdout, stderr) = (text(line, side, &output.stdout), text(line, side, &output.stderr));
         Self { status: output.status.to_string(), stdout, stderr }
@@ -36,10 +36,10 @@ fn text(line: &str, side: &Side, bytes: &[u8]) -> String {
     let directory = side.directory.path().display().to_string();
     let text = text.replace(&directory, "DIR").replace(&side.endpoint, "ENDPOINT");
     let is_help = text.contains("Usage:") || text.starts_with("The following options");
-    let text = if is_help { without_sentences(&text) } else { text };
+    let text = if is_help { without_descriptions(&text) } else { text };
     // Upstream hides passwords with `stty`, which complains without a terminal.
     let mut lines: Vec<String> =
-        text.lines().filter(|line| !line.starts_with("stty: ")).map(|line| plain(&logged(line), &side.ids)).collect();
+        text.lines().filter(|line| !line.starts_with("stty: ")).map(|line| mask_variable_parts(&normalize_log_line(line), &side.ids)).collect();
     // Members respond in any order.
     if line.contains("health") {
         lines.sort();
@@ -49,7 +49,7 @@ fn text(line: &str, side: &Side, bytes: &[u8]) -> String {
 
 /// Keeps the structure of a help text (usage, names, types, defaults) and drops descriptions and
 /// examples.
-pub fn without_sentences(text: &str) -> String {
+pub fn without_descriptions(text: &str) -> String {
     let (before, usage) = text.split_once("Usage:").unwrap_or(("", text));
     let is_told = |line: &&str| line.starts_with("Error:") || line.starts_with("Unknown");
     let mut kept: Vec<String> = before.lines().filter(is_told).map(str::to_owned).collect();
@@ -70,17 +70,17 @@ pub fn without_sentences(text: &str) -> String {
     kept.join("\n")
 }
 
-fn logged(line: &str) -> String {
+fn normalize_log_line(line: &str) -> String {
     let Ok(serde_json::Value::Object(fields)) = serde_json::from_str(line) else { return line.to_owned() };
     if !fields.contains_key("level") {
         return line.to_owned();
     }
-    let kept = OF_LOGS.iter().filter_map(|name| fields.get(*name).map(|value| format!("{name}={value}")));
+    let kept = STABLE_LOG_FIELDS.iter().filter_map(|name| fields.get(*name).map(|value| format!("{name}={value}")));
     kept.collect::<Vec<_>>().join(" ")
 }
 
 /// Replaces IDs, durations and remaining TTLs with placeholders.
-fn plain(line: &str, ids: &[String]) -> String {
+fn mask_variable_parts(line: &str, ids: &[String]) -> String {
     let mut masked = String::new();
     let mut rest = line;
     while let Some(start) = rest.find(|char: char| char.is_ascii_hexdigit()) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Timeout for the server's start and for each command line.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -74,7 +74,7 @@ impl Side {
         let server = command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log).spawn().expect("it starts");
         let dead = "127.0.0.1:1".to_owned();
         let mut side = Self { server, endpoint, dead, directory, ids: Vec::new(), lease: Mutex::default() };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !side.run("ctl endpoint health").status.success() {
             assert!(Instant::now() < deadline, "the server doesn't start: {:?}", side.directory.path().join("log"));
         }
@@ -94,7 +94,7 @@ impl Side {
         std::fs::create_dir(&here).expect("it is gone");
         let path = format!("{}:{}", self.directory.path().join("bin").display(), std::env::var("PATH").unwrap_or_default());
         let mut command = Command::new("timeout");
-        command.arg(PATIENCE.as_secs().to_string()).args(["bash", "-c", line]).stdin(Stdio::null());
+        command.arg(TIMEOUT.as_secs().to_string()).args(["bash", "-c", line]).stdin(Stdio::null());
         command.env("PATH", path).env("E", &self.endpoint).env("DEAD", &self.dead).env("D", &here).env("TZ", "UTC");
         command.env("LEASE", &*self.lease.lock().expect("not poisoned")).env("MEMBER", self.ids.last().map_or("", String::as_str));
         let output = command.output().expect("there is a shell");

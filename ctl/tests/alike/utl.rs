@@ -3,7 +3,7 @@
 //!
 //! Logs are not compared: upstream's contain source locations.
 
-use super::equal::without_sentences;
+use super::equal::without_descriptions;
 use super::side::{rusd, tool};
 use crate::{ports, skipped};
 use std::fmt::Write as _;
@@ -12,7 +12,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The script that populates `data`, etcd's data dir, and saves its snapshot `snap.db`.
 const FILES: &str = "
@@ -25,7 +25,7 @@ etcdctl snapshot save snap.db
 ";
 
 #[test]
-fn both_tools_say_the_same() {
+fn output_matches_upstream_etcdutl() {
     let (Some(real), Some(etcd), Some(etcdctl), Some(rusd)) = (tool("etcdutl"), tool("etcd"), tool("etcdctl"), rusd()) else {
         return skipped::skipped("etcdutl beside the real one", "the tools in tools/bin or rusd aren't built");
     };
@@ -55,7 +55,7 @@ fn files(etcd: &Path, etcdctl: &Path) -> TempDir {
     server.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers, "--initial-cluster", &format!("default={peers}")]);
     server.current_dir(directory.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut server = server.spawn().expect("it starts");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let path = format!("{}:{}", etcdctl.parent().expect("a directory").display(), std::env::var("PATH").unwrap_or_default());
     let shell = |script: &str| {
         let mut command = Command::new("bash");
@@ -92,13 +92,13 @@ impl Side {
     fn run(&self, line: &str) -> String {
         let path = format!("{}:{}", self.path.display(), std::env::var("PATH").unwrap_or_default());
         let mut command = Command::new("timeout");
-        command.arg(PATIENCE.as_secs().to_string()).args(["bash", "-c", line]).stdin(Stdio::null()).env("PATH", path);
+        command.arg(TIMEOUT.as_secs().to_string()).args(["bash", "-c", line]).stdin(Stdio::null()).env("PATH", path);
         let Output { status, stdout, stderr } = command.current_dir(self.directory.path()).output().expect("there is a shell");
         let stdout = String::from_utf8_lossy(&stdout);
-        let stdout = if stdout.contains("Usage:") { without_sentences(&stdout) } else { stdout.into_owned() };
+        let stdout = if stdout.contains("Usage:") { without_descriptions(&stdout) } else { stdout.into_owned() };
         let stderr = String::from_utf8_lossy(&stderr);
         let told: String = match stderr.split_once("Usage:") {
-            Some(_) => without_sentences(&stderr),
+            Some(_) => without_descriptions(&stderr),
             None => stderr.lines().filter(|line| line.starts_with("Error:") || line.starts_with("Run ")).collect::<Vec<_>>().join("\n"),
         };
         format!("{status}\n{stdout}\nstderr:\n{told}")

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// How long to wait for an expected state.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// Runs one cluster at a time: an overloaded machine makes members lag, which `status` would
 /// report.
-static ALONE: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -41,7 +41,7 @@ pub struct Cluster {
     members: Vec<(&'static str, Child)>,
     endpoints: String,
     directory: TempDir,
-    _alone: MutexGuard<'static, ()>,
+    _serial: MutexGuard<'static, ()>,
 }
 
 impl Drop for Cluster {
@@ -55,7 +55,7 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub fn start(server: &Path) -> Self {
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = tempfile::tempdir().expect("a directory");
         let urls = NAMES.map(|name| (name, [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free()))));
         let all: Vec<String> = urls.iter().map(|(name, [peers, _])| format!("{name}={peers}")).collect();
@@ -69,7 +69,7 @@ impl Cluster {
             (*name, command.spawn().expect("it starts"))
         });
         let members = members.collect();
-        Self { members, endpoints: urls.map(|(_, [_, clients])| clients).join(","), directory, _alone: alone }
+        Self { members, endpoints: urls.map(|(_, [_, clients])| clients).join(","), directory, _serial: alone }
     }
 
     fn program() -> PathBuf {
@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Polls `rusd status` until `predicate` holds.
     pub fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let (code, text) = self.text(&["-w", "json"]);
             let answer: Value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
@@ -96,8 +96,8 @@ impl Cluster {
     }
 
     /// Polls `rusd status` until it exits with `code` and prints `expected`, ignoring line breaks.
-    pub fn says(&self, words: &[&str], code: i32, expected: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+    pub fn expect_output(&self, words: &[&str], code: i32, expected: &str) -> String {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let (found, text) = self.text(words);
             if found == code && text.replace('\n', " ").contains(expected) {
@@ -110,7 +110,7 @@ impl Cluster {
     /// Retries an etcdctl command until it succeeds: a new cluster rejects membership changes at
     /// first.
     pub fn ctl(&self, words: &[&str]) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let output = Command::new(Self::program()).args(["ctl", "--endpoints", &self.endpoints]).args(words).output().expect("it runs");
             if output.status.success() {
@@ -121,7 +121,7 @@ impl Cluster {
     }
 
     /// Runs a suggested command verbatim in a shell.
-    pub fn follow(&self, command: &str) {
+    pub fn run_suggested(&self, command: &str) {
         let bin = self.directory.path().join("bin");
         std::fs::create_dir_all(&bin).expect("it is ours");
         std::os::unix::fs::symlink(Self::program(), bin.join("rusd")).expect("it is new");

@@ -35,15 +35,15 @@ pub fn check_digest(path: &Path) -> Result<bool, ReadError> {
 }
 
 /// A writer that hashes its output so that it can append the digest.
-pub struct Sealing<W> {
+pub struct DigestWriter<W> {
     out: W,
-    sum: Sha256,
+    hasher: Sha256,
 }
 
-impl<W: Write> Sealing<W> {
+impl<W: Write> DigestWriter<W> {
     /// Wraps `out`.
     pub fn new(out: W) -> Self {
-        Self { out, sum: Sha256::new() }
+        Self { out, hasher: Sha256::new() }
     }
 
     /// Appends the digest and returns the inner writer.
@@ -56,14 +56,14 @@ impl<W: Write> Sealing<W> {
 
     /// Returns the digest without writing it, for callers that send it separately.
     pub fn finish(self) -> (W, [u8; DIGEST_BYTES]) {
-        (self.out, self.sum.finalize().into())
+        (self.out, self.hasher.finalize().into())
     }
 }
 
-impl<W: Write> Write for Sealing<W> {
+impl<W: Write> Write for DigestWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
-        self.sum.update(&bytes[..written]);
+        self.hasher.update(&bytes[..written]);
         Ok(written)
     }
 

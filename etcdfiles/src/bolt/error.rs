@@ -10,10 +10,10 @@ pub enum ReadError {
     Io(#[from] io::Error),
     /// A running etcd holds the file lock.
     #[error("an etcd is running on this database; stop it first")]
-    EtcdRuns,
+    LockedByEtcd,
     /// Another process holds a shared lock on the file.
     #[error("another process is reading this database; wait until it exits")]
-    IsRead,
+    LockedByReader,
     /// Neither meta page is valid.
     #[error("not an etcd database, or both of its meta pages are damaged")]
     NoDatabase,

@@ -9,17 +9,17 @@ use super::error::ReadError;
 use super::page::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, array};
 
 /// Pages up to this size are read whole. Larger ones hold large values, which are read on demand.
-const TOGETHER_BYTES: u64 = 64 << 10;
+const MAX_EAGER_READ_BYTES: u64 = 64 << 10;
 
 /// The file, with its geometry from the meta page.
-pub struct Source {
+pub struct PageSource {
     pub file: File,
     pub page_bytes: u64,
     /// The high-water mark: the number of used and free pages. Anything beyond it is ignored.
     pub pages: u64,
 }
 
-impl Source {
+impl PageSource {
     fn read(&self, at: u64, length: u64) -> Result<Bytes, ReadError> {
         let mut bytes = vec![0; length as usize];
         self.file.read_exact_at(&mut bytes, at)?;
@@ -50,19 +50,19 @@ impl Source {
             bytes = self.read(at, table)?;
         }
         let (elements, end) = elements(&header, &bytes, pages * self.page_bytes)?;
-        if end > bytes.len() as u64 && end <= TOGETHER_BYTES {
+        if end > bytes.len() as u64 && end <= MAX_EAGER_READ_BYTES {
             bytes = self.read(at, end)?;
         }
-        let content = if end <= bytes.len() as u64 { Content::Here(bytes) } else { Content::At(at) };
+        let content = if end <= bytes.len() as u64 { Content::Loaded(bytes) } else { Content::InFile(at) };
         Ok(Page { id, is_leaf: header.flags == LEAF, elements: elements.into(), content })
     }
 }
 
 #[derive(Clone)]
 enum Content {
-    Here(Bytes),
+    Loaded(Bytes),
     /// Not loaded; the page starts at this file offset.
-    At(u64),
+    InFile(u64),
 }
 
 /// A leaf or a branch.
@@ -92,7 +92,7 @@ impl Page {
             return Err(damage("inline bucket is not a leaf"));
         }
         let (elements, _) = elements(&header, &bytes, bytes.len() as u64)?;
-        Ok(Self { id: 0, is_leaf: true, elements: elements.into(), content: Content::Here(bytes) })
+        Ok(Self { id: 0, is_leaf: true, elements: elements.into(), content: Content::Loaded(bytes) })
     }
 
     pub fn len(&self) -> usize {
@@ -107,13 +107,13 @@ impl Page {
         self.elements[index].link == u64::from(IS_BUCKET)
     }
 
-    pub fn key(&self, source: &Source, index: usize) -> Result<Bytes, ReadError> {
+    pub fn key(&self, source: &PageSource, index: usize) -> Result<Bytes, ReadError> {
         let element = &self.elements[index];
         self.bytes(source, element.start, u64::from(element.key))
     }
 
     /// Returns a key with its value.
-    pub fn record(&self, source: &Source, index: usize) -> Result<(Bytes, Bytes), ReadError> {
+    pub fn record(&self, source: &PageSource, index: usize) -> Result<(Bytes, Bytes), ReadError> {
         let element = &self.elements[index];
         let mut key = self.bytes(source, element.start, u64::from(element.key) + u64::from(element.value))?;
         let value = key.split_off(element.key as usize);
@@ -121,7 +121,7 @@ impl Page {
     }
 
     /// Returns the index of the first element whose key is >= `key`.
-    pub fn search(&self, source: &Source, key: &[u8]) -> Result<usize, ReadError> {
+    pub fn search(&self, source: &PageSource, key: &[u8]) -> Result<usize, ReadError> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
@@ -130,10 +130,10 @@ impl Page {
         Ok(low)
     }
 
-    fn bytes(&self, source: &Source, start: u64, length: u64) -> Result<Bytes, ReadError> {
+    fn bytes(&self, source: &PageSource, start: u64, length: u64) -> Result<Bytes, ReadError> {
         match &self.content {
-            Content::Here(bytes) => Ok(bytes.slice(start as usize..(start + length) as usize)),
-            Content::At(at) => source.read(at + start, length),
+            Content::Loaded(bytes) => Ok(bytes.slice(start as usize..(start + length) as usize)),
+            Content::InFile(at) => source.read(at + start, length),
         }
     }
 }

@@ -19,5 +19,5 @@ mod tree;
 mod walk;
 pub mod write;
 
-pub use digest::{DIGEST_BYTES, Sealing, check_digest};
+pub use digest::{DIGEST_BYTES, DigestWriter, check_digest};
 pub use walk::Records;

@@ -73,7 +73,7 @@ impl Meta {
     }
 
     /// Whether this page was written on a big-endian machine.
-    pub fn is_mirrored(page: &[u8]) -> bool {
+    pub fn is_big_endian(page: &[u8]) -> bool {
         page.get(HEADER_BYTES..HEADER_BYTES + 4) == Some(&MAGIC.to_be_bytes())
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use super::error::ReadError;
-use super::leaf::{Page, Source};
+use super::leaf::{Page, PageSource};
 use super::page::{HEADER_BYTES, META_BYTES, Meta, array};
 use super::walk::{Contents, Records};
 
@@ -28,7 +28,7 @@ pub enum Lock {
 /// An open database. Clones share the file; the lock is released with the last clone.
 #[derive(Clone)]
 pub struct Database {
-    source: Arc<Source>,
+    source: Arc<PageSource>,
     root: u64,
 }
 
@@ -36,7 +36,7 @@ impl Database {
     /// Opens a snapshot file or the `member/snap/db` of a stopped etcd.
     pub fn open(path: &Path, lock: Lock) -> Result<Self, ReadError> {
         let file = File::open(path)?;
-        take(&file, lock)?;
+        acquire_lock(&file, lock)?;
         let length = file.metadata()?.len();
         let meta = newest_meta(&file)?;
         let page_bytes = u64::from(meta.page_bytes);
@@ -44,7 +44,7 @@ impl Database {
         if expected > length {
             return Err(ReadError::Short { expected, found: length });
         }
-        let source = Source { file, page_bytes, pages: meta.high_water };
+        let source = PageSource { file, page_bytes, pages: meta.high_water };
         Ok(Self { source: Arc::new(source), root: meta.root })
     }
 
@@ -98,7 +98,7 @@ enum Tree {
 /// A bucket, which can be iterated repeatedly.
 #[derive(Clone)]
 pub struct Bucket {
-    source: Arc<Source>,
+    source: Arc<PageSource>,
     tree: Tree,
     contents: Contents,
 }
@@ -113,8 +113,8 @@ impl Bucket {
     pub fn records_from(&self, key: &[u8]) -> Records {
         let records = Records::new(Arc::clone(&self.source), self.contents);
         match &self.tree {
-            Tree::Page(root) => records.begin_at(*root, key),
-            Tree::Inline(page) => records.begin_in(page.clone(), key),
+            Tree::Page(root) => records.seek(*root, key),
+            Tree::Inline(page) => records.seek_inline(page.clone(), key),
         }
     }
 
@@ -125,7 +125,7 @@ impl Bucket {
     }
 }
 
-fn take(file: &File, lock: Lock) -> Result<(), ReadError> {
+fn acquire_lock(file: &File, lock: Lock) -> Result<(), ReadError> {
     let tried = match lock {
         Lock::Shared => file.try_lock_shared(),
         Lock::Exclusive => file.try_lock(),
@@ -134,8 +134,8 @@ fn take(file: &File, lock: Lock) -> Result<(), ReadError> {
         Ok(()) => Ok(()),
         Err(TryLockError::Error(error)) => Err(error.into()),
         // etcd holds an exclusive lock; a reader holds a shared one.
-        Err(TryLockError::WouldBlock) if lock == Lock::Exclusive && file.try_lock_shared().is_ok() => Err(ReadError::IsRead),
-        Err(TryLockError::WouldBlock) => Err(ReadError::EtcdRuns),
+        Err(TryLockError::WouldBlock) if lock == Lock::Exclusive && file.try_lock_shared().is_ok() => Err(ReadError::LockedByReader),
+        Err(TryLockError::WouldBlock) => Err(ReadError::LockedByEtcd),
     }
 }
 
@@ -146,9 +146,9 @@ fn newest_meta(file: &File) -> Result<Meta, ReadError> {
     let mut page = [0; HEADER_BYTES + META_BYTES];
     let mut read = |at: u64| -> Result<Option<Meta>, ReadError> {
         match std::os::unix::fs::FileExt::read_exact_at(file, &mut page, at) {
-            Ok(()) if Meta::is_mirrored(&page) => Err(ReadError::ByteOrder),
+            Ok(()) if Meta::is_big_endian(&page) => Err(ReadError::ByteOrder),
             Ok(()) => {
-                Ok(Meta::decode(&page).filter(|meta| meta.page_bytes.is_power_of_two() && SIZES.contains(&u64::from(meta.page_bytes))))
+                Ok(Meta::decode(&page).filter(|meta| meta.page_bytes.is_power_of_two() && PAGE_SIZES.contains(&u64::from(meta.page_bytes))))
             }
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(error.into()),
@@ -159,8 +159,8 @@ fn newest_meta(file: &File) -> Result<Meta, ReadError> {
         let newer = second.filter(|second| second.transaction > first.transaction && second.page_bytes == first.page_bytes);
         return Ok(newer.unwrap_or(first));
     }
-    let mut size = *SIZES.start();
-    while size <= *SIZES.end() {
+    let mut size = *PAGE_SIZES.start();
+    while size <= *PAGE_SIZES.end() {
         if let Some(second) = read(size)?.filter(|second| u64::from(second.page_bytes) == size) {
             return Ok(second);
         }
@@ -170,4 +170,4 @@ fn newest_meta(file: &File) -> Result<Meta, ReadError> {
 }
 
 /// The page sizes that bbolt probes.
-const SIZES: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;
+const PAGE_SIZES: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;

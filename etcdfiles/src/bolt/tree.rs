@@ -19,7 +19,7 @@ use std::io::{self, Write};
 use super::page::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF, PAGE_BYTES};
 
 /// bbolt never splits a page with up to this many elements, whatever their size.
-const KEPT_TOGETHER: usize = 4;
+const MAX_UNSPLIT_ELEMENTS: usize = 4;
 
 /// A leaf this large is closed even if bbolt would allow more, because it is buffered in memory.
 const LEAF_BYTES_MAX: u64 = 64 << 10;
@@ -109,19 +109,19 @@ impl Tree {
         leaf.body.clear();
         leaf.body.shrink_to(2 * LEAF_BYTES_MAX as usize);
         leaf.content = 0;
-        self.enter(pages, 0, first, id)
+        self.add_child(pages, 0, first, id)
     }
 
     /// Adds a page to its parent branch. A full branch is cut before its last two children, so that
     /// the next one also has two.
-    fn enter<W: Write>(&mut self, pages: &mut Pages<W>, level: usize, first: Vec<u8>, id: u64) -> io::Result<()> {
+    fn add_child<W: Write>(&mut self, pages: &mut Pages<W>, level: usize, first: Vec<u8>, id: u64) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Branch::default());
         }
         let branch = &mut self.levels[level];
         branch.children.push((first, id));
         let children = branch.children.len();
-        if branch.used() >= PAGE_BYTES && children >= KEPT_TOGETHER {
+        if branch.used() >= PAGE_BYTES && children >= MAX_UNSPLIT_ELEMENTS {
             self.end_branch(pages, level, children - 2)?;
         }
         Ok(())
@@ -135,7 +135,7 @@ impl Tree {
         let body: Vec<u8> = ended.children.iter().flat_map(|(key, _)| key).copied().collect();
         let id = pages.put(BRANCH, &ended.encode(), &body, ended.used())?;
         let first = ended.children.into_iter().next().map(|(key, _)| key).unwrap_or_default();
-        self.enter(pages, level + 1, first, id)
+        self.add_child(pages, level + 1, first, id)
     }
 }
 
@@ -157,7 +157,7 @@ impl Leaf {
 
     fn fits(&self, size: u64) -> bool {
         let count = self.elements.len();
-        count == 0 || self.used() + size < PAGE_BYTES || (count < KEPT_TOGETHER && self.used() < LEAF_BYTES_MAX)
+        count == 0 || self.used() + size < PAGE_BYTES || (count < MAX_UNSPLIT_ELEMENTS && self.used() < LEAF_BYTES_MAX)
     }
 
     fn push(&mut self, flags: u32, key: &[u8], value: Value<'_>) {
@@ -216,13 +216,13 @@ impl Branch {
 mod tests {
     use std::path::Path;
 
-    use super::super::leaf::Source;
+    use super::super::leaf::PageSource;
     use super::super::page::Meta;
     use super::super::write::{Plan, Writer};
     use super::*;
 
     /// Writes a bucket of `count` elements and returns its pages.
-    fn written(path: &Path, count: u32, key: usize, value: impl Fn(u32) -> usize) -> (Source, u64) {
+    fn written(path: &Path, count: u32, key: usize, value: impl Fn(u32) -> usize) -> (PageSource, u64) {
         let name = |index: u32| [&index.to_be_bytes()[..], &vec![b'k'; key - 4]].concat();
         let mut plan = Plan::new();
         plan.bucket(b"key").expect("in order");
@@ -234,19 +234,19 @@ mod tests {
         writer.finish().expect("ended");
         let bytes = std::fs::read(path).expect("read");
         let meta = Meta::decode(&bytes).expect("whole");
-        let source = Source { file: std::fs::File::open(path).expect("opened"), page_bytes: PAGE_BYTES, pages: meta.high_water };
+        let source = PageSource { file: std::fs::File::open(path).expect("opened"), page_bytes: PAGE_BYTES, pages: meta.high_water };
         let (_, bucket) = source.page(meta.root).expect("the root").record(&source, 0).expect("the bucket");
         (source, u64::from_le_bytes(*bucket.first_chunk().expect("the root of the bucket")))
     }
 
     /// Checks the four invariants in a subtree and returns its element count.
-    fn check(source: &Source, id: u64) -> u32 {
+    fn check(source: &PageSource, id: u64) -> u32 {
         let page = source.page(id).expect("it can be read");
         assert!(page.len() > 0, "page {id} is empty");
         if page.is_leaf {
             let size = |index| page.record(source, index).map(|(key, value)| ELEMENT_BYTES + key.len() + value.len()).expect("there");
             let used = HEADER_BYTES + (0..page.len()).map(size).sum::<usize>();
-            assert!(page.len() <= KEPT_TOGETHER || (used as u64) < PAGE_BYTES, "leaf {id} has {} elements of {used} bytes", page.len());
+            assert!(page.len() <= MAX_UNSPLIT_ELEMENTS || (used as u64) < PAGE_BYTES, "leaf {id} has {} elements of {used} bytes", page.len());
             return page.len() as u32;
         }
         assert!(page.len() >= 2, "branch {id} has one child");

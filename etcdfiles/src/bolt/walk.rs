@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::error::ReadError;
-use super::leaf::{Page, Source};
+use super::leaf::{Page, PageSource};
 
 /// Maximum depth. With two children per branch, a deeper tree would not fit in the largest file.
 const LEVELS_MAX: usize = 48;
@@ -22,30 +22,30 @@ pub enum Contents {
 
 /// Iterator over a bucket's keys and values in ascending order. It ends after an error.
 pub struct Records {
-    source: Arc<Source>,
+    source: Arc<PageSource>,
     contents: Contents,
     /// The path from the root: each page with the index of its next element.
-    way: Vec<(Page, usize)>,
+    stack: Vec<(Page, usize)>,
     /// The last key returned.
     last: Vec<u8>,
     failed: Option<ReadError>,
 }
 
 impl Records {
-    pub(super) fn new(source: Arc<Source>, contents: Contents) -> Self {
-        Self { source, contents, way: Vec::new(), last: Vec::new(), failed: None }
+    pub(super) fn new(source: Arc<PageSource>, contents: Contents) -> Self {
+        Self { source, contents, stack: Vec::new(), last: Vec::new(), failed: None }
     }
 
     /// Positions the cursor at the first key >= `key`.
-    pub(super) fn begin_at(mut self, root: u64, key: &[u8]) -> Self {
+    pub(super) fn seek(mut self, root: u64, key: &[u8]) -> Self {
         self.failed = self.descend(root, key).err();
         self
     }
 
     /// Positions the cursor at the first key >= `key` in a single-leaf tree.
-    pub(super) fn begin_in(mut self, leaf: Page, key: &[u8]) -> Self {
+    pub(super) fn seek_inline(mut self, leaf: Page, key: &[u8]) -> Self {
         match leaf.search(&self.source, key) {
-            Ok(index) => self.way.push((leaf, index)),
+            Ok(index) => self.stack.push((leaf, index)),
             Err(error) => self.failed = Some(error),
         }
         self
@@ -56,7 +56,7 @@ impl Records {
         loop {
             let found = page.search(&self.source, key)?;
             if page.is_leaf {
-                self.way.push((page, found));
+                self.stack.push((page, found));
                 return Ok(());
             }
             if page.len() == 0 {
@@ -66,7 +66,7 @@ impl Records {
             let is_there = found < page.len() && page.key(&self.source, found)? == key;
             let index = if is_there { found } else { found.saturating_sub(1) };
             let child = self.child(&page, index)?;
-            self.way.push((page, index + 1));
+            self.stack.push((page, index + 1));
             page = child;
         }
     }
@@ -75,7 +75,7 @@ impl Records {
     fn child(&self, branch: &Page, index: usize) -> Result<Page, ReadError> {
         let child = self.source.page(branch.child(index))?;
         let damage = |what| Err(ReadError::Page { page: child.id, what });
-        if self.way.len() >= LEVELS_MAX {
+        if self.stack.len() >= LEVELS_MAX {
             return damage("cycle in the tree");
         }
         if child.len() == 0 {
@@ -91,10 +91,10 @@ impl Records {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
-        while let Some((page, next)) = self.way.last_mut() {
+        while let Some((page, next)) = self.stack.last_mut() {
             let index = *next;
             if index == page.len() {
-                self.way.pop();
+                self.stack.pop();
                 continue;
             }
             *next += 1;
@@ -105,7 +105,7 @@ impl Records {
             }
             if !page.is_leaf {
                 let child = self.child(&page, index)?;
-                self.way.push((child, 0));
+                self.stack.push((child, 0));
                 continue;
             }
             if page.is_bucket(index) != (self.contents == Contents::Buckets) {
@@ -125,7 +125,7 @@ impl Iterator for Records {
     fn next(&mut self) -> Option<Self::Item> {
         let record = self.advance();
         if record.is_err() {
-            self.way.clear();
+            self.stack.clear();
         }
         record.transpose()
     }

@@ -73,7 +73,7 @@ pub enum WalError {
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn is_there(folder: &Path) -> io::Result<bool> {
+pub fn exists(folder: &Path) -> io::Result<bool> {
     match segments::newest(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         newest => Ok(newest?.is_some()),
@@ -120,9 +120,9 @@ impl Log {
         let mut log =
             Self { segments, owner: owner.ok_or(WalError::NoOwner)?, state, snapshot: Snapshot::default(), first: first.max(1), entries };
         for (position, snapshot) in snapshots {
-            log.begin_after(position, snapshot)?;
+            log.apply_snapshot(position, snapshot)?;
         }
-        log.check_whole()?;
+        log.check_complete()?;
         Ok(log)
     }
 
@@ -160,7 +160,7 @@ impl Log {
         let skipped = index.saturating_sub(self.first).min(self.entries.len() as u64) as usize;
         let mut frames = self.segments.frames();
         self.entries[skipped..].iter().map(move |position| {
-            frames.go_to(*position);
+            frames.seek(*position);
             let frame = frames.next()?.ok_or_else(|| frames.damage(*position, "an entry has disappeared"))?;
             entry(&frames, &frame)
         })
@@ -168,7 +168,7 @@ impl Log {
 
     /// Drops the entries that a snapshot supersedes: all written before it, unless it was taken
     /// from them.
-    fn begin_after(&mut self, position: u64, snapshot: Snapshot) -> Result<(), WalError> {
+    fn apply_snapshot(&mut self, position: u64, snapshot: Snapshot) -> Result<(), WalError> {
         let own = self.indexes().contains(&snapshot.index).then(|| self.entries(snapshot.index).next()).flatten().transpose()?;
         if own.is_none_or(|entry| entry.term != snapshot.term) && self.first <= snapshot.index {
             let count = (snapshot.index + 1 - self.first).min(self.entries.len() as u64) as usize;
@@ -183,7 +183,7 @@ impl Log {
         Ok(())
     }
 
-    fn check_whole(&self) -> Result<(), WalError> {
+    fn check_complete(&self) -> Result<(), WalError> {
         if self.first > self.snapshot.index + 1 {
             return Err(WalError::Gap { last: self.snapshot.index, next: self.first });
         }
@@ -225,7 +225,7 @@ impl Scan {
         }
         let crc = crc32c::crc32c_append(self.crc, &record.data);
         if crc != record.crc {
-            return if frames.is_half_written(&frame) { Ok(false) } else { Err(frames.damage(at, "record checksum mismatch")) };
+            return if frames.is_torn_frame(&frame) { Ok(false) } else { Err(frames.damage(at, "record checksum mismatch")) };
         }
         self.crc = crc;
         match record.kind {
@@ -235,7 +235,7 @@ impl Scan {
                     return Err(frames.damage(at, "it belongs to another member"));
                 }
             }
-            messages::ENTRY => self.enter(at, entry(frames, &frame)?.index)?,
+            messages::ENTRY => self.index_entry(at, entry(frames, &frame)?.index)?,
             messages::STATE => self.state = message(frames, &frame)?,
             messages::SNAPSHOT => {
                 let snapshot: Snapshot = message(frames, &frame)?;
@@ -249,7 +249,7 @@ impl Scan {
         Ok(true)
     }
 
-    fn enter(&mut self, position: u64, index: u64) -> Result<(), WalError> {
+    fn index_entry(&mut self, position: u64, index: u64) -> Result<(), WalError> {
         let next = self.first + self.entries.len() as u64;
         let is_after_snapshot = || self.snapshots.iter().any(|(_, snapshot)| snapshot.index.checked_add(1) == Some(index));
         if index > next && !self.entries.is_empty() && !is_after_snapshot() {

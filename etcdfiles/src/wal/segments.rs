@@ -19,7 +19,7 @@ const SECTOR_BYTES: u64 = 512;
 /// A longer record indicates corruption: no etcd request comes near this size.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
 /// Readahead size; most records are small.
-const AHEAD_BYTES: u64 = 256 << 10;
+const READAHEAD_BYTES: u64 = 256 << 10;
 
 struct Segment {
     name: String,
@@ -134,13 +134,13 @@ impl Frames<'_> {
     }
 
     /// Seeks to the frame at `position`.
-    pub fn go_to(&mut self, position: u64) {
+    pub fn seek(&mut self, position: u64) {
         self.segment = self.segments.partition_point(|segment| segment.end <= position);
         self.position = position;
     }
 
     /// Whether a frame with a bad checksum is a torn write, which was never acknowledged.
-    pub fn is_half_written(&self, frame: &Frame) -> bool {
+    pub fn is_torn_frame(&self, frame: &Frame) -> bool {
         self.is_torn(frame.position, &frame.bytes)
     }
 
@@ -178,7 +178,7 @@ impl Frames<'_> {
     fn read(&mut self, position: u64, length: u64) -> io::Result<Bytes> {
         if position < self.ahead_at || position + length > self.ahead_at + self.ahead.len() as u64 {
             let segment = &self.segments[self.segment];
-            let mut bytes = vec![0; length.max(AHEAD_BYTES.min(segment.end - position)) as usize];
+            let mut bytes = vec![0; length.max(READAHEAD_BYTES.min(segment.end - position)) as usize];
             segment.file.read_exact_at(&mut bytes, position - segment.start)?;
             (self.ahead, self.ahead_at) = (bytes.into(), position);
         }

@@ -5,7 +5,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rusd_etcdfiles::bolt::Sealing;
+use rusd_etcdfiles::bolt::DigestWriter;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::bolt::write::{Plan, Writer};
 use rusd_etcdfiles::schema::Revision;
@@ -33,7 +33,7 @@ pub fn database(buckets: &Buckets) -> Vec<u8> {
 
 /// Writes a database with its digest, as a snapshot file.
 pub fn save(path: &Path, database: &[u8]) {
-    let mut file = Sealing::new(BufWriter::new(std::fs::File::create(path).expect("created")));
+    let mut file = DigestWriter::new(BufWriter::new(std::fs::File::create(path).expect("created")));
     file.write_all(database).expect("written");
     file.seal().expect("sealed");
 }

@@ -35,7 +35,7 @@ pub enum Verdict {
 
 /// The status of a member id in the applied state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Record {
+pub enum MemberBinding {
     /// It is a member, bound to this data dir id; 0 until it has published one.
     Member(u64),
     /// It was removed.
@@ -48,11 +48,11 @@ pub enum Record {
 ///
 /// The incarnation is checked first, since removals, data dirs and log positions are meaningless
 /// across incarnations.
-pub fn admit(me: &Caller, caller: &Caller, record: Record) -> Verdict {
+pub fn admit(me: &Caller, caller: &Caller, record: MemberBinding) -> Verdict {
     let expects_another = caller.target_id != 0 && differ(caller.target_data_dir_id, me.data_dir_id);
     match record {
         _ if caller.cluster_id != me.cluster_id => Verdict::OtherCluster,
-        _ if !me.understands(caller) => Verdict::OtherVersion,
+        _ if !me.is_compatible_with(caller) => Verdict::OtherVersion,
         _ if differ(caller.target_id, me.member_id) => Verdict::WrongTarget,
         _ if caller.member_id == me.member_id => Verdict::Myself,
         _ if differ(caller.incarnation, me.incarnation) => Verdict::OtherHistory,
@@ -60,13 +60,13 @@ pub fn admit(me: &Caller, caller: &Caller, record: Record) -> Verdict {
         // wipe.
         _ if me.bindings.contradict(&caller.bindings) => Verdict::OtherHistory,
         // Older releases may disagree on the origin of one state. They agree on its data dirs.
-        _ if differ(caller.origin.number(), me.origin.number()) && record != Record::Member(caller.data_dir_id) => Verdict::OtherHistory,
-        Record::Removed => Verdict::Removed,
-        Record::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
+        _ if differ(caller.origin.number(), me.origin.number()) && record != MemberBinding::Member(caller.data_dir_id) => Verdict::OtherHistory,
+        MemberBinding::Removed => Verdict::Removed,
+        MemberBinding::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
         _ if expects_another && me.origin != Origin::NONE => Verdict::OtherHistory,
         // A member with an older membership than the caller's is behind, and would never catch up
         // if it rejected the caller.
-        Record::Unknown if me.membership.is_some() && me.membership >= caller.membership => Verdict::Stranger,
+        MemberBinding::Unknown if me.membership.is_some() && me.membership >= caller.membership => Verdict::Stranger,
         _ if expects_another => Verdict::WipedHere,
         _ => Verdict::Welcome,
     }
@@ -87,52 +87,52 @@ mod tests {
     }
 
     /// 11 has published its data dir, 12 hasn't, and 66 was removed.
-    fn judge(me: &Caller, caller: Caller) -> Verdict {
+    fn verdict_for(me: &Caller, caller: Caller) -> Verdict {
         let record = match caller.member_id {
-            _ if me.membership.is_none() => Record::Unknown,
-            11 => Record::Member(110),
-            12 => Record::Member(0),
-            66 => Record::Removed,
-            _ => Record::Unknown,
+            _ if me.membership.is_none() => MemberBinding::Unknown,
+            11 => MemberBinding::Member(110),
+            12 => MemberBinding::Member(0),
+            66 => MemberBinding::Removed,
+            _ => MemberBinding::Unknown,
         };
         admit(me, &caller, record)
     }
 
     #[test]
-    fn strangers_are_judged_by_the_newer_membership() {
+    fn unknown_peers_are_admitted_by_the_newer_membership() {
         let me = &Caller { membership: at(5), ..Caller::new(1, 10, 100) };
         let call = |id, dir, index| Caller { membership: at(index), ..Caller::new(1, id, dir) };
-        assert_eq!(judge(me, call(11, 110, 0)), Verdict::Welcome);
-        assert_eq!(judge(me, call(12, 7, 0)), Verdict::Welcome, "data dir not published yet");
-        assert_eq!(judge(me, call(11, 111, 9)), Verdict::Wiped);
-        assert_eq!(judge(me, call(66, 1, 9)), Verdict::Removed);
-        assert_eq!(judge(me, call(13, 1, 5)), Verdict::Stranger);
-        assert_eq!(judge(me, call(13, 1, 6)), Verdict::Welcome, "we are the ones behind");
-        assert_eq!(judge(me, Caller::new(2, 11, 110)), Verdict::OtherCluster);
-        assert_eq!(judge(me, Caller { target_id: 99, ..call(11, 110, 5) }), Verdict::WrongTarget);
+        assert_eq!(verdict_for(me, call(11, 110, 0)), Verdict::Welcome);
+        assert_eq!(verdict_for(me, call(12, 7, 0)), Verdict::Welcome, "data dir not published yet");
+        assert_eq!(verdict_for(me, call(11, 111, 9)), Verdict::Wiped);
+        assert_eq!(verdict_for(me, call(66, 1, 9)), Verdict::Removed);
+        assert_eq!(verdict_for(me, call(13, 1, 5)), Verdict::Stranger);
+        assert_eq!(verdict_for(me, call(13, 1, 6)), Verdict::Welcome, "we are the ones behind");
+        assert_eq!(verdict_for(me, Caller::new(2, 11, 110)), Verdict::OtherCluster);
+        assert_eq!(verdict_for(me, Caller { target_id: 99, ..call(11, 110, 5) }), Verdict::WrongTarget);
         let to = |target_data_dir_id| Caller { target_id: 10, target_data_dir_id, ..call(11, 110, 5) };
-        assert_eq!((judge(me, to(100)), judge(me, to(0))), (Verdict::Welcome, Verdict::Welcome));
-        assert_eq!(judge(me, to(101)), Verdict::WipedHere);
-        assert_eq!(judge(me, Caller { version: 9, oldest_version: 8, ..call(11, 110, 5) }), Verdict::OtherVersion);
+        assert_eq!((verdict_for(me, to(100)), verdict_for(me, to(0))), (Verdict::Welcome, Verdict::Welcome));
+        assert_eq!(verdict_for(me, to(101)), Verdict::WipedHere);
+        assert_eq!(verdict_for(me, Caller { version: 9, oldest_version: 8, ..call(11, 110, 5) }), Verdict::OtherVersion);
     }
 
     #[test]
-    fn another_incarnation_is_told_by_ids_origins_and_data_dirs() {
+    fn another_incarnation_is_detected_by_ids_origins_and_data_dirs() {
         let (restored, other) = (Origin::of_snapshot(77), Origin::of_snapshot(78));
         let me = &Caller { membership: at(1 << 32), origin: restored, incarnation: 100, ..Caller::new(1, 10, 100) };
         let call = |id, dir, origin| Caller { membership: at(3), origin, ..Caller::new(1, id, dir) };
-        assert_eq!(judge(me, call(12, 7, restored)), Verdict::Welcome);
-        assert_eq!(judge(me, Caller { incarnation: 7, ..call(12, 7, restored) }), Verdict::OtherHistory, "a second restore of the same backup");
-        assert_eq!(judge(me, call(12, 7, Origin::NONE)), Verdict::Welcome, "it is empty, and adopts this state");
-        assert_eq!(judge(me, call(12, 7, Origin::FOUNDED)), Verdict::OtherHistory);
-        assert_eq!(judge(me, call(12, 7, other)), Verdict::OtherHistory, "restored from another backup");
-        assert_eq!(judge(me, call(66, 7, Origin::FOUNDED)), Verdict::OtherHistory, "a removal in another incarnation doesn't count");
-        assert_eq!(judge(me, call(11, 110, Origin::FOUNDED)), Verdict::Welcome, "they have agreed on its data dir");
+        assert_eq!(verdict_for(me, call(12, 7, restored)), Verdict::Welcome);
+        assert_eq!(verdict_for(me, Caller { incarnation: 7, ..call(12, 7, restored) }), Verdict::OtherHistory, "a second restore of the same backup");
+        assert_eq!(verdict_for(me, call(12, 7, Origin::NONE)), Verdict::Welcome, "it is empty, and adopts this state");
+        assert_eq!(verdict_for(me, call(12, 7, Origin::BOOTSTRAPPED)), Verdict::OtherHistory);
+        assert_eq!(verdict_for(me, call(12, 7, other)), Verdict::OtherHistory, "restored from another backup");
+        assert_eq!(verdict_for(me, call(66, 7, Origin::BOOTSTRAPPED)), Verdict::OtherHistory, "a removal in another incarnation doesn't count");
+        assert_eq!(verdict_for(me, call(11, 110, Origin::BOOTSTRAPPED)), Verdict::Welcome, "they have agreed on its data dir");
         let old = Caller { target_id: 10, target_data_dir_id: 101, ..call(12, 7, Origin::NONE) };
-        assert_eq!(judge(me, old), Verdict::OtherHistory, "it expects this member's previous data dir");
-        assert_eq!(judge(me, Caller { member_id: 13, ..old }), Verdict::OtherHistory, "and isn't a member any more");
+        assert_eq!(verdict_for(me, old), Verdict::OtherHistory, "it expects this member's previous data dir");
+        assert_eq!(verdict_for(me, Caller { member_id: 13, ..old }), Verdict::OtherHistory, "and isn't a member any more");
         let empty = &Caller::new(1, 10, 100);
-        assert_eq!(judge(empty, old), Verdict::WipedHere);
-        assert_eq!(judge(empty, call(12, 7, restored)), Verdict::Welcome);
+        assert_eq!(verdict_for(empty, old), Verdict::WipedHere);
+        assert_eq!(verdict_for(empty, call(12, 7, restored)), Verdict::Welcome);
     }
 }

@@ -13,7 +13,7 @@ use rusd_storage::types::LogPosition;
 use std::collections::BTreeMap;
 
 /// Rejections from further peers are ignored. A cluster is small, but a caller can claim any id.
-const PEERS_MAX: usize = 1024;
+const MAX_PEERS: usize = 1024;
 
 /// A peer's rejection of this member, with the peer's state for evaluating it. Older releases send
 /// zeros for the fields they lack.
@@ -54,24 +54,24 @@ impl Rejection {
 
 /// Why this member is fenced and must stop.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Expulsion {
+pub enum FencingReason {
     /// This member was permanently removed.
     Removed,
     /// The data dir isn't the one that this member has published.
     Wiped,
     /// So many voters belong to another incarnation that this one can't reach a quorum. Holds the
     /// members that rejected it.
-    OtherHistory(Vec<u64>),
+    OtherIncarnation(Vec<u64>),
     /// The member with this id serves another incarnation, which takes precedence.
     SplitBrain(u64),
     /// This empty member was to bootstrap a cluster with the member of this id, which already has
     /// one.
-    NotAFounder(u64),
+    ClusterExists(u64),
     /// This member has lost durable state. The string describes the evidence.
-    SetBack(String),
+    RolledBack(String),
     /// The leader's log conflicts with entries committed here, up to this position. Other members
     /// have lost them.
-    Contradicted(LogPosition),
+    Diverged(LogPosition),
 }
 
 /// How long a member has been rejected without having a leader.
@@ -86,7 +86,7 @@ pub enum Leaderless {
 }
 
 /// The local state that the fencing decision needs.
-pub struct Facts<'a> {
+pub struct LocalView<'a> {
     /// This member's identity, as sent to its peers.
     pub me: Caller,
     /// The effective voters.
@@ -103,7 +103,7 @@ pub struct Facts<'a> {
     pub leaderless: Leaderless,
 }
 
-impl Facts<'_> {
+impl LocalView<'_> {
     /// Whether this member has never served a client with this data dir.
     fn is_new(&self) -> bool {
         (self.data_dir_of)(self.me.member_id) == 0
@@ -120,7 +120,7 @@ impl Rejections {
     pub fn set(&mut self, peer: u64, rejection: Option<Rejection>) -> bool {
         match rejection {
             None => self.0.remove(&peer).is_some(),
-            Some(_) if self.0.len() >= PEERS_MAX && !self.0.contains_key(&peer) => false,
+            Some(_) if self.0.len() >= MAX_PEERS && !self.0.contains_key(&peer) => false,
             Some(rejection) => self.0.insert(peer, rejection) != Some(rejection),
         }
     }
@@ -136,13 +136,13 @@ impl Rejections {
     }
 
     /// Decides whether this member must be fenced.
-    pub fn fence(&self, facts: &Facts<'_>) -> Option<Expulsion> {
+    pub fn fence(&self, facts: &LocalView<'_>) -> Option<FencingReason> {
         let Some(applied) = facts.applied else {
             // A member without state has nothing to lose, so one rejection is enough.
             let claims = |verdict| self.0.values().any(|rejection| rejection.verdict == verdict);
-            return if claims(Verdict::Removed) { Some(Expulsion::Removed) } else { claims(Verdict::Wiped).then_some(Expulsion::Wiped) };
+            return if claims(Verdict::Removed) { Some(FencingReason::Removed) } else { claims(Verdict::Wiped).then_some(FencingReason::Wiped) };
         };
-        self.removed(facts, applied).or_else(|| self.outvoted(facts)).or_else(|| self.outranked(facts))
+        self.removed(facts, applied).or_else(|| self.quorum_impossible(facts)).or_else(|| self.loses_split_brain(facts))
     }
 
     /// A removal is proven by a peer whose data dir id is on record here, and whose membership is
@@ -151,7 +151,7 @@ impl Rejections {
     /// After a start it takes effect at once: two members removed by `--force-new-cluster` would
     /// otherwise elect each other. But if this member's log reaches that membership's index, the
     /// peer may have been forced while the others were alive, so they get time to reconnect.
-    fn removed(&self, facts: &Facts<'_>, applied: LogPosition) -> Option<Expulsion> {
+    fn removed(&self, facts: &LocalView<'_>, applied: LogPosition) -> Option<FencingReason> {
         let proofs = self.0.iter().filter(|(peer, rejection)| {
             let is_known = rejection.data_dir_id != 0 && rejection.data_dir_id == (facts.data_dir_of)(**peer);
             rejection.verdict == Verdict::Removed && is_known && rejection.membership > applied
@@ -161,12 +161,12 @@ impl Rejections {
             true => !facts.had_a_leader || facts.leaderless >= Leaderless::Briefly,
             false => !facts.had_a_leader && facts.leaderless == Leaderless::Long,
         };
-        is_due.then_some(Expulsion::Removed)
+        is_due.then_some(FencingReason::Removed)
     }
 
     /// The voters that don't reject this member are too few for a quorum. A freshly restored member
     /// waits longer, since the others may be restored one at a time.
-    fn outvoted(&self, facts: &Facts<'_>) -> Option<Expulsion> {
+    fn quorum_impossible(&self, facts: &LocalView<'_>) -> Option<FencingReason> {
         if facts.leaderless < if facts.is_new() { Leaderless::Long } else { Leaderless::Briefly } {
             return None;
         }
@@ -182,20 +182,20 @@ impl Rejections {
         }
         let removes = |(id, it): &(u64, &Rejection)| it.verdict == Verdict::Removed && !differ(it.data_dir_id, (facts.data_dir_of)(*id));
         Some(match against.iter().all(removes) {
-            true => Expulsion::Removed,
-            false => Expulsion::OtherHistory(against.iter().map(|(id, _)| *id).collect()),
+            true => FencingReason::Removed,
+            false => FencingReason::OtherIncarnation(against.iter().map(|(id, _)| *id).collect()),
         })
     }
 
     /// Split brain: two incarnations each have a quorum, and the other one takes precedence. A
     /// single-member cluster that hasn't served a client yet yields to any.
-    fn outranked(&self, facts: &Facts<'_>) -> Option<Expulsion> {
+    fn loses_split_brain(&self, facts: &LocalView<'_>) -> Option<FencingReason> {
         let me = Rejection::by(&facts.me, Verdict::Welcome);
         let yields = facts.is_new() && facts.voters == [facts.me.member_id];
         let mut rivals =
             self.0.iter().filter(|(_, it)| matches!(it.verdict, Verdict::OtherHistory | Verdict::Wiped) && it.serving_voters > 0);
         let (peer, _) = rivals.find(|(_, rival)| yields || (me.serving_voters > 0 && rank(rival) > rank(&me)))?;
-        Some(Expulsion::SplitBrain(*peer))
+        Some(FencingReason::SplitBrain(*peer))
     }
 }
 
@@ -218,7 +218,7 @@ pub struct Acknowledged {
 
 impl Acknowledged {
     /// Records that the member has everything up to `position`.
-    pub fn note(&mut self, term: u64, position: LogPosition) {
+    pub fn record(&mut self, term: u64, position: LogPosition) {
         if self.term != term || self.position < Some(position) {
             *self = Self { term, position: Some(position) };
         }
@@ -232,10 +232,10 @@ impl Acknowledged {
 
     /// Decides whether a member whose log ends at `last` must be fenced, given the position that
     /// its current leader reports as `acknowledged`.
-    pub fn fence(acknowledged: LogPosition, last: Option<LogPosition>) -> Option<Expulsion> {
+    pub fn fence(acknowledged: LogPosition, last: Option<LogPosition>) -> Option<FencingReason> {
         (last < Some(acknowledged)).then(|| {
             let ends = last.map_or_else(|| "is empty".into(), |last| format!("ends at index {}", last.index));
-            Expulsion::SetBack(format!("its log {ends}, but it acknowledged index {} to the leader", acknowledged.index))
+            FencingReason::RolledBack(format!("its log {ends}, but it acknowledged index {} to the leader", acknowledged.index))
         })
     }
 }
@@ -250,23 +250,23 @@ mod tests {
 
     /// Member 1 has just started, has data dir id N * 10 on record for member N, and has applied
     /// entry 100 of term 2.
-    fn facts(voters: &[u64], leaderless: Leaderless) -> Facts<'_> {
+    fn local_view(voters: &[u64], leaderless: Leaderless) -> LocalView<'_> {
         let applied = Some(LogPosition { term: 2, index: 100 });
-        Facts { me: Caller::new(1, 1, 10), voters, applied, last_index: 100, data_dir_of: &|id| id * 10, had_a_leader: false, leaderless }
+        LocalView { me: Caller::new(1, 1, 10), voters, applied, last_index: 100, data_dir_of: &|id| id * 10, had_a_leader: false, leaderless }
     }
 
-    fn fence(facts: &Facts<'_>, rejections: &[(u64, Rejection)]) -> Option<Expulsion> {
+    fn fence(facts: &LocalView<'_>, rejections: &[(u64, Rejection)]) -> Option<FencingReason> {
         Rejections(rejections.iter().copied().collect()).fence(facts)
     }
 
     #[test]
-    fn one_claim_ends_only_a_member_without_state() {
-        let empty = Facts { applied: None, ..facts(&[2], Leaderless::Long) };
+    fn one_rejection_fences_only_a_member_without_state() {
+        let empty = LocalView { applied: None, ..local_view(&[2], Leaderless::Long) };
         let [wiped, removed, elsewhere] = [Verdict::Wiped, Verdict::Removed, Verdict::OtherCluster].map(|it| rejection(it, 20, 2, 5));
-        assert_eq!(fence(&empty, &[(2, wiped)]), Some(Expulsion::Wiped));
-        assert_eq!(fence(&empty, &[(2, wiped), (3, removed)]), Some(Expulsion::Removed));
+        assert_eq!(fence(&empty, &[(2, wiped)]), Some(FencingReason::Wiped));
+        assert_eq!(fence(&empty, &[(2, wiped), (3, removed)]), Some(FencingReason::Removed));
         assert_eq!(fence(&empty, &[(2, elsewhere)]), None);
-        assert_eq!(fence(&facts(&[1, 2, 3], Leaderless::Long), &[(2, wiped)]), None, "the peer's data may be older than a restore");
+        assert_eq!(fence(&local_view(&[1, 2, 3], Leaderless::Long), &[(2, wiped)]), None, "the peer's data may be older than a restore");
     }
 
     #[test]
@@ -274,7 +274,7 @@ mod tests {
         // Whether it exits at once, and after a long time without a leader.
         let exits = |last_index, data_dir_id, term, index| {
             let claim = [(2, rejection(Verdict::Removed, data_dir_id, term, index))];
-            [Leaderless::No, Leaderless::Long].map(|waited| fence(&Facts { last_index, ..facts(&[1, 2, 3], waited) }, &claim).is_some())
+            [Leaderless::No, Leaderless::Long].map(|waited| fence(&LocalView { last_index, ..local_view(&[1, 2, 3], waited) }, &claim).is_some())
         };
         assert_eq!((exits(100, 20, 2, 101), exits(100, 20, 3, 101)), ([true; 2], [true; 2]));
         assert_eq!(exits(100, 20, 3, 90), [false, true], "a member with a shorter log forced a new cluster");
@@ -285,24 +285,24 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_that_has_gone_on_without_this_member_ends_it() {
-        let judged = |voters: &[u64], rejections: &[(u64, Rejection)]| fence(&facts(voters, Leaderless::Briefly), rejections);
+    fn a_quorum_of_another_incarnation_fences_this_member() {
+        let judged = |voters: &[u64], rejections: &[(u64, Rejection)]| fence(&local_view(voters, Leaderless::Briefly), rejections);
         let [other, removed, moved, stranger, elsewhere] =
             [Verdict::OtherHistory, Verdict::Removed, Verdict::WrongTarget, Verdict::Stranger, Verdict::OtherCluster]
                 .map(|it| rejection(it, 0, 2, 0));
         assert_eq!(judged(&[1, 2, 3], &[(2, other)]), None);
         assert_eq!(judged(&[1, 2, 3], &[(2, other), (9, other)]), None, "9 has no vote");
-        assert_eq!(judged(&[1, 2, 3], &[(2, other), (3, removed)]), Some(Expulsion::OtherHistory(vec![2, 3])));
-        assert_eq!(judged(&[1, 2, 3], &[(2, removed), (3, removed)]), Some(Expulsion::Removed));
+        assert_eq!(judged(&[1, 2, 3], &[(2, other), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
+        assert_eq!(judged(&[1, 2, 3], &[(2, removed), (3, removed)]), Some(FencingReason::Removed));
         let unknown = Rejection { data_dir_id: 21, ..removed };
-        assert_eq!(judged(&[1, 2, 3], &[(2, unknown), (3, removed)]), Some(Expulsion::OtherHistory(vec![2, 3])), "its data must stay");
-        assert_eq!(judged(&[1, 2], &[(2, other)]), Some(Expulsion::OtherHistory(vec![2])));
+        assert_eq!(judged(&[1, 2, 3], &[(2, unknown), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])), "its data must stay");
+        assert_eq!(judged(&[1, 2], &[(2, other)]), Some(FencingReason::OtherIncarnation(vec![2])));
         assert_eq!(judged(&[1, 2, 3, 4, 5], &[(2, other), (3, other)]), None);
-        assert_eq!(judged(&[1, 2, 3], &[(2, other), (3, moved)]), Some(Expulsion::OtherHistory(vec![2, 3])));
+        assert_eq!(judged(&[1, 2, 3], &[(2, other), (3, moved)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
         assert_eq!(judged(&[1, 2, 3], &[(2, moved), (3, moved)]), None, "perhaps only the addresses are wrong");
         assert_eq!(judged(&[2, 3, 4], &[(2, stranger), (4, moved)]), None, "a new member at the address of 4");
         assert_eq!(judged(&[1], &[(2, removed)]), None, "it is the whole cluster");
-        assert_eq!(judged(&[2], &[(2, removed)]), Some(Expulsion::Removed), "a learner");
+        assert_eq!(judged(&[2], &[(2, removed)]), Some(FencingReason::Removed), "a learner");
         assert_eq!(judged(&[1, 2, 3], &[(2, elsewhere), (3, elsewhere)]), None, "its flags name the wrong cluster");
     }
 
@@ -311,9 +311,9 @@ mod tests {
         let yields = |(origin, serving_voters, incarnation), (rivals_origin, rivals_voters, rivals_incarnation)| {
             let me = Caller { origin, serving_voters, incarnation, ..Caller::new(1, 1, 10) };
             let rival = Caller { origin: rivals_origin, serving_voters: rivals_voters, incarnation: rivals_incarnation, ..me };
-            fence(&Facts { me, ..facts(&[1], Leaderless::No) }, &[(2, Rejection::by(&rival, Verdict::OtherHistory))]).is_some()
+            fence(&LocalView { me, ..local_view(&[1], Leaderless::No) }, &[(2, Rejection::by(&rival, Verdict::OtherHistory))]).is_some()
         };
-        let (founded, restored) = (Origin::FOUNDED, Origin::of_snapshot(77));
+        let (founded, restored) = (Origin::BOOTSTRAPPED, Origin::of_snapshot(77));
         let ascending = [(founded, 1, 9), (founded, 3, 5), (founded, 3, 6), (Origin::IMPORTED, 3, 4), (restored, 1, 3), (restored, 3, 2)];
         for (at, lower) in ascending.into_iter().enumerate() {
             for higher in &ascending[at + 1..] {
@@ -328,11 +328,11 @@ mod tests {
         let (at, mut known) = (|index| LogPosition { term: 1, index }, Acknowledged::default());
         assert_eq!(known.in_term(0), None);
         for (index, newest) in [(5, 5), (3, 5), (8, 8)] {
-            known.note(2, at(index));
+            known.record(2, at(index));
             assert_eq!(known.in_term(2), Some(at(newest)));
         }
         assert_eq!(known.in_term(3), None);
-        known.note(3, at(4));
+        known.record(3, at(4));
         assert_eq!((known.in_term(2), known.in_term(3)), (None, Some(at(4))));
     }
 }

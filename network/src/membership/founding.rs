@@ -10,7 +10,7 @@ use rusd_storage::cluster::{IMPORTS_BEGIN, Origin};
 
 /// What an empty member knows of another initial member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Founder {
+pub enum InitialPeer {
     /// It accepts this member, and has a state of this origin, or none.
     Accepts(Origin),
     /// It rejects this member.
@@ -21,20 +21,20 @@ pub enum Founder {
 
 /// The grace period for unreachable initial members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waited {
+pub enum GracePeriod {
     /// One of them may be about to start.
-    NotYet,
+    Running,
     /// It is over. As in etcd, a quorum proceeds without them.
-    Enough,
+    Elapsed,
     /// It never ends: an orchestrator starts all initial members, so an absent one may have data.
-    ForAll,
+    Unlimited,
 }
 
 /// What an empty member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Begin {
+pub enum BootstrapAction {
     /// Bootstrap the cluster. One member campaigns `first`, to avoid a split vote.
-    Found {
+    Bootstrap {
         /// Whether that is this member.
         first: bool,
     },
@@ -49,21 +49,21 @@ pub enum Begin {
 }
 
 /// Decides what the empty member `me` does, given all other initial members.
-pub fn begin(me: u64, others: &[(u64, Founder)], waited: Waited) -> Begin {
-    let ids = |is: &dyn Fn(Founder) -> bool| others.iter().filter(|(_, it)| is(*it)).map(|(id, _)| *id).collect::<Vec<u64>>();
-    let states = others.iter().filter_map(|(id, it)| if let Founder::Accepts(origin) = it { Some((*id, *origin)) } else { None });
+pub fn decide_bootstrap(me: u64, others: &[(u64, InitialPeer)], waited: GracePeriod) -> BootstrapAction {
+    let ids = |is: &dyn Fn(InitialPeer) -> bool| others.iter().filter(|(_, it)| is(*it)).map(|(id, _)| *id).collect::<Vec<u64>>();
+    let states = others.iter().filter_map(|(id, it)| if let InitialPeer::Accepts(origin) = it { Some((*id, *origin)) } else { None });
     // A backup takes precedence over a cluster that empty members have bootstrapped meanwhile.
     if let Some((from, origin)) = states.filter(|(_, origin)| *origin != Origin::NONE).max_by_key(|(_, origin)| origin.is_imported()) {
-        let imported = ids(&|it| matches!(it, Founder::Accepts(origin) if origin.is_imported()));
-        let agree = !origin.is_imported() || imported == ids(&|it| it == Founder::Accepts(origin));
-        return if agree { Begin::Follow(from, origin) } else { Begin::Conflict(imported) };
+        let imported = ids(&|it| matches!(it, InitialPeer::Accepts(origin) if origin.is_imported()));
+        let agree = !origin.is_imported() || imported == ids(&|it| it == InitialPeer::Accepts(origin));
+        return if agree { BootstrapAction::Follow(from, origin) } else { BootstrapAction::Conflict(imported) };
     }
-    let missing = ids(&|it| !matches!(it, Founder::Accepts(_)));
-    match (waited, ids(&|it| it == Founder::Rejects).first()) {
-        (Waited::ForAll, Some(id)) => Begin::Exit(*id),
-        _ if others.len() + 1 - missing.len() < quorum(others.len() + 1) => Begin::Wait(Vec::new()),
-        (Waited::NotYet | Waited::ForAll, _) if !missing.is_empty() => Begin::Wait(missing),
-        _ => Begin::Found { first: others.iter().all(|(id, _)| me < *id || missing.contains(id)) },
+    let missing = ids(&|it| !matches!(it, InitialPeer::Accepts(_)));
+    match (waited, ids(&|it| it == InitialPeer::Rejects).first()) {
+        (GracePeriod::Unlimited, Some(id)) => BootstrapAction::Exit(*id),
+        _ if others.len() + 1 - missing.len() < quorum(others.len() + 1) => BootstrapAction::Wait(Vec::new()),
+        (GracePeriod::Running | GracePeriod::Unlimited, _) if !missing.is_empty() => BootstrapAction::Wait(missing),
+        _ => BootstrapAction::Bootstrap { first: others.iter().all(|(id, _)| me < *id || missing.contains(id)) },
     }
 }
 
@@ -74,7 +74,7 @@ pub fn votes_for(follows: Origin, last_index: Option<u64>) -> bool {
     match follows {
         Origin::NONE => true,
         // Entry 0 is the same in every bootstrap.
-        Origin::FOUNDED => last_index > Some(0),
+        Origin::BOOTSTRAPPED => last_index > Some(0),
         _ => last_index >= Some(IMPORTS_BEGIN),
     }
 }
@@ -84,21 +84,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_member_founds_only_where_no_founder_has_data() {
-        let (empty, founded) = (Founder::Accepts(Origin::NONE), Founder::Accepts(Origin::FOUNDED));
+    fn an_empty_member_bootstraps_only_if_no_initial_member_has_data() {
+        let (empty, founded) = (InitialPeer::Accepts(Origin::NONE), InitialPeer::Accepts(Origin::BOOTSTRAPPED));
         let (old, new) = (Origin::of_snapshot(70), Origin::of_snapshot(71));
         for (others, waited, expected) in [
-            ([empty, empty], Waited::ForAll, Begin::Found { first: false }),
-            ([Founder::Absent, empty], Waited::NotYet, Begin::Wait(vec![1])),
-            ([Founder::Absent, empty], Waited::Enough, Begin::Found { first: true }),
-            ([Founder::Absent, empty], Waited::ForAll, Begin::Wait(vec![1])),
-            ([Founder::Rejects, empty], Waited::ForAll, Begin::Exit(1)),
-            ([Founder::Absent, Founder::Rejects], Waited::Enough, Begin::Wait(vec![])),
-            ([empty, founded], Waited::ForAll, Begin::Follow(3, Origin::FOUNDED)),
-            ([Founder::Accepts(old), founded], Waited::NotYet, Begin::Follow(1, old)),
-            ([Founder::Accepts(old), Founder::Accepts(new)], Waited::Enough, Begin::Conflict(vec![1, 3])),
+            ([empty, empty], GracePeriod::Unlimited, BootstrapAction::Bootstrap { first: false }),
+            ([InitialPeer::Absent, empty], GracePeriod::Running, BootstrapAction::Wait(vec![1])),
+            ([InitialPeer::Absent, empty], GracePeriod::Elapsed, BootstrapAction::Bootstrap { first: true }),
+            ([InitialPeer::Absent, empty], GracePeriod::Unlimited, BootstrapAction::Wait(vec![1])),
+            ([InitialPeer::Rejects, empty], GracePeriod::Unlimited, BootstrapAction::Exit(1)),
+            ([InitialPeer::Absent, InitialPeer::Rejects], GracePeriod::Elapsed, BootstrapAction::Wait(vec![])),
+            ([empty, founded], GracePeriod::Unlimited, BootstrapAction::Follow(3, Origin::BOOTSTRAPPED)),
+            ([InitialPeer::Accepts(old), founded], GracePeriod::Running, BootstrapAction::Follow(1, old)),
+            ([InitialPeer::Accepts(old), InitialPeer::Accepts(new)], GracePeriod::Elapsed, BootstrapAction::Conflict(vec![1, 3])),
         ] {
-            assert_eq!(begin(2, &[(1, others[0]), (3, others[1])], waited), expected, "{others:?}, {waited:?}");
+            assert_eq!(decide_bootstrap(2, &[(1, others[0]), (3, others[1])], waited), expected, "{others:?}, {waited:?}");
         }
     }
 }

@@ -24,10 +24,10 @@ mod fencing;
 mod founding;
 mod voters;
 
-pub use admission::{Record, Verdict, admit};
-pub use fencing::{Acknowledged, Expulsion, Facts, Leaderless, Rejection, Rejections};
-pub use founding::{Begin, Founder, Waited, begin, votes_for};
-pub use voters::{Unsafe, Voters, is_voter};
+pub use admission::{MemberBinding, Verdict, admit};
+pub use fencing::{Acknowledged, FencingReason, LocalView, Leaderless, Rejection, Rejections};
+pub use founding::{BootstrapAction, InitialPeer, GracePeriod, decide_bootstrap, votes_for};
+pub use voters::{UnsafeChange, Voters, is_voter};
 
 /// The quorum size for this number of voters.
 const fn quorum(voters: usize) -> usize {

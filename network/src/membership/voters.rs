@@ -14,7 +14,7 @@ use rusd_storage::command::MemberRecord;
 
 /// Why the strict check rejects a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unsafe {
+pub enum UnsafeChange {
     /// Too few of the voters have ever started.
     NotEnoughStarted,
     /// Too few of the voters are connected.
@@ -51,20 +51,20 @@ impl Voters<'_> {
     }
 
     /// Whether a voter, or a learner, may be added.
-    pub fn may_add(&self, learner: bool) -> Result<(), Unsafe> {
+    pub fn may_add(&self, learner: bool) -> Result<(), UnsafeChange> {
         let (voters, started) = (self.voters().count(), self.voters().filter(|record| is_started(record)).count());
         let grows_from_one = voters == 1 && started == 1;
         if !learner && !grows_from_one && started < quorum(voters + 1) {
-            return Err(Unsafe::NotEnoughStarted);
+            return Err(UnsafeChange::NotEnoughStarted);
         }
         if voters != 1 && self.connected_voters() < quorum(voters + 1) {
-            return Err(Unsafe::Unhealthy);
+            return Err(UnsafeChange::Unhealthy);
         }
         Ok(())
     }
 
     /// Whether the member may be removed.
-    pub fn may_remove(&self, id: u64, me: u64) -> Result<(), Unsafe> {
+    pub fn may_remove(&self, id: u64, me: u64) -> Result<(), UnsafeChange> {
         let Some(leaving) = self.members.iter().find(|record| record.id == id) else {
             return self.others_keep_a_quorum(id);
         };
@@ -76,23 +76,23 @@ impl Voters<'_> {
             return Ok(());
         }
         let voters = self.voters().count();
-        if self.connected_voters().saturating_sub(1) < quorum(voters - 1) { Err(Unsafe::Unhealthy) } else { Ok(()) }
+        if self.connected_voters().saturating_sub(1) < quorum(voters - 1) { Err(UnsafeChange::Unhealthy) } else { Ok(()) }
     }
 
-    fn others_keep_a_quorum(&self, id: u64) -> Result<(), Unsafe> {
+    fn others_keep_a_quorum(&self, id: u64) -> Result<(), UnsafeChange> {
         let others = || self.voters().filter(|record| record.id != id);
         let started = others().filter(|record| is_started(record)).count();
-        if started < quorum(others().count()) { Err(Unsafe::NotEnoughStarted) } else { Ok(()) }
+        if started < quorum(others().count()) { Err(UnsafeChange::NotEnoughStarted) } else { Ok(()) }
     }
 
     /// Whether a learner may become a voter. It counts as started.
-    pub fn may_promote(&self) -> Result<(), Unsafe> {
+    pub fn may_promote(&self) -> Result<(), UnsafeChange> {
         let started = self.voters().filter(|record| is_started(record)).count();
-        if started + 1 < quorum(self.voters().count() + 1) { Err(Unsafe::NotEnoughStarted) } else { Ok(()) }
+        if started + 1 < quorum(self.voters().count() + 1) { Err(UnsafeChange::NotEnoughStarted) } else { Ok(()) }
     }
 
     /// The ids of the members that vote in Raft.
-    fn real(&self) -> impl Iterator<Item = u64> {
+    fn effective_voters(&self) -> impl Iterator<Item = u64> {
         self.members.iter().filter(|record| !record.is_learner).map(|record| record.id)
     }
 
@@ -105,7 +105,7 @@ impl Voters<'_> {
     /// Whether one more vote leaves the quorum size unchanged. A voter that is added then isn't
     /// pending.
     pub fn vote_is_free(&self) -> bool {
-        self.real().count().is_multiple_of(2)
+        self.effective_voters().count().is_multiple_of(2)
     }
 
     /// Returns the pending voter to promote now. `removal` is a member that is about to be removed:
@@ -116,8 +116,8 @@ impl Voters<'_> {
         if self.vote_is_free() {
             return Some(best);
         }
-        let is_needed = pending().count() > 1 || (removal.is_some() && !self.has_quorum(self.real().filter(|id| Some(*id) != removal)));
-        ((is_needed || (caught_up(best) && (self.linked)(best))) && self.has_quorum(self.real().chain([best]))).then_some(best)
+        let is_needed = pending().count() > 1 || (removal.is_some() && !self.has_quorum(self.effective_voters().filter(|id| Some(*id) != removal)));
+        ((is_needed || (caught_up(best) && (self.linked)(best))) && self.has_quorum(self.effective_voters().chain([best]))).then_some(best)
     }
 }
 
@@ -136,15 +136,15 @@ mod tests {
     }
 
     /// The view of member 1, which is connected to itself and `up`.
-    fn judge<T>(members: &[MemberRecord], up: &[u64], ask: impl Fn(Voters<'_>) -> T) -> T {
+    fn with_view<T>(members: &[MemberRecord], up: &[u64], ask: impl Fn(Voters<'_>) -> T) -> T {
         let connected = |id| id == 1 || up.contains(&id);
         ask(Voters { members, connected: &connected, linked: &connected })
     }
     fn add(members: &[MemberRecord], up: &[u64], learner: bool) -> String {
-        judge(members, up, |view| view.may_add(learner)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
+        with_view(members, up, |view| view.may_add(learner)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
     }
     fn remove(members: &[MemberRecord], up: &[u64], id: u64) -> String {
-        judge(members, up, |view| view.may_remove(id, 1)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
+        with_view(members, up, |view| view.may_remove(id, 1)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
     }
     const UNHEALTHY: &str = "Unhealthy";
     const NOT_STARTED: &str = "NotEnoughStarted";
@@ -180,15 +180,15 @@ mod tests {
 
     #[test]
     fn promoting() {
-        let may = |members: &[MemberRecord]| judge(members, &[], |view| view.may_promote()).is_ok();
+        let may = |members: &[MemberRecord]| with_view(members, &[], |view| view.may_promote()).is_ok();
         assert!(may(&[member(1, "a"), learner(2)]));
         assert!(!may(&[member(1, "a"), member(2, ""), member(3, ""), learner(4)]));
     }
 
     #[test]
-    fn a_vote_waits_only_while_that_costs_no_majority_its_quorum() {
+    fn a_voter_is_pending_only_while_every_listed_majority_holds_a_quorum() {
         let due = |members: &[MemberRecord], up: &[u64], caught_up, removal| {
-            judge(members, up, |view| view.due_promotion(&|_| caught_up, removal))
+            with_view(members, up, |view| view.due_promotion(&|_| caught_up, removal))
         };
         let [a, b, c] = [member(1, "a"), member(2, "b"), member(3, "c")];
         let second = [a.clone(), pending(2, "b")];

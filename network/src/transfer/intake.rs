@@ -1,19 +1,19 @@
 //! Progress reporting while a snapshot is received. The first and the last log line are etcd's.
 
-use rusd_storage::headway::{Headway, Reminder};
+use rusd_storage::headway::{ProgressTracker, LogBackoff};
 
 /// A transfer in progress. Dropping it clears the reported progress.
-pub struct Intake<'a> {
-    headway: &'a Headway,
+pub struct ReceiveProgress<'a> {
+    progress: &'a ProgressTracker,
     from: String,
-    have: u64,
-    reminder: Reminder,
+    received_bytes: u64,
+    reminder: LogBackoff,
 }
 
-impl<'a> Intake<'a> {
+impl<'a> ReceiveProgress<'a> {
     /// Starts reporting a transfer from a member. If it is resumed, `received_bytes` of its `bytes`
     /// are already here.
-    pub fn begin(headway: &'a Headway, from: u64, index: u64, have: u64, bytes: u64) -> Self {
+    pub fn begin(headway: &'a ProgressTracker, from: u64, index: u64, have: u64, bytes: u64) -> Self {
         let from = format!("{from:x}");
         tracing::info!(
             remote_snapshot_sender_id = from,
@@ -22,15 +22,15 @@ impl<'a> Intake<'a> {
             "receiving database snapshot"
         );
         headway.begin("receiving a snapshot from another member", have, bytes);
-        Self { headway, from, have, reminder: Reminder::default() }
+        Self { progress: headway, from, received_bytes: have, reminder: LogBackoff::default() }
     }
 
     /// Records that `bytes` more have arrived.
-    pub fn more(&mut self, bytes: u64) {
-        self.have += bytes;
-        self.headway.reached(self.have, bytes);
+    pub fn advance(&mut self, bytes: u64) {
+        self.received_bytes += bytes;
+        self.progress.reached(self.received_bytes, bytes);
         if self.reminder.is_due()
-            && let Some(told) = self.headway.describe()
+            && let Some(told) = self.progress.describe()
         {
             tracing::info!(remote_snapshot_sender_id = self.from, "{told}");
         }
@@ -38,22 +38,22 @@ impl<'a> Intake<'a> {
 
     /// The snapshot is complete, and is being installed.
     pub fn arrived(&self) {
-        self.headway.begin("installing the received snapshot", 0, 0);
+        self.progress.begin("installing the received snapshot", 0, 0);
     }
 
     /// The snapshot is durable.
     pub fn saved(&self) {
         tracing::info!(
             remote_snapshot_sender_id = self.from,
-            incoming_snapshot_size_bytes = self.have,
+            incoming_snapshot_size_bytes = self.received_bytes,
             download_took = ?self.reminder.elapsed(),
             "received and saved database snapshot"
         );
     }
 }
 
-impl Drop for Intake<'_> {
+impl Drop for ReceiveProgress<'_> {
     fn drop(&mut self) {
-        self.headway.end();
+        self.progress.end();
     }
 }

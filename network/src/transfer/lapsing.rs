@@ -5,23 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
-struct Kept<T> {
+struct TimedValue<T> {
     value: T,
     timer: AbortHandle,
 }
 
 /// Holds at most one value. An expired or replaced value is dropped on a blocking thread.
-pub struct Lapsing<T> {
-    kept: Arc<Mutex<Option<Kept<T>>>>,
+pub struct ExpiringSlot<T> {
+    kept: Arc<Mutex<Option<TimedValue<T>>>>,
 }
 
-impl<T> Default for Lapsing<T> {
+impl<T> Default for ExpiringSlot<T> {
     fn default() -> Self {
         Self { kept: Arc::default() }
     }
 }
 
-impl<T: Send + 'static> Lapsing<T> {
+impl<T: Send + 'static> ExpiringSlot<T> {
     /// Stores `value` for `ttl`.
     pub fn put(&self, value: T, lasts: Duration) {
         let slot = Arc::downgrade(&self.kept);
@@ -33,9 +33,9 @@ impl<T: Send + 'static> Lapsing<T> {
             let lapsed = slot.upgrade().and_then(|slot| slot.lock().take_if(|kept| kept.timer.id() == tokio::task::id()));
             discard(lapsed);
         });
-        let before = kept.replace(Kept { value, timer: timer.abort_handle() });
+        let before = kept.replace(TimedValue { value, timer: timer.abort_handle() });
         drop(kept);
-        end(before);
+        cancel_and_discard(before);
     }
 
     /// Takes the value, unless it has expired.
@@ -51,7 +51,7 @@ impl<T: Send + 'static> Lapsing<T> {
     }
 }
 
-impl<T> Drop for Lapsing<T> {
+impl<T> Drop for ExpiringSlot<T> {
     fn drop(&mut self) {
         if let Some(kept) = self.kept.lock().take() {
             kept.timer.abort();
@@ -59,7 +59,7 @@ impl<T> Drop for Lapsing<T> {
     }
 }
 
-fn end<T: Send + 'static>(kept: Option<Kept<T>>) {
+fn cancel_and_discard<T: Send + 'static>(kept: Option<TimedValue<T>>) {
     if let Some(kept) = kept {
         kept.timer.abort();
         discard(kept.value);
@@ -76,8 +76,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_there_for_its_time_and_dropped_after_it() {
-        let lapsing = Lapsing::default();
+    async fn a_value_is_dropped_when_its_ttl_expires() {
+        let lapsing = ExpiringSlot::default();
         let kept = Arc::new(());
         lapsing.put(kept.clone(), Duration::from_secs(60));
         tokio::time::sleep(Duration::from_secs(59)).await;

@@ -13,24 +13,24 @@ mod partial;
 mod receive;
 mod send;
 
-use crate::timeouts::KEPT;
-use lapsing::Lapsing;
+use crate::timeouts::RESUME_WINDOW;
+use lapsing::ExpiringSlot;
 pub use lapsing::discard;
 use openraft::alias::SnapshotOf;
-pub use partial::Partial;
-pub use receive::{Taking, receive};
+pub use partial::PartialSnapshot;
+pub use receive::{ReceiveContext, receive};
 use rusd_storage::raft::types::TypeConfig;
-use rusd_storage::transfer::Transferred;
-pub use send::{Interrupted, send};
+use rusd_storage::transfer::SnapshotPayload;
+pub use send::{InterruptedSends, send};
 
 /// Maximum number of chunks buffered between the disk and the connection, on either side: usually
 /// 512 KiB, at most 4 MiB.
-const CHUNKS_AHEAD: usize = 8;
+const MAX_BUFFERED_CHUNKS: usize = 8;
 
 /// Yields the CPU between chunks, so that a snapshot transfer doesn't delay writes. On two busy
 /// cores this cuts the p99 write latency by a quarter.
-fn make_way() {
+fn yield_cpu() {
     std::thread::yield_now();
 }
 
-type Snapshot = SnapshotOf<TypeConfig, Transferred>;
+type Snapshot = SnapshotOf<TypeConfig, SnapshotPayload>;

@@ -1,8 +1,8 @@
 //! Receiver state for resuming a snapshot transfer: the part kept from an interrupted transfer, and
 //! the sender of the active one.
 
-use super::KEPT;
-use super::lapsing::{Lapsing, discard};
+use super::RESUME_WINDOW;
+use super::lapsing::{ExpiringSlot, discard};
 use crate::pb;
 use parking_lot::Mutex;
 use rusd_storage::raft::types::Vote;
@@ -14,15 +14,15 @@ use tonic::{Status, Streaming};
 
 /// The receiver's record of the last interrupted transfer and of the active one.
 #[derive(Default)]
-pub struct Partial {
-    kept: Lapsing<Receiver>,
+pub struct PartialSnapshot {
+    kept: ExpiringSlot<Receiver>,
     /// The vote of the active transfer's sender, once it is known.
     sender: Mutex<Option<Vote>>,
     /// Incremented to abort the active transfer.
     interruptions: watch::Sender<u64>,
 }
 
-impl Partial {
+impl PartialSnapshot {
     /// Returns how far the interrupted transfer got.
     pub fn progress(&self) -> Option<Progress> {
         self.kept.peek(Receiver::progress)
@@ -39,7 +39,7 @@ impl Partial {
     /// Keeps the complete frames that have arrived.
     pub(super) async fn keep(&self, receiver: Receiver) {
         if let Ok(Some(receiver)) = tokio::task::spawn_blocking(move || receiver.interrupted()).await {
-            self.kept.put(receiver, KEPT);
+            self.kept.put(receiver, RESUME_WINDOW);
         }
     }
 
@@ -60,20 +60,20 @@ impl Partial {
     }
 
     /// Begins a transfer.
-    pub(super) fn under_way(&self) -> UnderWay<'_> {
-        UnderWay { partial: self, interrupted: self.interruptions.subscribe() }
+    pub(super) fn start_transfer(&self) -> ActiveTransfer<'_> {
+        ActiveTransfer { partial: self, interrupted: self.interruptions.subscribe() }
     }
 }
 
 /// The active transfer. It ends on drop.
-pub struct UnderWay<'a> {
-    partial: &'a Partial,
+pub struct ActiveTransfer<'a> {
+    partial: &'a PartialSnapshot,
     interrupted: watch::Receiver<u64>,
 }
 
-impl UnderWay<'_> {
+impl ActiveTransfer<'_> {
     /// Records the sender's vote.
-    pub fn is_of(&self, vote: Vote) {
+    pub fn set_sender(&self, vote: Vote) {
         *self.partial.sender.lock() = Some(vote);
     }
 
@@ -90,7 +90,7 @@ impl UnderWay<'_> {
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for ActiveTransfer<'_> {
     fn drop(&mut self) {
         *self.partial.sender.lock() = None;
     }

@@ -1,13 +1,13 @@
 //! The receiving side of a snapshot transfer: verifies the chunks and writes them to disk.
 
-use super::intake::Intake;
+use super::intake::ReceiveProgress;
 use super::lapsing::discard;
-use super::{CHUNKS_AHEAD, Partial, Snapshot};
+use super::{MAX_BUFFERED_CHUNKS, PartialSnapshot, Snapshot};
 use crate::{PeerMetrics, codec, pb};
 use pb::snapshot_part::Part;
 use rusd_storage::StorageError;
 use rusd_storage::engine::{Engine, MARGIN_BYTES};
-use rusd_storage::headway::Headway;
+use rusd_storage::headway::ProgressTracker;
 use rusd_storage::raft::types::{LogId, Vote, position};
 use rusd_storage::transfer::Receiver;
 use std::time::Duration;
@@ -16,19 +16,19 @@ use tokio::task::JoinHandle;
 use tonic::{Status, Streaming};
 
 /// What is needed to receive a snapshot.
-pub struct Taking<'a> {
+pub struct ReceiveContext<'a> {
     /// Id of the sender.
     pub from: u64,
     /// Progress of the transfer.
-    pub headway: &'a Headway,
+    pub progress: &'a ProgressTracker,
     /// Holds the partial Db.
     pub engine: &'a Engine,
     /// Keeps the part that an interrupted transfer leaves.
-    pub partial: &'a Partial,
+    pub partial: &'a PartialSnapshot,
     /// The counters of the sender.
     pub metrics: &'a PeerMetrics,
     /// A transfer that makes no progress for this long is aborted.
-    pub idle: Duration,
+    pub idle_timeout: Duration,
 }
 
 /// Receives a whole snapshot, verified and durable. Returns `None` if `accept` rejects the sender;
@@ -36,11 +36,11 @@ pub struct Taking<'a> {
 /// interruption is kept, so this must not be cancelled when the sender disconnects.
 pub async fn receive(
     mut parts: Streaming<pb::SnapshotPart>,
-    taking: Taking<'_>,
+    taking: ReceiveContext<'_>,
     accept: impl Fn(&Vote, Option<LogId>) -> bool,
 ) -> Result<Option<(Vote, Snapshot)>, Status> {
-    let mut under_way = taking.partial.under_way();
-    let first = under_way.next(&mut parts, taking.idle).await?.and_then(|part| part.part);
+    let mut under_way = taking.partial.start_transfer();
+    let first = under_way.next(&mut parts, taking.idle_timeout).await?.and_then(|part| part.part);
     let Some(Part::Head(head)) = first else {
         return Err(Status::invalid_argument("a snapshot must begin with its header"));
     };
@@ -49,12 +49,12 @@ pub async fn receive(
     if !accept(&vote, meta.last_log_id) {
         return Ok(None);
     }
-    under_way.is_of(vote);
+    under_way.set_sender(vote);
     let receiver = taking.begin(weight, resumes).await?;
     let index = meta.last_log_id.as_ref().map_or(0, |last| last.index + 1);
-    let mut intake = Intake::begin(taking.headway, taking.from, index, receiver.bytes(), weight);
-    let filling = Filling::start(receiver);
-    let keep = async |filling: Filling| {
+    let mut intake = ReceiveProgress::begin(taking.progress, taking.from, index, receiver.bytes(), weight);
+    let filling = ChunkWriter::start(receiver);
+    let keep = async |filling: ChunkWriter| {
         let receiver = filling.end().await?;
         if pruned {
             taking.partial.keep(receiver).await
@@ -65,7 +65,7 @@ pub async fn receive(
     };
     let (mut chunks, mut bytes) = (0, 0);
     loop {
-        let part = match under_way.next(&mut parts, taking.idle).await {
+        let part = match under_way.next(&mut parts, taking.idle_timeout).await {
             Ok(Some(part)) => part.part,
             broken => {
                 keep(filling).await?;
@@ -75,7 +75,7 @@ pub async fn receive(
         match part {
             Some(Part::Chunk(chunk)) => {
                 (chunks, bytes) = (chunks + 1, bytes + chunk.data.len() as u64);
-                intake.more(chunk.data.len() as u64);
+                intake.advance(chunk.data.len() as u64);
                 if !filling.take(chunk).await {
                     break;
                 }
@@ -110,21 +110,21 @@ pub async fn receive(
 }
 
 /// Writes chunks on a dedicated thread, which needn't be woken for each of them.
-struct Filling {
+struct ChunkWriter {
     chunks: mpsc::Sender<pb::SnapshotChunk>,
     thread: JoinHandle<Result<Receiver, Status>>,
 }
 
-impl Filling {
+impl ChunkWriter {
     fn start(mut receiver: Receiver) -> Self {
-        let (chunks, mut queue) = mpsc::channel::<pb::SnapshotChunk>(CHUNKS_AHEAD);
+        let (chunks, mut queue) = mpsc::channel::<pb::SnapshotChunk>(MAX_BUFFERED_CHUNKS);
         let thread = tokio::task::spawn_blocking(move || {
             while let Some(chunk) = queue.blocking_recv() {
                 if crc32c::crc32c(&chunk.data) != chunk.crc32c {
                     return Err(Status::data_loss("snapshot chunk checksum mismatch"));
                 }
                 receiver.chunk(chunk.data).map_err(failed)?;
-                super::make_way();
+                super::yield_cpu();
             }
             Ok(receiver)
         });
@@ -147,7 +147,7 @@ fn failed(error: StorageError) -> Status {
     Status::internal(error.to_string())
 }
 
-impl Taking<'_> {
+impl ReceiveContext<'_> {
     /// Returns the part kept from an interrupted transfer, if the sender resumes it. Otherwise
     /// removes that part and starts a new transfer.
     async fn begin(&self, weight: u64, resumes: Option<pb::SnapshotPosition>) -> Result<Receiver, Status> {
@@ -167,7 +167,7 @@ impl Taking<'_> {
                 .ok_or_else(|| Status::failed_precondition("cannot resume the snapshot transfer: the received part is missing"))?,
         };
         if let Some(free) = self.engine.free_bytes()
-            && let Err(status) = must_fit(free, weight, receiver.bytes())
+            && let Err(status) = check_free_space(free, weight, receiver.bytes())
         {
             discard(receiver);
             return Err(status);
@@ -182,7 +182,7 @@ impl Taking<'_> {
 
 /// Checks that the disk has space for the rest of the snapshot. The sender retries automatically,
 /// so space that is freed later is noticed.
-fn must_fit(free: u64, weight: u64, have: u64) -> Result<(), Status> {
+fn check_free_space(free: u64, weight: u64, have: u64) -> Result<(), Status> {
     let needed = weight.saturating_add(weight / 4).saturating_sub(have).saturating_add(MARGIN_BYTES);
     if weight == 0 || free >= needed {
         return Ok(());
@@ -236,23 +236,23 @@ mod tests {
     async fn a_head_that_names_another_position_than_the_content_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
         let (engine, _) = Engine::open(directory.path(), Options::default(), &mut |_| Ok(())).expect("a new store");
-        let (partial, metrics, headway) = (Partial::default(), PeerMetrics::default(), Headway::default());
+        let (partial, metrics, headway) = (PartialSnapshot::default(), PeerMetrics::default(), ProgressTracker::default());
         let refused = Err("snapshot header and content have different log positions".to_owned());
         for (term, index, expected) in [(2, 9, Ok(true)), (2, 8, refused.clone()), (1, 9, refused)] {
             let idle = Duration::from_secs(60);
-            let taking = Taking { from: 7, headway: &headway, engine: &engine, partial: &partial, metrics: &metrics, idle };
+            let taking = ReceiveContext { from: 7, progress: &headway, engine: &engine, partial: &partial, metrics: &metrics, idle_timeout: idle };
             let received = receive(empty(LogPosition { term, index }), taking, |_, _| true).await;
             assert_eq!(received.map(|snapshot| snapshot.is_some()).map_err(|status| status.message().to_owned()), expected);
         }
     }
 
     #[test]
-    fn a_snapshot_that_would_fill_the_disk_is_refused_with_a_sentence() {
+    fn a_snapshot_that_would_fill_the_disk_is_rejected_with_a_remedy() {
         let gib = 1 << 30;
-        assert!(must_fit(2 * gib, gib, 0).is_ok());
-        assert!(must_fit(gib + gib / 4, gib, gib / 2).is_ok(), "half of it is there already");
-        assert!(must_fit(0, 0, 0).is_ok(), "a sender that omits the size");
-        let refused = must_fit(gib + gib / 4, gib, 0).expect_err("it would leave nothing");
+        assert!(check_free_space(2 * gib, gib, 0).is_ok());
+        assert!(check_free_space(gib + gib / 4, gib, gib / 2).is_ok(), "half of it is there already");
+        assert!(check_free_space(0, 0, 0).is_ok(), "a sender that omits the size");
+        let refused = check_free_space(gib + gib / 4, gib, 0).expect_err("it would leave nothing");
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
             refused.message(),

@@ -1,14 +1,14 @@
 //! The sending side of a snapshot transfer: queries the receiver's progress, then streams the rest.
 
-use super::{CHUNKS_AHEAD, KEPT, Lapsing, Snapshot};
-use crate::channel::{Client, Links};
-use crate::timeouts::BACKLOG;
+use super::{MAX_BUFFERED_CHUNKS, RESUME_WINDOW, ExpiringSlot, Snapshot};
+use crate::channel::{Client, PeerLinks};
+use crate::timeouts::BACKLOG_TIMEOUT;
 use crate::{codec, pb};
 use futures::{Stream, StreamExt, future, stream};
 use parking_lot::Mutex;
 use pb::snapshot_part::Part;
 use rusd_storage::raft::types::Vote;
-use rusd_storage::transfer::{Hold, Outgoing, Progress, Transferred};
+use rusd_storage::transfer::{SnapshotGuard, Outgoing, Progress, SnapshotPayload};
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use tonic::{Code, Status};
 const END: u64 = u64::MAX;
 
 /// Counts what is passed to the connection.
-struct Sent {
+struct SentCounter {
     chunks: u64,
     bytes: u64,
     progress: Arc<AtomicU64>,
 }
 
-impl Sent {
+impl SentCounter {
     fn count(&mut self, chunk: Option<pb::SnapshotChunk>) -> Part {
         let Some(chunk) = chunk else {
             self.progress.store(END, Relaxed);
@@ -42,27 +42,27 @@ impl Sent {
 }
 
 /// Sends the whole snapshot, or what the receiver lacks of it. Returns the receiver's vote.
-pub async fn send(links: &Links, target: u64, client: Client, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
-    let Transferred::Outgoing(outgoing) = snapshot.snapshot else {
+pub async fn send(links: &PeerLinks, target: u64, client: Client, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
+    let SnapshotPayload::Outgoing(outgoing) = snapshot.snapshot else {
         return Err(Status::internal("a received snapshot cannot be forwarded"));
     };
-    let head = pb::SnapshotHead { bytes: outgoing.weight(), pruned: true, ..codec::head_to(&vote, &snapshot.meta) };
+    let head = pb::SnapshotHead { bytes: outgoing.size_estimate(), pruned: true, ..codec::head_to(&vote, &snapshot.meta) };
     tracing::info!(
         remote_peer_id = format!("{target:x}"),
         snapshot_index = outgoing.position().index + 1,
-        bytes = outgoing.weight(),
+        bytes = outgoing.size_estimate(),
         "sending database snapshot"
     );
-    let mut attempt = Attempt::new(links, target, &outgoing);
-    let result = ask_and_send(links, target, client, vote, outgoing, head, &mut attempt.from).await;
+    let mut attempt = SendAttempt::new(links, target, &outgoing);
+    let result = resume_or_send(links, target, client, vote, outgoing, head, &mut attempt.from).await;
     if let Err(status) = &result {
-        attempt.broke(links, target, status);
+        attempt.keep_for_resume(links, target, status);
     }
     result
 }
 
-async fn ask_and_send(
-    links: &Links,
+async fn resume_or_send(
+    links: &PeerLinks,
     target: u64,
     client: Client,
     vote: Vote,
@@ -70,7 +70,7 @@ async fn ask_and_send(
     mut head: pb::SnapshotHead,
     from: &mut Option<i64>,
 ) -> Result<Vote, Status> {
-    let held = ask(links, target, client.clone(), &vote).await?;
+    let held = query_progress(links, target, client.clone(), &vote).await?;
     if held.applied.is_some_and(|applied| applied >= outgoing.position()) {
         // The snapshot was installed, and the connection broke before the response.
         return Ok(vote);
@@ -83,13 +83,13 @@ async fn ask_and_send(
 
 /// What the receiver reports before it is sent a snapshot.
 #[derive(Default)]
-struct Held {
+struct ReceiverState {
     progress: Option<Progress>,
     applied: Option<LogPosition>,
 }
 
 /// Queries what the receiver has. An older release lacks this RPC, and counts as having nothing.
-async fn ask(links: &Links, target: u64, mut client: Client, vote: &Vote) -> Result<Held, Status> {
+async fn query_progress(links: &PeerLinks, target: u64, mut client: Client, vote: &Vote) -> Result<ReceiverState, Status> {
     let request = links.request(target, pb::SnapshotProgressRequest { vote: Some(codec::vote_to(vote)) });
     // The receiver may first have to clean up a transfer whose connection is gone.
     let limit = links.timeouts.stall.saturating_mul(2);
@@ -98,20 +98,20 @@ async fn ask(links: &Links, target: u64, mut client: Client, vote: &Vote) -> Res
         Ok(answer) => {
             let answer = answer.into_inner();
             let applied = answer.applied.map(|at| LogPosition { term: at.term, index: at.index });
-            Ok(Held { progress: answer.held.map(codec::progress_from), applied })
+            Ok(ReceiverState { progress: answer.held.map(codec::progress_from), applied })
         }
-        Err(status) if status.code() == Code::Unimplemented => Ok(Held::default()),
+        Err(status) if status.code() == Code::Unimplemented => Ok(ReceiverState::default()),
         Err(status) => Err(status),
     }
 }
 
-async fn send_parts(links: &Links, target: u64, mut client: Client, outgoing: Outgoing, head: pb::SnapshotHead) -> Result<Vote, Status> {
+async fn send_parts(links: &PeerLinks, target: u64, mut client: Client, outgoing: Outgoing, head: pb::SnapshotHead) -> Result<Vote, Status> {
     let progress = Arc::new(AtomicU64::new(0));
-    let sent = Sent { chunks: 0, bytes: 0, progress: progress.clone() };
+    let sent = SentCounter { chunks: 0, bytes: 0, progress: progress.clone() };
     let call = client.install_snapshot(links.request(target, parts(outgoing, head, sent)));
     let response = tokio::select! {
         response = call => response?,
-        () = stalled(progress, links.timeouts.stall.max(BACKLOG)) => return Err(Status::deadline_exceeded("the transfer makes no progress")),
+        () = stalled(progress, links.timeouts.stall.max(BACKLOG_TIMEOUT)) => return Err(Status::deadline_exceeded("the transfer makes no progress")),
     };
     codec::vote_from(response.into_inner().vote).map_err(Status::from)
 }
@@ -119,7 +119,7 @@ async fn send_parts(links: &Links, target: u64, mut client: Client, outgoing: Ou
 struct InFlight(Arc<AtomicUsize>);
 
 impl InFlight {
-    fn new(links: &Links) -> Self {
+    fn new(links: &PeerLinks) -> Self {
         links.snapshots_in_flight.fetch_add(1, Relaxed);
         Self(links.snapshots_in_flight.clone())
     }
@@ -133,12 +133,12 @@ impl Drop for InFlight {
 
 /// The sender's state of interrupted transfers, by receiver.
 #[derive(Default)]
-pub struct Interrupted(Mutex<HashMap<u64, Lapsing<Attempt>>>);
+pub struct InterruptedSends(Mutex<HashMap<u64, ExpiringSlot<SendAttempt>>>);
 
 /// An attempt to send a snapshot. While it is kept after an interruption, the next attempt finds
 /// the same snapshot, and the log after it.
-struct Attempt {
-    _hold: Hold,
+struct SendAttempt {
+    _hold: SnapshotGuard,
     _in_flight: InFlight,
     position: LogPosition,
     /// The last revision that the receiver had when this attempt began to send; `None` before.
@@ -150,24 +150,24 @@ struct Attempt {
     until: Instant,
 }
 
-impl Attempt {
-    fn new(links: &Links, target: u64, outgoing: &Outgoing) -> Self {
+impl SendAttempt {
+    fn new(links: &PeerLinks, target: u64, outgoing: &Outgoing) -> Self {
         let (hold, in_flight, position) = (outgoing.hold(), InFlight::new(links), outgoing.position());
-        let before = links.interrupted.0.lock().get(&target).and_then(Lapsing::take).filter(|before| before.position == position);
+        let before = links.interrupted.0.lock().get(&target).and_then(ExpiringSlot::take).filter(|before| before.position == position);
         let (reached, until) = before.map_or((None, Instant::now()), |before| (before.from.or(before.reached), before.until));
         Self { _hold: hold, _in_flight: in_flight, position, from: None, reached, until }
     }
 
     /// Keeps the snapshot for the next attempt, but not indefinitely if the receiver makes no
     /// progress.
-    fn broke(mut self, links: &Links, target: u64, status: &Status) {
+    fn keep_for_resume(mut self, links: &PeerLinks, target: u64, status: &Status) {
         if matches!(status.code(), Code::ResourceExhausted | Code::DataLoss | Code::InvalidArgument | Code::FailedPrecondition) {
             return;
         }
         let now = Instant::now();
         // A restarted receiver starts over. That counts as a change too.
         if self.from.is_some() && self.from != self.reached {
-            self.until = now + KEPT;
+            self.until = now + RESUME_WINDOW;
         }
         let lasts = self.until.saturating_duration_since(now);
         if !lasts.is_zero() {
@@ -190,8 +190,8 @@ async fn stalled(progress: Arc<AtomicU64>, idle: Duration) {
     }
 }
 
-fn parts(outgoing: Outgoing, head: pb::SnapshotHead, sent: Sent) -> impl Stream<Item = pb::SnapshotPart> + Send + 'static {
-    let (read, chunks) = mpsc::channel(CHUNKS_AHEAD);
+fn parts(outgoing: Outgoing, head: pb::SnapshotHead, sent: SentCounter) -> impl Stream<Item = pb::SnapshotPart> + Send + 'static {
+    let (read, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::task::spawn_blocking(move || read_ahead(outgoing, &read));
     let head = stream::once(future::ready(part(Part::Head(head))));
     head.chain(stream::unfold((sent, chunks), |(mut sent, mut chunks)| async move {
@@ -211,7 +211,7 @@ fn read_ahead(mut outgoing: Outgoing, read: &mpsc::Sender<Option<pb::SnapshotChu
             Err(error) => return tracing::error!("failed to read the snapshot: {error}"),
         };
         let is_end = chunk.is_none();
-        super::make_way();
+        super::yield_cpu();
         if read.blocking_send(chunk).is_err() || is_end {
             return;
         }

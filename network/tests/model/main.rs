@@ -8,14 +8,14 @@ mod steps;
 mod world;
 
 use stateright::{Checker, Model, Property};
-use steps::{Action, Kind, Scenario, State, Violation, are_one};
-use world::{Without, host_of};
+use steps::{Action, EventKind, Scenario, State, Violation, same_incarnation};
+use world::{DisabledRule, host_of};
 
 const ONE_SERVES: &str = "two incarnations don't both serve once they reach each other";
 const NO_MIX: &str = "incarnations never mix";
 const LAST_COPY: &str = "the only copy of data is never to be deleted";
 const NO_EXIT: &str = "no healthy member exits";
-const NO_FOUNDING: &str = "pods bootstrap no cluster beside data";
+const NO_BOOTSTRAP: &str = "pods bootstrap no cluster beside data";
 const MAJORITY: &str = "a connected majority of the listed voters commits";
 const SAFE_CHANGE: &str = "a change that the strict check allows commits";
 
@@ -44,7 +44,7 @@ impl Model for Scenario {
             Property::always(NO_MIX, |_, state: &State| state.violation != Some(Violation::Mixed)),
             Property::always(LAST_COPY, |_, state: &State| state.violation != Some(Violation::LastCopyDiscarded)),
             Property::always(NO_EXIT, |_, state: &State| state.violation != Some(Violation::HealthyExit)),
-            Property::always(NO_FOUNDING, |_, state: &State| state.violation != Some(Violation::FoundedBesideData)),
+            Property::always(NO_BOOTSTRAP, |_, state: &State| state.violation != Some(Violation::BootstrappedBesideData)),
             Property::always(SAFE_CHANGE, |_, state: &State| state.violation != Some(Violation::FatalChange)),
         ]
     }
@@ -56,7 +56,7 @@ fn one_serves(scenario: &Scenario, state: &State) -> bool {
     let serving: Vec<usize> = (0..scenario.hosts).filter(|host| network.leaders[*host].is_some()).collect();
     let is_split = |(one, other): (usize, usize)| {
         let pings = network.member(one).peers.iter().any(|id| host_of(*id) == other) && network.are_connected(one, other);
-        pings && !are_one(&network.disk(one).log, &network.disk(other).log)
+        pings && !same_incarnation(&network.disk(one).log, &network.disk(other).log)
     };
     let mut pairs = serving.iter().flat_map(|one| serving.iter().map(move |other| (*one, *other)));
     !pairs.any(is_split) || serving.iter().any(|host| network.fence(*host).is_some())
@@ -84,20 +84,20 @@ fn a_majority_commits(scenario: &Scenario, state: &State) -> bool {
 }
 
 /// Empty hosts, of which the first `initial_members` list each other in `--initial-cluster`.
-fn empty(hosts: usize, founders: usize, kinds: &'static [Kind], events: u8, crashes: u8) -> Scenario {
+fn empty(hosts: usize, founders: usize, kinds: &'static [EventKind], events: u8, crashes: u8) -> Scenario {
     let more: u8 = std::env::var("MODEL_EVENTS").map_or(0, |more| more.parse().expect("a number"));
-    Scenario { hosts, founders, kinds, events: events + more, crashes, before: Vec::new(), is_orchestrated: false, without: None }
+    Scenario { hosts, initial_members: founders, kinds, events: events + more, crashes, before: Vec::new(), is_orchestrated: false, without: None }
 }
 
 /// The initial members have bootstrapped the cluster, and it has grown to `members`.
 fn running(members: usize, scenario: Scenario) -> Scenario {
-    let founding = (0..scenario.founders).map(Action::Start).chain([Action::Found(0)]);
-    let growth = (scenario.founders..members).flat_map(|host| [Action::Add(0, host), Action::Start(host), Action::Lead(0)]);
+    let founding = (0..scenario.initial_members).map(Action::Start).chain([Action::Bootstrap(0)]);
+    let growth = (scenario.initial_members..members).flat_map(|host| [Action::Add(0, host), Action::Start(host), Action::Lead(0)]);
     Scenario { before: founding.chain(growth).collect(), ..scenario }
 }
 
 /// Checks that all properties hold, and that disabling each of these rules violates its property.
-fn check(scenario: &Scenario, faults: &[(Without, &str)]) {
+fn check(scenario: &Scenario, faults: &[(DisabledRule, &str)]) {
     let search = |without| Scenario { without, ..scenario.clone() }.checker();
     let checked = search(None).spawn_bfs().join();
     println!("{} states", checked.unique_state_count());
@@ -112,40 +112,40 @@ fn check(scenario: &Scenario, faults: &[(Without, &str)]) {
 }
 
 #[test]
-fn three_founders_are_wiped_and_restored() {
-    check(&empty(3, 3, &[Kind::Wipe, Kind::Restore, Kind::Partition], 2, 2), &[(Without::IncarnationIds, NO_MIX)]);
+fn three_initial_members_are_wiped_and_restored() {
+    check(&empty(3, 3, &[EventKind::Wipe, EventKind::Restore, EventKind::Partition], 2, 2), &[(DisabledRule::IncarnationIds, NO_MIX)]);
 }
 
 #[test]
-fn a_second_founding_removes_members_of_the_first() {
-    check(&empty(3, 3, &[Kind::Wipe, Kind::Change], 2, 1), &[]);
+fn a_second_bootstrap_removes_members_of_the_first() {
+    check(&empty(3, 3, &[EventKind::Wipe, EventKind::Change], 2, 1), &[]);
 }
 
 #[test]
 fn pods_lose_their_volumes() {
-    let pods = Scenario { is_orchestrated: true, ..empty(3, 3, &[Kind::Wipe, Kind::Partition], 3, 2) };
-    check(&pods, &[(Without::UnanimousFounding, NO_FOUNDING)]);
+    let pods = Scenario { is_orchestrated: true, ..empty(3, 3, &[EventKind::Wipe, EventKind::Partition], 3, 2) };
+    check(&pods, &[(DisabledRule::UnanimousBootstrap, NO_BOOTSTRAP)]);
 }
 
 #[test]
 fn a_cluster_that_grew_from_one_member_has_every_fault() {
-    let kinds = &[Kind::Wipe, Kind::Restore, Kind::Rollback, Kind::Change, Kind::Partition];
-    check(&running(3, empty(3, 1, kinds, 2, 2)), &[(Without::Precedence, ONE_SERVES)]);
+    let kinds = &[EventKind::Wipe, EventKind::Restore, EventKind::Rollback, EventKind::Change, EventKind::Partition];
+    check(&running(3, empty(3, 1, kinds, 2, 2)), &[(DisabledRule::Precedence, ONE_SERVES)]);
 }
 
 #[test]
 fn members_of_three_are_replaced() {
-    let replaced = running(3, empty(4, 3, &[Kind::Change], 2, 2));
-    check(&replaced, &[(Without::TolerantJoin, NO_EXIT), (Without::FreeVotes, MAJORITY), (Without::FreeVotes, SAFE_CHANGE)]);
+    let replaced = running(3, empty(4, 3, &[EventKind::Change], 2, 2));
+    check(&replaced, &[(DisabledRule::TolerantJoin, NO_EXIT), (DisabledRule::FreeVotes, MAJORITY), (DisabledRule::FreeVotes, SAFE_CHANGE)]);
 }
 
 #[test]
 fn three_members_grow_to_five() {
-    check(&running(3, empty(5, 3, &[Kind::Change, Kind::Rollback], 3, 1)), &[]);
+    check(&running(3, empty(5, 3, &[EventKind::Change, EventKind::Rollback], 3, 1)), &[]);
 }
 
 #[test]
 fn five_members_have_every_fault() {
-    let kinds = &[Kind::Wipe, Kind::Restore, Kind::Rollback, Kind::Change, Kind::Partition];
+    let kinds = &[EventKind::Wipe, EventKind::Restore, EventKind::Rollback, EventKind::Change, EventKind::Partition];
     check(&running(5, empty(5, 5, kinds, 3, 0)), &[]);
 }

@@ -1,12 +1,12 @@
 //! The model's transitions: the members' own steps, and a bounded number of faults and operator
 //! actions.
 
-use crate::world::{Disk, Entry, Host, Member, Network, Without, founder_id, host_of};
-use rusd_network::membership::{Acknowledged, Begin, Expulsion, Founder, Verdict, Waited, begin};
+use crate::world::{Disk, Entry, Host, Member, Network, DisabledRule, initial_id, host_of};
+use rusd_network::membership::{Acknowledged, BootstrapAction, FencingReason, InitialPeer, Verdict, GracePeriod, decide_bootstrap};
 
 /// A kind of fault or operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum EventKind {
     Wipe,
     Restore,
     Rollback,
@@ -21,7 +21,7 @@ pub enum Action {
     /// A crash before the addition of a member is applied.
     CrashEarly(usize),
     /// An empty initial member decides whether to bootstrap.
-    Found(usize),
+    Bootstrap(usize),
     /// A member that a quorum elects replicates its log, and publishes and promotes members.
     Lead(usize),
     /// It sends only the first entry to an empty member.
@@ -44,7 +44,7 @@ pub enum Violation {
     Mixed,
     LastCopyDiscarded,
     HealthyExit,
-    FoundedBesideData,
+    BootstrappedBesideData,
     FatalChange,
 }
 
@@ -65,19 +65,19 @@ pub struct State {
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub hosts: usize,
-    pub founders: usize,
-    pub kinds: &'static [Kind],
+    pub initial_members: usize,
+    pub kinds: &'static [EventKind],
     pub events: u8,
     pub crashes: u8,
     /// What has happened before the search begins. It doesn't count as events.
     pub before: Vec<Action>,
     pub is_orchestrated: bool,
-    pub without: Option<Without>,
+    pub without: Option<DisabledRule>,
 }
 
 impl Scenario {
     pub fn network<'a>(&self, state: &'a State) -> Network<'a> {
-        Network::of(&state.hosts, self.founders, self.without)
+        Network::of(&state.hosts, self.initial_members, self.without)
     }
 
     pub fn first_state(&self) -> State {
@@ -103,13 +103,13 @@ impl Scenario {
                 (Action::Start(at), !host.is_up && !host.is_fenced),
                 (Action::Crash(at), host.is_up && state.crashes > 0),
                 (Action::CrashEarly(at), host.is_up && state.crashes > 0 && has_just_added),
-                (Action::Found(at), host.is_up && is_empty),
+                (Action::Bootstrap(at), host.is_up && is_empty),
                 (Action::Lead(at), leads),
                 (Action::Fence(at), network.fence(at).is_some()),
-                (Action::Wipe(at), may(Kind::Wipe) && !is_empty && !state.has_rolled_back),
-                (Action::Restore(at), may(Kind::Restore) && at < self.founders),
-                (Action::Rollback(at), may(Kind::Rollback) && !is_empty),
-                (Action::Partition(at), may(Kind::Partition) || host.is_cut_off),
+                (Action::Wipe(at), may(EventKind::Wipe) && !is_empty && !state.has_rolled_back),
+                (Action::Restore(at), may(EventKind::Restore) && at < self.initial_members),
+                (Action::Rollback(at), may(EventKind::Rollback) && !is_empty),
+                (Action::Partition(at), may(EventKind::Partition) || host.is_partitioned),
             ];
             actions.extend(each.into_iter().filter_map(|(action, is_possible)| is_possible.then_some(action)));
             // The members with the longest log are symmetric, so one represents all.
@@ -119,7 +119,7 @@ impl Scenario {
                 );
                 // A voter publishes itself sooner than an operator can change the members.
                 let is_unpublished = |id: &u64| network.is_linked(at, *id) && network.member(at).data_dir_of(*id) == 0;
-                if may(Kind::Change) && !network.member(at).voters().iter().any(is_unpublished) {
+                if may(EventKind::Change) && !network.member(at).voters().iter().any(is_unpublished) {
                     let ids = network.member(at).listed();
                     actions.extend((0..self.hosts).filter(|new| ids.iter().all(|id| host_of(*id) != *new)).map(|new| Action::Add(at, new)));
                     actions.extend(ids.into_iter().filter(|id| host_of(*id) != at).map(|id| Action::Remove(at, id)));
@@ -145,7 +145,7 @@ impl Scenario {
                 next = self.step(state, Action::Crash(at))?;
                 next.hosts[at].disk.as_mut()?.lags = true;
             }
-            Action::Found(at) => self.found(&network, &mut next, at)?,
+            Action::Bootstrap(at) => self.bootstrap(&network, &mut next, at)?,
             Action::Lead(at) => {
                 self.replicate(&mut next, at);
                 for host in network.followers(at).into_iter().filter(|host| network.member(at).data_dir_of(network.disk(*host).id) == 0) {
@@ -155,16 +155,16 @@ impl Scenario {
             }
             Action::SendFirst(from, to) => next.log(to).push(network.disk(from).log[0]),
             Action::Fence(at) => self.fence(&network, &mut next, at)?,
-            Action::Wipe(at) => next.hosts[at] = Host { is_cut_off: state.hosts[at].is_cut_off, ..Host::default() },
+            Action::Wipe(at) => next.hosts[at] = Host { is_partitioned: state.hosts[at].is_partitioned, ..Host::default() },
             Action::Restore(at) => {
-                next.new_disk(at, founder_id(at), false, vec![Entry::Begin { founders: self.founders, is_restored: true }])
+                next.new_disk(at, initial_id(at), false, vec![Entry::Begin { initial_members: self.initial_members, is_restored: true }])
             }
             Action::Rollback(at) => self.roll_back(&network, &mut next, at)?,
             Action::Add(at, host) => {
                 network.with_voters(at, |voters| voters.may_add(false)).ok()?;
-                let is_free = self.without != Some(Without::FreeVotes) && network.with_voters(at, |voters| voters.vote_is_free());
+                let is_free = self.without != Some(DisabledRule::FreeVotes) && network.with_voters(at, |voters| voters.vote_is_free());
                 let id = 10 * (1 + network.disk(at).log.len() as u64) + host as u64;
-                next.hosts[host] = Host { is_cut_off: state.hosts[host].is_cut_off, ..Host::default() };
+                next.hosts[host] = Host { is_partitioned: state.hosts[host].is_partitioned, ..Host::default() };
                 self.commit(&mut next, at, Entry::Add { id, is_pending: !is_free });
                 self.promote(&mut next, at, false, None);
             }
@@ -174,10 +174,10 @@ impl Scenario {
                 self.commit(&mut next, at, Entry::Remove(id));
                 self.promote(&mut next, at, false, None);
             }
-            Action::Partition(at) => next.hosts[at].is_cut_off ^= true,
+            Action::Partition(at) => next.hosts[at].is_partitioned ^= true,
         }
         let is_event = matches!(action, Action::Wipe(_) | Action::Restore(_) | Action::Rollback(_) | Action::Add(..) | Action::Remove(..));
-        next.events -= u8::from(is_event || matches!(action, Action::Partition(at) if next.hosts[at].is_cut_off));
+        next.events -= u8::from(is_event || matches!(action, Action::Partition(at) if next.hosts[at].is_partitioned));
         (next != *state).then_some(next)
     }
 
@@ -185,24 +185,24 @@ impl Scenario {
     /// initial id. It may have reached no peer in time, so an earlier start doesn't stop it here.
     fn identity(&self, network: &Network<'_>, at: usize) -> Option<(u64, bool)> {
         let records = network.members.iter().flatten().flat_map(|member| &member.records);
-        let kept = records.filter(|record| host_of(record.id) == at && record.id != founder_id(at) && record.data_dir_id == 0);
-        kept.map(|record| (record.id, true)).max().or((at < self.founders).then_some((founder_id(at), false)))
+        let kept = records.filter(|record| host_of(record.id) == at && record.id != initial_id(at) && record.data_dir_id == 0);
+        kept.map(|record| (record.id, true)).max().or((at < self.initial_members).then_some((initial_id(at), false)))
     }
 
-    fn found(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
+    fn bootstrap(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
         let member = Some(network.member(at)).filter(|_| !network.disk(at).joins)?;
         let founder = |id: &u64| match network.call(at, *id) {
-            Some(Verdict::Welcome) => (*id, Founder::Accepts(network.member(host_of(*id)).me.origin)),
-            Some(_) => (*id, Founder::Rejects),
-            None => (*id, Founder::Absent),
+            Some(Verdict::Welcome) => (*id, InitialPeer::Accepts(network.member(host_of(*id)).me.origin)),
+            Some(_) => (*id, InitialPeer::Rejects),
+            None => (*id, InitialPeer::Absent),
         };
         let others: Vec<_> = member.peers.iter().map(founder).collect();
-        let waited = if self.is_orchestrated && self.without != Some(Without::UnanimousFounding) { Waited::ForAll } else { Waited::Enough };
-        (begin(member.me.member_id, &others, waited) == Begin::Found { first: true }).then_some(())?;
+        let waited = if self.is_orchestrated && self.without != Some(DisabledRule::UnanimousBootstrap) { GracePeriod::Unlimited } else { GracePeriod::Elapsed };
+        (decide_bootstrap(member.me.member_id, &others, waited) == BootstrapAction::Bootstrap { first: true }).then_some(())?;
         if self.is_orchestrated && next.hosts.iter().flat_map(|host| &host.disk).any(|disk| !disk.log.is_empty()) {
-            next.violation = Some(Violation::FoundedBesideData);
+            next.violation = Some(Violation::BootstrappedBesideData);
         }
-        next.log(at).push(Entry::Begin { founders: self.founders, is_restored: false });
+        next.log(at).push(Entry::Begin { initial_members: self.initial_members, is_restored: false });
         // Nothing is applied before it is committed, and the first leader publishes itself at once.
         *next = self.step(next, Action::Lead(at))?;
         Some(())
@@ -234,7 +234,7 @@ impl Scenario {
             let network = self.network(state);
             let caught_up = |id| may_be_caught_up && network.member(leader).data_dir_of(id) != 0 && network.is_linked(leader, id);
             let due = network.with_voters(leader, |voters| voters.due_promotion(&caught_up, removal));
-            let Some(id) = due.filter(|id| self.without != Some(Without::FreeVotes) || caught_up(*id)) else { return };
+            let Some(id) = due.filter(|id| self.without != Some(DisabledRule::FreeVotes) || caught_up(*id)) else { return };
             self.commit(state, leader, Entry::Promote(id));
         }
     }
@@ -242,16 +242,16 @@ impl Scenario {
     /// Raft survives a lost entry only if a quorum still has it. A leader that knows what the
     /// member had acknowledged fences it; a later one lets it catch up.
     fn roll_back(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
-        let (disk, before) = (network.disk(at), Member::of(network.disk(at), self.founders, None));
+        let (disk, before) = (network.disk(at), Member::of(network.disk(at), self.initial_members, None));
         let holds = |id: &&u64| next.hosts[host_of(**id)].disk.as_ref().is_some_and(|other| other.log.starts_with(&disk.log));
         let voters = before.voters();
         let holders = voters.iter().filter(|id| **id != disk.id).filter(holds).count();
         (holders > voters.len() / 2 && !disk.lags && disk.log.len() > 1).then_some(())?;
         next.log(at).pop();
         next.has_rolled_back = true;
-        let last = Member::of(next.hosts[at].disk.as_ref()?, self.founders, None).applied;
+        let last = Member::of(next.hosts[at].disk.as_ref()?, self.initial_members, None).applied;
         let lost = Acknowledged::fence(before.applied?, last);
-        assert!(matches!(lost, Some(Expulsion::SetBack(_))), "{lost:?}");
+        assert!(matches!(lost, Some(FencingReason::RolledBack(_))), "{lost:?}");
         next.hosts[at].is_fenced = network.leaders[at].is_some_and(|leader| leader != at);
         next.hosts[at].is_up = false;
         Some(())
@@ -260,11 +260,11 @@ impl Scenario {
     fn fence(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
         let (why, disk) = (network.fence(at)?, network.disk(at));
         let others = || network.hosts.iter().enumerate().filter(|(host, _)| *host != at).filter_map(|(_, host)| host.disk.as_ref());
-        let is_told_to_delete = matches!(why, Expulsion::Removed | Expulsion::Wiped);
+        let is_told_to_delete = matches!(why, FencingReason::Removed | FencingReason::Wiped);
         if is_told_to_delete && !disk.log.is_empty() && !others().any(|other| other.log.starts_with(&disk.log)) {
             next.violation = Some(Violation::LastCopyDiscarded);
         }
-        let is_kin = |other: &&Disk| are_one(&other.log, &disk.log);
+        let is_kin = |other: &&Disk| same_incarnation(&other.log, &disk.log);
         let is_out = |other: &Disk| {
             other.log.iter().any(|entry| match entry {
                 Entry::Remove(id) => *id == disk.id,
@@ -277,7 +277,7 @@ impl Scenario {
         let is_rival = |host: usize| {
             network.are_connected(at, host)
                 && !network.disk(host).log.is_empty()
-                && (!are_one(&network.disk(host).log, &disk.log) || is_wiped(network.disk(host)))
+                && (!same_incarnation(&network.disk(host).log, &disk.log) || is_wiped(network.disk(host)))
         };
         let is_unserved = network.leaders[at].is_none() || disk.log.len() == 1;
         let has_rival = (0..self.hosts).any(|host| is_rival(host) && (is_unserved || network.leaders[host].is_some()));
@@ -290,7 +290,7 @@ impl Scenario {
 }
 
 /// Whether two logs belong to one incarnation.
-pub fn are_one(one: &[Entry], other: &[Entry]) -> bool {
+pub fn same_incarnation(one: &[Entry], other: &[Entry]) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
@@ -302,6 +302,6 @@ impl State {
     fn new_disk(&mut self, at: usize, id: u64, joins: bool, log: Vec<Entry>) {
         self.disks[at] += 1;
         let disk = Disk { id, data_dir: 100 * u64::from(self.disks[at]) + at as u64, joins, log, lags: false };
-        self.hosts[at] = Host { disk: Some(disk), is_cut_off: self.hosts[at].is_cut_off, ..Host::default() };
+        self.hosts[at] = Host { disk: Some(disk), is_partitioned: self.hosts[at].is_partitioned, ..Host::default() };
     }
 }

@@ -3,9 +3,9 @@
 //! member.
 
 use rusd_network::Caller;
-use rusd_network::caller::Bindings;
-use rusd_network::membership::{Expulsion, is_voter};
-use rusd_network::membership::{Facts, Leaderless, Record, Rejection, Rejections, Verdict, Voters, admit};
+use rusd_network::caller::DataDirBindings;
+use rusd_network::membership::{FencingReason, is_voter};
+use rusd_network::membership::{LocalView, Leaderless, MemberBinding, Rejection, Rejections, Verdict, Voters, admit};
 use rusd_storage::cluster::{Cluster, IMPORTS_BEGIN, Origin};
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{ChangeMember, MemberRecord, PublishMember};
@@ -13,7 +13,7 @@ use rusd_storage::types::LogPosition;
 
 /// A rule to disable, to show that the model catches its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Without {
+pub enum DisabledRule {
     /// Only the origin and the data dirs of caller and target distinguish two incarnations.
     IncarnationIds,
     /// A member with a leader ignores all rejections.
@@ -21,7 +21,7 @@ pub enum Without {
     /// `Stranger` counts as another incarnation.
     TolerantJoin,
     /// A quorum of empty pods bootstraps a cluster.
-    UnanimousFounding,
+    UnanimousBootstrap,
     /// Every new voter is pending until it has caught up.
     FreeVotes,
 }
@@ -31,7 +31,7 @@ pub enum Without {
 pub enum Entry {
     /// The first `initial_members` hosts start an incarnation. This entry is the same every time.
     Begin {
-        founders: usize,
+        initial_members: usize,
         is_restored: bool,
     },
     Publish {
@@ -50,7 +50,7 @@ pub fn host_of(id: u64) -> usize {
     (id % 10) as usize
 }
 
-pub fn founder_id(host: usize) -> u64 {
+pub fn initial_id(host: usize) -> u64 {
     10 + host as u64
 }
 
@@ -72,7 +72,7 @@ pub struct Host {
     /// It is fenced, and stays down until its disk is replaced.
     pub is_fenced: bool,
     /// It can reach only hosts on the same side of the partition.
-    pub is_cut_off: bool,
+    pub is_partitioned: bool,
 }
 
 /// What a running member knows.
@@ -89,7 +89,7 @@ pub struct Member {
 
 impl Member {
     /// Applies a disk's log to the real membership state.
-    pub fn of(disk: &Disk, founders: usize, without: Option<Without>) -> Self {
+    pub fn of(disk: &Disk, founders: usize, without: Option<DisabledRule>) -> Self {
         let (mut cluster, mut origin, mut applied, mut membership) = (Cluster::default(), Origin::NONE, None, None);
         let mut before_last = None;
         let urls = |id| vec![host_of(id).to_string()];
@@ -98,9 +98,9 @@ impl Member {
                 before_last = Some((cluster.clone(), applied, membership));
             }
             let change = match *entry {
-                Entry::Begin { founders, is_restored } => {
-                    origin = if is_restored { Origin::of_snapshot(77) } else { Origin::FOUNDED };
-                    (0..founders).map(founder_id).for_each(|id| drop(cluster.found(id, &urls(id), false)));
+                Entry::Begin { initial_members: founders, is_restored } => {
+                    origin = if is_restored { Origin::of_snapshot(77) } else { Origin::BOOTSTRAPPED };
+                    (0..founders).map(initial_id).for_each(|id| drop(cluster.add_bootstrap_member(id, &urls(id), false)));
                     None
                 }
                 Entry::Publish { id, data_dir } => {
@@ -123,12 +123,12 @@ impl Member {
             applied = Some(LogPosition { term: 1, index: offset + if origin.is_imported() { IMPORTS_BEGIN } else { 0 } });
             membership = if matches!(entry, Entry::Publish { .. }) { membership } else { applied };
         }
-        let incarnation = if without == Some(Without::IncarnationIds) { 0 } else { cluster.incarnation() };
+        let incarnation = if without == Some(DisabledRule::IncarnationIds) { 0 } else { cluster.incarnation() };
         let records = cluster.members();
         let (cluster, applied, membership) = before_last.unwrap_or((cluster, applied, membership));
-        let bindings = if without == Some(Without::IncarnationIds) { Bindings::default() } else { Bindings::of(&records) };
+        let bindings = if without == Some(DisabledRule::IncarnationIds) { DataDirBindings::default() } else { DataDirBindings::of(&records) };
         let peers = match disk.log.is_empty() && !disk.joins {
-            true => (0..founders).map(founder_id).collect(),
+            true => (0..founders).map(initial_id).collect(),
             false => records.iter().map(|record| record.id).collect::<Vec<_>>(),
         };
         let peers = peers.into_iter().filter(|id| *id != disk.id).collect();
@@ -155,11 +155,11 @@ impl Member {
         self.records.iter().filter(|record| is_voter(record)).map(|record| record.id).collect()
     }
 
-    fn record(&self, id: u64) -> Record {
+    fn record(&self, id: u64) -> MemberBinding {
         match self.cluster.members().iter().find(|record| record.id == id) {
-            Some(record) => Record::Member(record.data_dir_id),
-            None if self.cluster.is_removed(id) => Record::Removed,
-            None => Record::Unknown,
+            Some(record) => MemberBinding::Member(record.data_dir_id),
+            None if self.cluster.is_removed(id) => MemberBinding::Removed,
+            None => MemberBinding::Unknown,
         }
     }
 }
@@ -170,11 +170,11 @@ pub struct Network<'a> {
     pub members: Vec<Option<Member>>,
     /// The host of each member's leader.
     pub leaders: Vec<Option<usize>>,
-    without: Option<Without>,
+    without: Option<DisabledRule>,
 }
 
 impl<'a> Network<'a> {
-    pub fn of(hosts: &'a [Host], founders: usize, without: Option<Without>) -> Self {
+    pub fn of(hosts: &'a [Host], founders: usize, without: Option<DisabledRule>) -> Self {
         let member = |host: &Host| host.disk.as_ref().filter(|_| host.is_up).map(|disk| Member::of(disk, founders, without));
         let mut network = Self { hosts, members: hosts.iter().map(member).collect(), leaders: vec![None; hosts.len()], without };
         for leader in (0..hosts.len()).filter(|host| network.can_lead(*host)).collect::<Vec<_>>() {
@@ -184,7 +184,7 @@ impl<'a> Network<'a> {
         }
         for host in 0..hosts.len() {
             let voters = network.leaders[host].map_or(0, |leader| network.member(leader).voters().len() as u64);
-            if let Some(member) = network.members[host].as_mut().filter(|_| without != Some(Without::Precedence)) {
+            if let Some(member) = network.members[host].as_mut().filter(|_| without != Some(DisabledRule::Precedence)) {
                 member.me.serving_voters = voters;
             }
         }
@@ -200,7 +200,7 @@ impl<'a> Network<'a> {
     }
 
     pub fn are_connected(&self, one: usize, other: usize) -> bool {
-        self.members[one].is_some() && self.members[other].is_some() && self.hosts[one].is_cut_off == self.hosts[other].is_cut_off
+        self.members[one].is_some() && self.members[other].is_some() && self.hosts[one].is_partitioned == self.hosts[other].is_partitioned
     }
 
     /// The verdict of the host of `id` on an RPC from `from`; `None` if it is unreachable.
@@ -240,7 +240,7 @@ impl<'a> Network<'a> {
 
     /// Why this host would be fenced, once it has exchanged pings with all reachable hosts and has
     /// waited long enough.
-    pub fn fence(&self, host: usize) -> Option<Expulsion> {
+    pub fn fence(&self, host: usize) -> Option<FencingReason> {
         let (member, mut rejections) = (self.members[host].as_ref()?, Rejections::default());
         for (from, caller) in self.members.iter().enumerate().filter_map(|(from, caller)| Some((from, caller.as_ref()?))) {
             for verdict in caller.peers.iter().filter(|id| host_of(**id) == host).filter_map(|id| self.call(from, *id)) {
@@ -252,13 +252,13 @@ impl<'a> Network<'a> {
         for id in &member.peers {
             let verdict = match self.call(host, *id) {
                 None | Some(Verdict::Welcome) => continue,
-                Some(Verdict::Stranger) if self.without == Some(Without::TolerantJoin) => Verdict::OtherHistory,
+                Some(Verdict::Stranger) if self.without == Some(DisabledRule::TolerantJoin) => Verdict::OtherHistory,
                 Some(verdict) => verdict,
             };
             rejections.set(*id, Some(Rejection::by(&self.member(host_of(*id)).me, verdict)));
         }
         let has_leader = self.leaders[host].is_some();
-        rejections.fence(&Facts {
+        rejections.fence(&LocalView {
             me: member.me,
             voters: &member.voters(),
             applied: member.applied,

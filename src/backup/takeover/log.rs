@@ -1,17 +1,17 @@
 //! Reads from etcd's WAL what its database lacks: the member's identity, its durable vote and
 //! commit index, and the unapplied entries.
 
-use super::requests::{self, RequestError, Rules};
+use super::requests::{self, RequestError, ApplyRules};
 use crate::backup::contents::{Contents, MemberJson};
 use crate::backup::import::Entry;
 use prost::Message;
 use rusd_etcdfiles::wal::{ConfChange, ConfChangeKind, EntryKind, Log, WalError};
 use rusd_storage::LogPosition;
-use rusd_storage::command::{Encoded, MemberRecord};
+use rusd_storage::command::{EncodedProposal, MemberRecord};
 use std::collections::BTreeSet;
 
 /// Bytes of applied log retained for lagging followers. Those further behind get a snapshot.
-const KEPT_BYTES: u64 = 32 << 20;
+const RETAINED_LOG_BYTES: u64 = 32 << 20;
 
 /// Why the WAL and the database can't be imported together.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum LogError {
     #[error(
         "term mismatch: entry {index} has term {log} in the log, but {database} in the database; they come from different members or points in time"
     )]
-    Strangers { index: u64, log: u64, database: u64 },
+    TermMismatch { index: u64, log: u64, database: u64 },
     #[error("entries {from} to {to} are neither in the database nor in the log")]
     Missing { from: u64, to: u64 },
     #[error("cannot import log entry {index}: {error}")]
@@ -42,7 +42,7 @@ pub fn applied(log: &Log, contents: &Contents) -> Result<LogPosition, LogError> 
     let (index, database) = (contents.consistent_index, contents.term);
     let term = term_of(log, index)?;
     match term {
-        Some(log) if database != 0 && log != database => Err(LogError::Strangers { index, log, database }),
+        Some(log) if database != 0 && log != database => Err(LogError::TermMismatch { index, log, database }),
         _ => Ok(LogPosition { term: term.unwrap_or(database), index }),
     }
 }
@@ -77,18 +77,18 @@ pub fn committed(log: &Log, applied: LogPosition, alone: bool) -> Result<LogPosi
 }
 
 /// Returns the number of unapplied entries.
-pub fn after(log: &Log, applied: LogPosition) -> i64 {
+pub fn unapplied_count(log: &Log, applied: LogPosition) -> i64 {
     i64::try_from(log.indexes().end.saturating_sub(applied.index + 1)).unwrap_or(i64::MAX)
 }
 
 /// Returns the tail of the applied log, for lagging followers: the position before it, and the
 /// entries. It starts after the last membership change or other entry that can't be converted.
-pub fn kept(log: &Log, applied: LogPosition, rules: Rules) -> Result<(LogPosition, Vec<Entry>), LogError> {
+pub fn kept(log: &Log, applied: LogPosition, rules: ApplyRules) -> Result<(LogPosition, Vec<Entry>), LogError> {
     let (mut floor, mut kept) = (applied, Vec::new());
     if !log.indexes().contains(&applied.index) {
         return Ok((floor, kept));
     }
-    let first = log.within(applied.index, KEPT_BYTES);
+    let first = log.within(applied.index, RETAINED_LOG_BYTES);
     for entry in log.entries(first).take((applied.index + 1 - first) as usize) {
         let entry = entry?;
         let at = LogPosition { term: entry.term, index: entry.index };
@@ -105,7 +105,7 @@ pub fn kept(log: &Log, applied: LogPosition, rules: Rules) -> Result<(LogPositio
 
 /// Returns the unapplied entries as commands, including those not known to be committed: the next
 /// election decides on them, as after a restart of etcd.
-pub fn entries(log: &Log, applied: LogPosition, rules: Rules) -> Result<impl Iterator<Item = Result<Entry, LogError>> + use<'_>, LogError> {
+pub fn entries(log: &Log, applied: LogPosition, rules: ApplyRules) -> Result<impl Iterator<Item = Result<Entry, LogError>> + use<'_>, LogError> {
     let (from, indexes) = (applied.index + 1, log.indexes());
     if indexes.start > from && !indexes.is_empty() {
         return Err(LogError::Missing { from, to: indexes.start - 1 });
@@ -117,7 +117,7 @@ pub fn entries(log: &Log, applied: LogPosition, rules: Rules) -> Result<impl Ite
     }))
 }
 
-fn command(entry: rusd_etcdfiles::wal::Entry, rules: Rules) -> Result<Option<Encoded>, LogError> {
+fn command(entry: rusd_etcdfiles::wal::Entry, rules: ApplyRules) -> Result<Option<EncodedProposal>, LogError> {
     let index = entry.index;
     if entry.kind != EntryKind::Normal as i32 {
         return Err(LogError::MembersChange(index));
@@ -135,7 +135,7 @@ pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
         return Ok(());
     }
     let begun = begun.unwrap_or_default();
-    let mut known = Known { voters: begun.voters.into_iter().collect(), learners: begun.learners.into_iter().collect() };
+    let mut known = LogMembership { voters: begun.voters.into_iter().collect(), learners: begun.learners.into_iter().collect() };
     for entry in log.entries(log.snapshot().index + 1) {
         let entry = entry?;
         if entry.index > contents.consistent_index {
@@ -155,23 +155,23 @@ pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
     }
 }
 
-struct Known {
+struct LogMembership {
     voters: BTreeSet<u64>,
     learners: BTreeSet<u64>,
 }
 
-impl Known {
+impl LogMembership {
     fn change(&mut self, change: &ConfChange, now: &[MemberRecord]) {
         match change.kind() {
             ConfChangeKind::RemoveNode => {
                 self.voters.remove(&change.member);
                 self.learners.remove(&change.member);
             }
-            ConfChangeKind::AddNode if !refused(change, now) => {
+            ConfChangeKind::AddNode if !was_rejected(change, now) => {
                 self.learners.remove(&change.member);
                 self.voters.insert(change.member);
             }
-            ConfChangeKind::AddLearner if !refused(change, now) => drop(self.learners.insert(change.member)),
+            ConfChangeKind::AddLearner if !was_rejected(change, now) => drop(self.learners.insert(change.member)),
             _ => {}
         }
     }
@@ -179,7 +179,7 @@ impl Known {
 
 /// Whether etcd rejected this change at apply time: a member with a duplicate peer URL is in the
 /// log, but was never added.
-fn refused(change: &ConfChange, now: &[MemberRecord]) -> bool {
+fn was_rejected(change: &ConfChange, now: &[MemberRecord]) -> bool {
     let Ok(MemberJson { peer_urls, .. }) = serde_json::from_slice(&change.context) else { return false };
     let is_taken = |member: &MemberRecord| member.id != change.member && member.peer_urls.iter().any(|url| peer_urls.contains(url));
     !now.iter().any(|member| member.id == change.member) && now.iter().any(is_taken)

@@ -22,18 +22,18 @@ mod unbegun;
 
 use super::contents::{self, Contents, ContentsError};
 use super::fingerprint;
-use super::import::{self, AddError, Entry, Nobody};
-use crate::config::text::system_text;
-use crate::identity::{self, Founder, IdentityError, Stored};
+use super::import::{self, AddError, Entry, NullSink};
+use crate::config::text::os_error_text;
+use crate::identity::{self, InitialMember, IdentityError, StoredIdentity};
 pub use log::LogError;
-use requests::Rules;
+use requests::ApplyRules;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{self, Log, WalError};
 use rusd_storage::cluster::Origin;
 use rusd_storage::command::state::Image;
 use rusd_storage::engine::sync_directory;
 use rusd_storage::error::advice;
-use rusd_storage::raft::{self, End, Import, Opened, ResultSink};
+use rusd_storage::raft::{self, ImportEnd, Import, OpenedStore, ResultSink};
 use rusd_storage::{LogPosition, StorageError};
 use std::fs::TryLockError;
 use std::io;
@@ -63,7 +63,7 @@ pub enum TakeOverError {
     Store(#[from] StorageError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("{action} {}: {}{}", path.display(), system_text(.error), advice(.error))]
+    #[error("{action} {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
     Io { action: &'static str, path: PathBuf, error: io::Error },
     #[error("another rusd is taking over {}, or has done so and still runs", .0.display())]
     Claimed(PathBuf),
@@ -101,13 +101,13 @@ impl From<AddError> for TakeOverError {
 }
 
 /// The keys imported so far.
-pub struct Base {
+pub struct StagedKeys {
     directory: PathBuf,
     options: raft::Options,
     import: Option<Import>,
 }
 
-impl Base {
+impl StagedKeys {
     /// Imports what is new in `database`, and returns its revision. Starts over if the database
     /// doesn't continue the staged keys: a compaction may have removed the changes in between, or
     /// the staged keys came from a member that was further ahead.
@@ -117,7 +117,7 @@ impl Base {
     /// end within a revision.
     pub fn catch_up(&mut self, database: &Database) -> Result<i64, TakeOverError> {
         let mut import = match self.import.take() {
-            Some(import) if goes_on(database, import.revision())? => import,
+            Some(import) if can_continue_from(database, import.revision())? => import,
             import => {
                 // Close the import before removing its files.
                 drop(import);
@@ -131,7 +131,7 @@ impl Base {
 }
 
 /// Whether the database has this revision and the complete history after it.
-fn goes_on(database: &Database, revision: i64) -> Result<bool, ContentsError> {
+fn can_continue_from(database: &Database, revision: i64) -> Result<bool, ContentsError> {
     if revision == 0 {
         return Ok(true);
     }
@@ -141,18 +141,18 @@ fn goes_on(database: &Database, revision: i64) -> Result<bool, ContentsError> {
 }
 
 /// A takeover that is ready to be committed.
-pub struct Ready {
+pub struct PreparedTakeover {
     /// The member's identity.
-    pub stored: Stored,
+    pub stored: StoredIdentity,
     /// The database's newest revision. Log entries may follow.
     pub revision: i64,
     import: Import,
-    end: End,
+    end: ImportEnd,
     kept: Vec<Entry>,
     log: Log,
     applied: LogPosition,
-    rules: Rules,
-    place: TakeOver,
+    rules: ApplyRules,
+    takeover: TakeOver,
     /// Keeps etcd from starting on this data meanwhile.
     _lock: Database,
 }
@@ -162,7 +162,7 @@ impl TakeOver {
         self.data_dir.join("member")
     }
 
-    fn successor(&self) -> PathBuf {
+    fn staging_dir(&self) -> PathBuf {
         self.data_dir.join("member.new")
     }
 
@@ -179,7 +179,7 @@ impl TakeOver {
         // A running etcd briefly releases its database lock to defragment or to install a snapshot,
         // but always holds its WAL lock.
         if wal::is_in_use(&self.wal())? {
-            return Err(ReadError::EtcdRuns);
+            return Err(ReadError::LockedByEtcd);
         }
         Database::open(&database(&self.member()), Lock::Exclusive)
     }
@@ -191,7 +191,7 @@ impl TakeOver {
     /// Locks out other takeovers of the same data until this process exits. Does nothing if there
     /// is nothing to take over.
     fn claim(&self) -> Result<(), TakeOverError> {
-        if !self.holds_etcd() && !self.successor().exists() {
+        if !self.holds_etcd() && !self.staging_dir().exists() {
             return Ok(());
         }
         let failed = |error| TakeOverError::Io { action: "open", path: self.data_dir.clone(), error };
@@ -211,16 +211,16 @@ impl TakeOver {
     /// The disk fails, or another process holds the lock.
     pub fn begin(&self) -> Result<(), TakeOverError> {
         self.claim()?;
-        self.settle()?;
+        self.finish_renames()?;
         unbegun::clear(&self.member(), &self.wal())
     }
 
-    fn settle(&self) -> Result<(), TakeOverError> {
-        let (member, new) = (self.member(), self.successor());
-        if !identity::is_there(&new) {
+    fn finish_renames(&self) -> Result<(), TakeOverError> {
+        let (member, new) = (self.member(), self.staging_dir());
+        if !identity::exists(&new) {
             return Ok(());
         }
-        if identity::is_there(&member) {
+        if identity::exists(&member) {
             // A restore was interrupted before its first rename. Its leftover must never become the
             // member. Committed data is never next to a member: its target name is free or held by
             // a placeholder file.
@@ -239,14 +239,14 @@ impl TakeOver {
     }
 
     /// Renames the open store to `member`. The store is not in use yet.
-    fn follow(&self, opened: &Opened) -> Result<(), TakeOverError> {
-        let (member, new) = (self.member(), self.successor());
+    fn rename_open_store(&self, opened: &OpenedStore) -> Result<(), TakeOverError> {
+        let (member, new) = (self.member(), self.staging_dir());
         match std::fs::rename(&new, &member) {
             Ok(()) => opened.engine.moved_to(&member),
             // Some network file systems can't rename what is open.
             Err(error) => {
                 tracing::warn!(%error, path = %new.display(), "rename failed; the data stays under this name until the next start");
-                identity::keep_etcd_out(&member)?;
+                identity::block_etcd(&member)?;
             }
         }
         sync_directory(&self.data_dir).map_err(|error| TakeOverError::Io { action: "sync", path: self.data_dir.clone(), error })
@@ -263,28 +263,28 @@ impl TakeOver {
         }
         let database = self.lock()?;
         tracing::info!(data_dir = %self.data_dir.display(), bytes = database.bytes(), "taking over the data of an etcd");
-        let taken = self.ready(self.base(import::options()), database).and_then(|ready| ready.open(Arc::new(Nobody)));
+        let taken = self.ready(self.base(import::options()), database).and_then(|ready| ready.open(Arc::new(NullSink)));
         match taken {
             Ok(opened) => opened.engine.close()?,
             Err(error) => {
                 // The next start removes any leftover, or continues with it if it is complete.
-                let _ = discard(&self.successor());
+                let _ = discard(&self.staging_dir());
                 return Err(error);
             }
         }
-        self.settle()
+        self.finish_renames()
     }
 
     /// Starts with no keys. `options` are those of the future store.
-    pub fn base(&self, options: raft::Options) -> Base {
-        Base { directory: self.successor(), options, import: None }
+    pub fn base(&self, options: raft::Options) -> StagedKeys {
+        StagedKeys { directory: self.staging_dir(), options, import: None }
     }
 
     /// Imports everything that `base` lacks. `database` is the locked one.
     ///
     /// # Errors
     /// The data can't be taken over.
-    pub fn ready(&self, mut base: Base, database: Database) -> Result<Ready, TakeOverError> {
+    pub fn ready(&self, mut base: StagedKeys, database: Database) -> Result<PreparedTakeover, TakeOverError> {
         let member = self.member();
         let log = Log::open(&self.wal())?;
         let newest = newest(&member, &database, &log)?;
@@ -293,7 +293,7 @@ impl TakeOver {
         let (stored, applied) = (stored(&log, &contents)?, log::applied(&log, &contents)?);
         // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
         // here.
-        if !contents::leaves(&newest, log::after(&log, applied))? {
+        if !contents::has_revisions_left(&newest, log::unapplied_count(&log, applied))? {
             return Err(ContentsError::NoRevisionLeft.into());
         }
         let revision = base.catch_up(&newest)?;
@@ -303,10 +303,10 @@ impl TakeOver {
         };
         let voters = contents.image.members.iter().filter(|member| !member.is_learner).map(|member| member.id);
         let committed = log::committed(&log, applied, voters.eq([stored.member_id]))?;
-        let rules = Rules { ttl_min_secs: self.ttl_min_secs, judges_as_we_do: contents.storage_version.starts_with("3.7.") };
+        let rules = ApplyRules { ttl_min_secs: self.ttl_min_secs, same_apply_rules: contents.storage_version.starts_with("3.7.") };
         let (floor, kept) = log::kept(&log, applied, rules)?;
         let (at, promised) = (import::position(applied), log.state());
-        let end = End {
+        let end = ImportEnd {
             image: Image { origin: origin.number(), ..import::with_membership(contents.image, at) },
             applied: at,
             floor: import::position(floor),
@@ -314,28 +314,28 @@ impl TakeOver {
             committed: import::position(committed),
         };
         let import = base.import.expect("it has just caught up");
-        Ok(Ready { stored, revision, import, end, kept, log, applied, rules, place: self.clone(), _lock: database })
+        Ok(PreparedTakeover { stored, revision, import, end, kept, log, applied, rules, takeover: self.clone(), _lock: database })
     }
 }
 
-impl Ready {
+impl PreparedTakeover {
     /// Makes everything durable, moves etcd's data aside, and puts the open store in its place.
     ///
     /// # Errors
     /// A log entry can't be imported, or the disk fails. The next start then retries, or continues
     /// if the staged data is complete.
-    pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<Opened, TakeOverError> {
-        let Self { stored, revision, import, end, kept, log, applied, rules, place, _lock } = self;
+    pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
+        let Self { stored, revision, import, end, kept, log, applied, rules, takeover: place, _lock } = self;
         let entries = kept.into_iter().map(Ok).chain(log::entries(&log, applied, rules)?);
         let entries = entries.map(|entry| match entry {
             Ok((at, command)) => Ok((import::position(at), command)),
             Err(error) => Err(TakeOverError::from(error)),
         });
         let opened = import.finish(end, entries, sink)?;
-        identity::save(&place.successor(), &stored)?;
+        identity::save(&place.staging_dir(), &stored)?;
         let (member, aside) = (place.member(), free_name(&place.data_dir));
         rename(&member, &aside)?;
-        place.follow(&opened)?;
+        place.rename_open_store(&opened)?;
         let member_id = format!("{:x}", stored.member_id);
         tracing::info!(member_id, revision, aside = %aside.display(), "took over the data of an etcd; the original is moved aside unchanged");
         Ok(opened)
@@ -361,7 +361,7 @@ fn newest(member: &Path, database: &Database, log: &Log) -> Result<Database, Tak
 
 /// Builds the member's identity. The ids come from the log, because after a membership change the
 /// cluster id can't be derived from the members.
-fn stored(log: &Log, contents: &Contents) -> Result<Stored, TakeOverError> {
+fn stored(log: &Log, contents: &Contents) -> Result<StoredIdentity, TakeOverError> {
     let (owner, image) = (log.owner(), &contents.image);
     if image.removed_members.contains(&owner.member) {
         return Err(TakeOverError::Removed);
@@ -370,8 +370,8 @@ fn stored(log: &Log, contents: &Contents) -> Result<Stored, TakeOverError> {
         return Err(TakeOverError::Unknown(owner.member));
     }
     let known =
-        image.members.iter().map(|member| Founder { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() });
-    Ok(Stored::of_running_cluster(owner.member, owner.cluster, known.collect()))
+        image.members.iter().map(|member| InitialMember { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() });
+    Ok(StoredIdentity::of_running_cluster(owner.member, owner.cluster, known.collect()))
 }
 
 /// Returns the directories moved aside earlier: `member.etcd`, then with a number.
@@ -395,7 +395,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), TakeOverError> {
 
 /// Removes staged data, unless it is the only complete member.
 fn discard(path: &Path) -> Result<(), TakeOverError> {
-    let whole = identity::is_there(path);
+    let whole = identity::exists(path);
     if whole && !path.with_file_name("member").is_dir() {
         return Ok(());
     }
@@ -411,13 +411,13 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn what_is_new_becomes_the_member_only_if_there_is_none() {
+    fn staged_data_becomes_the_member_only_if_there_is_none() {
         let directory = tempfile::tempdir().expect("a directory");
         let place = TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
-        let (member, new) = (place.member(), place.successor());
+        let (member, new) = (place.member(), place.staging_dir());
         let make = |path: &Path| {
             let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()])];
-            let stored = Stored::of_new_cluster("a", &cluster, "t").expect("a is in it");
+            let stored = StoredIdentity::of_new_cluster("a", &cluster, "t").expect("a is in it");
             identity::save(path, &stored).expect("it saves");
             Some(stored)
         };
@@ -426,7 +426,7 @@ mod tests {
         let before = make(&member);
         for _ in 0..2 {
             make(&new);
-            place.settle().expect("a healthy disk");
+            place.finish_renames().expect("a healthy disk");
             assert!(!new.exists());
             assert_eq!(found(), before);
             fs::create_dir_all(directory.path().join("member.etcd")).expect("it makes");
@@ -435,15 +435,15 @@ mod tests {
         fs::remove_dir_all(&member).expect("it was there");
         fs::create_dir_all(member.join("snap")).expect("it makes");
         let finished = make(&new);
-        assert!(matches!(place.settle(), Err(TakeOverError::Two { .. })));
-        assert!(identity::is_there(&new));
+        assert!(matches!(place.finish_renames(), Err(TakeOverError::Two { .. })));
+        assert!(identity::exists(&new));
         // The name is free, or held by a placeholder file.
         fs::remove_dir_all(&member).expect("it was there");
-        identity::keep_etcd_out(&member).expect("it writes");
-        place.settle().expect("a healthy disk");
+        identity::block_etcd(&member).expect("it writes");
+        place.finish_renames().expect("a healthy disk");
         assert_eq!(found(), finished);
         fs::rename(&member, &new).expect("it was there");
-        place.settle().expect("a healthy disk");
+        place.finish_renames().expect("a healthy disk");
         assert_eq!(found(), finished);
     }
 }

@@ -5,7 +5,7 @@
 //! members logged their names and the cluster version as v2 API requests, some without the wrapper.
 
 use crate::backup::contents::MemberJson;
-use crate::pb::{self, Refusal, etcdserverpb as etcd};
+use crate::pb::{self, ValidationError, etcdserverpb as etcd};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
@@ -14,7 +14,7 @@ use prost::{DecodeError, Message};
 use rusd_storage::command::lease_checkpoint::Item;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{
-    self, Carries, Encoded, LeaseGrant, LeaseRevoke, Proposal, PublishMember, SetClusterVersion, SetDowngrade, Unfit,
+    self, EntryPayloadKind, EncodedProposal, LeaseGrant, LeaseRevoke, Proposal, PublishMember, SetClusterVersion, SetDowngrade, InvalidProposal,
 };
 
 /// Why an entry can't be imported. Skipping it would make this member's state diverge.
@@ -25,19 +25,19 @@ pub enum RequestError {
     #[error("its kind {0} is unknown")]
     Unknown(u32),
     #[error("etcd can't have accepted it ({0:?})")]
-    Refused(Refusal),
+    Refused(ValidationError),
     #[error(transparent)]
-    Unfit(#[from] Unfit),
+    Unfit(#[from] InvalidProposal),
     #[error(
         "rusd would apply it differently than this etcd; start the etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
     )]
-    JudgedOtherwise,
+    ApplyDiffers,
     #[error(
         "it holds a plaintext password, as logged by etcd 3.4; start this etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
     )]
     PlainPassword,
     #[error("it writes {0:?} with the unsupported etcd v2 API")]
-    FormerApi(String),
+    V2Api(String),
 }
 
 impl From<DecodeError> for RequestError {
@@ -46,8 +46,8 @@ impl From<DecodeError> for RequestError {
     }
 }
 
-impl From<Refusal> for RequestError {
-    fn from(refusal: Refusal) -> Self {
+impl From<ValidationError> for RequestError {
+    fn from(refusal: ValidationError) -> Self {
         Self::Refused(refusal)
     }
 }
@@ -63,7 +63,7 @@ struct Header {
 
 /// A request of the v2 API.
 #[derive(Clone, PartialEq, Message)]
-struct Former {
+struct V2Request {
     #[prost(string, tag = "2")]
     method: String,
     #[prost(string, tag = "3")]
@@ -109,16 +109,16 @@ const LENGTH_DELIMITED: u64 = 2;
 
 /// How the source etcd applies its entries.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub struct ApplyRules {
     /// Minimum lease TTL in seconds.
     pub ttl_min_secs: i64,
     /// Whether that release has the same apply-time checks as rusd. Earlier ones accept some txns
     /// that rusd rejects.
-    pub judges_as_we_do: bool,
+    pub same_apply_rules: bool,
 }
 
 /// Converts an entry's data to the equivalent command; `None` for a no-op.
-pub fn command(data: Bytes, rules: Rules) -> Result<Option<Encoded>, RequestError> {
+pub fn command(data: Bytes, rules: ApplyRules) -> Result<Option<EncodedProposal>, RequestError> {
     if data.is_empty() {
         // A leader's first entry is empty.
         return Ok(None);
@@ -135,22 +135,22 @@ pub fn command(data: Bytes, rules: Rules) -> Result<Option<Encoded>, RequestErro
             }
         }
         // Only an unwrapped request has numeric fields other than its id.
-        None => found = Some(former(Former::decode(data)?)?),
+        None => found = Some(v2_request(V2Request::decode(data)?)?),
     }
     let Some(command) = found.ok_or(RequestError::Undecodable)? else { return Ok(None) };
     let Header { user, auth_revision } = header;
     let differs = match &command {
-        Command::Txn(txn) => !rules.judges_as_we_do && is_judged_otherwise(txn, !user.is_empty()),
+        Command::Txn(txn) => !rules.same_apply_rules && applies_differently(txn, !user.is_empty()),
         // If a role has several ranges with the same start key, etcd adds a permission where rusd
         // replaces one.
         Command::RoleGrantPermission(_) => true,
         _ => false,
     };
     if differs {
-        return Err(RequestError::JudgedOtherwise);
+        return Err(RequestError::ApplyDiffers);
     }
     let proposal = Proposal { user, auth_revision, command: Some(command), ..Proposal::default() };
-    Ok(Some(Encoded::of(&proposal, Carries::Command)?))
+    Ok(Some(EncodedProposal::of(&proposal, EntryPayloadKind::Command)?))
 }
 
 /// Returns the fields of a message that holds only sub-messages and an id; `None` for others.
@@ -172,7 +172,7 @@ fn fields(mut data: Bytes) -> Option<Vec<(u32, Bytes)>> {
 /// Decodes a request by its field number; `None` for a no-op. Some releases also log reads.
 fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command>, RequestError> {
     Ok(Some(match number {
-        2 => return former(Former::decode(data)?),
+        2 => return v2_request(V2Request::decode(data)?),
         4 => Command::Put(etcd::PutRequest::decode(data)?.try_into()?),
         5 => Command::DeleteRange(etcd::DeleteRangeRequest::decode(data)?.try_into()?),
         6 => Command::Txn(pb::txn(etcd::TxnRequest::decode(data)?, usize::MAX)?),
@@ -209,7 +209,7 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
 /// Whether earlier releases may apply this txn differently. Those before 3.7, except the latest 3.5
 /// and 3.6, don't check permissions for nested txns, previous values and leases, and don't reject
 /// puts in nested txns when out of space.
-fn is_judged_otherwise(txn: &command::Txn, by_user: bool) -> bool {
+fn applies_differently(txn: &command::Txn, by_user: bool) -> bool {
     use command::operation::Operation;
     txn.success.iter().chain(&txn.failure).any(|operation| match &operation.operation {
         Some(Operation::Txn(_)) => true,
@@ -286,8 +286,8 @@ fn hash(password: &str, hashed: &str) -> Result<Bytes, RequestError> {
 
 /// Converts a v2 API request. Members wrote `/0/members/ID/attributes` and `/0/version`; any other
 /// path is user data.
-fn former(request: Former) -> Result<Option<Command>, RequestError> {
-    let Former { method, path, value } = request;
+fn v2_request(request: V2Request) -> Result<Option<Command>, RequestError> {
+    let V2Request { method, path, value } = request;
     if !["PUT", "POST", "DELETE"].contains(&&method[..]) {
         return Ok(None);
     }
@@ -298,7 +298,7 @@ fn former(request: Former) -> Result<Option<Command>, RequestError> {
             Ok(Some(publish(id, name, client_urls)))
         }
         None if method == "PUT" && path == "/0/version" => Ok(Some(Command::SetClusterVersion(SetClusterVersion { version: value }))),
-        _ => Err(RequestError::FormerApi(path)),
+        _ => Err(RequestError::V2Api(path)),
     }
 }
 
@@ -307,7 +307,7 @@ mod tests {
     use super::*;
 
     const TTL_MIN: i64 = 2;
-    const RULES: Rules = Rules { ttl_min_secs: TTL_MIN, judges_as_we_do: true };
+    const RULES: ApplyRules = ApplyRules { ttl_min_secs: TTL_MIN, same_apply_rules: true };
 
     /// An entry as etcd writes it: an id, a header, and one request.
     fn entry(number: u32, request: &impl Message) -> Bytes {
@@ -347,12 +347,12 @@ mod tests {
     }
 
     #[test]
-    fn what_reads_changes_nothing_and_what_is_unknown_is_refused() {
+    fn reads_are_no_ops_and_unknown_requests_are_rejected() {
         assert_eq!(decoded(Bytes::new()), Ok(None));
         assert_eq!(decoded(entry(3, &etcd::RangeRequest::default())), Ok(None));
         assert_eq!(decoded(entry(10, &etcd::AlarmRequest::default())), Ok(None));
         for number in [12, 1001, 1299, 1303] {
-            assert_eq!(decoded(entry(number, &Former::default())), Err(format!("its kind {number} is unknown")));
+            assert_eq!(decoded(entry(number, &V2Request::default())), Err(format!("its kind {number} is unknown")));
         }
         assert!(decoded(entry(4, &etcd::PutRequest::default())).expect_err("no key").starts_with("etcd can't have accepted it ("));
         let whole = entry(4, &etcd::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() });
@@ -362,8 +362,8 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_etcd_judges_otherwise_is_left_to_it() {
-        let older = Rules { judges_as_we_do: false, ..RULES };
+    fn entries_that_older_etcd_applies_differently_are_rejected() {
+        let older = ApplyRules { same_apply_rules: false, ..RULES };
         let put = |prev_kv| etcd::PutRequest { key: "k".into(), prev_kv, ..Default::default() };
         let op = |request| etcd::RequestOp { request: Some(request) };
         let plain = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestPut(put(false)))], ..Default::default() };
@@ -378,8 +378,8 @@ mod tests {
     }
 
     #[test]
-    fn members_of_3_5_use_the_former_api() {
-        let request = |method: &str, path: &str, value: &str| Former { method: method.into(), path: path.into(), value: value.into() };
+    fn members_of_3_5_use_the_v2_api() {
+        let request = |method: &str, path: &str, value: &str| V2Request { method: method.into(), path: path.into(), value: value.into() };
         let named = request("PUT", "/0/members/8e9e05c52164694d/attributes", r#"{"name":"a","clientURLs":["http://c"]}"#);
         let expected = Some(publish(0x8e9e_05c5_2164_694d, "a".into(), vec!["http://c".into()]));
         let command_of = |data| decoded(data).map(|found| found.and_then(|proposal| proposal.command));

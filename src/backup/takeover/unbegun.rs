@@ -18,7 +18,7 @@ pub fn clear(member: &Path, wal: &Path) -> Result<(), TakeOverError> {
         let path = snap.clone();
         move |error| TakeOverError::Io { action, path, error }
     };
-    if !snap.is_dir() || wal::is_there(wal).map_err(failed("look for the log beside"))? {
+    if !snap.is_dir() || wal::exists(wal).map_err(failed("look for the log beside"))? {
         return Ok(());
     }
     let names = std::fs::read_dir(&snap).map_err(failed("list"))?.flatten().map(|entry| entry.file_name());
@@ -28,7 +28,7 @@ pub fn clear(member: &Path, wal: &Path) -> Result<(), TakeOverError> {
     }
     // Hold the lock until the directory is gone, so that etcd can't start on it meanwhile.
     let _lock = match Database::open(&snap.join("db"), Lock::Exclusive) {
-        Ok(database) if holds_nothing(&database).unwrap_or(false) => Some(database),
+        Ok(database) if is_empty_database(&database).unwrap_or(false) => Some(database),
         Err(ReadError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => None,
         _ => return Ok(()),
     };
@@ -36,7 +36,7 @@ pub fn clear(member: &Path, wal: &Path) -> Result<(), TakeOverError> {
     std::fs::remove_dir_all(&snap).map_err(failed("remove"))
 }
 
-fn holds_nothing(database: &Database) -> Result<bool, ContentsError> {
+fn is_empty_database(database: &Database) -> Result<bool, ContentsError> {
     if database.buckets().next().is_none() {
         return Ok(true);
     }
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_holds_nothing_is_removed() {
+    fn only_empty_leftovers_are_removed() {
         let place = tempfile::tempdir().expect("a directory");
         let (member, snap, wal) = (place.path().join("member"), place.path().join("member/snap"), place.path().join("member/wal"));
         let is_removed = || {

@@ -7,7 +7,7 @@ use super::{NOT_IN_FILES, block_of};
 use serde_json::Value;
 
 /// Suggests the intended key for an unknown one. Keys in a block omit their flag's prefix.
-pub fn known_key(name: &str, in_block: bool) -> Option<String> {
+pub fn suggest_key(name: &str, in_block: bool) -> Option<String> {
     const BLOCKS: [&str; 4] = ["client-transport-security", "peer-transport-security", "socket-options", "discovery-config"];
     let begin = name.split_once('-').filter(|_| in_block).map_or("", |(begin, _)| begin);
     let flags = flags::all().map(|flag| flag.name).filter(|name| match in_block {
@@ -19,7 +19,7 @@ pub fn known_key(name: &str, in_block: bool) -> Option<String> {
 }
 
 /// Suggests how to write a value that has the wrong type.
-pub fn in_a_file(flag: &Flag, value: &Value) -> Option<String> {
+pub fn suggest_value(flag: &Flag, value: &Value) -> Option<String> {
     let advice = |text: &str| {
         let advice = meant::value(flag.name, flag.kind, text);
         if value::check(flag.kind, text).is_ok() { format!("write {text}") } else { advice }
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_meant_is_told() {
+    fn mistakes_get_a_suggestion() {
         for (text, meant) in [
             ("quota-backend-bytes: 8GB", "write 8589934592, without quotation marks"),
             ("heartbeat-interval: '100'", "write 100, without quotation marks"),

@@ -13,7 +13,7 @@ pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
         (FlagKind::Bool, _) => return Err(wrong()),
         (FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int | FlagKind::Duration, Value::Number(number)) => {
             let whole =
-                number.as_i128().filter(|whole| fits(flag.kind, *whole)).ok_or_else(|| format!("number {}", in_gos_words(number)))?;
+                number.as_i128().filter(|whole| fits(flag.kind, *whole)).ok_or_else(|| format!("number {}", go_number(number)))?;
             let unit = if flag.kind == FlagKind::Duration { "ns" } else { "" };
             format!("{whole}{unit}")
         }
@@ -33,7 +33,7 @@ pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
 }
 
 /// Go writes a plus sign before a positive exponent.
-fn in_gos_words(number: &serde_json::Number) -> String {
+fn go_number(number: &serde_json::Number) -> String {
     let text = number.to_string();
     match text.split_once('e') {
         Some((digits, exponent)) if exponent.bytes().all(|digit| digit.is_ascii_digit()) => format!("{digits}e+{exponent}"),

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 /// The unescaped components of a URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Parts {
+pub struct UrlParts {
     scheme: String,
     authority: String,
     path: String,
@@ -16,7 +16,7 @@ pub struct Parts {
 
 /// URL components, each with its own escaping rules.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum Component {
     Host,
     Zone,
     User,
@@ -24,9 +24,9 @@ enum Part {
     Fragment,
 }
 
-impl Part {
+impl Component {
     /// Whether the byte may appear unescaped in this component.
-    fn keeps(self, byte: u8) -> bool {
+    fn allows_unescaped(self, byte: u8) -> bool {
         let others: &[u8] = match self {
             Self::Host | Self::Zone => b"!$&'()*+,;=:[]<>\"",
             Self::User => b"$&+,;=",
@@ -38,13 +38,13 @@ impl Part {
 
     /// Percent-encodes the bytes that this component doesn't allow.
     fn escape(self, bytes: &[u8]) -> String {
-        let each = |byte: &u8| if self.keeps(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
+        let each = |byte: &u8| if self.allows_unescaped(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
         bytes.iter().map(each).collect()
     }
 
     /// Returns the original spelling if it is a valid encoding, otherwise encodes the bytes again.
-    fn escape_again(self, written: &str, bytes: &[u8]) -> String {
-        let possible = written.bytes().all(|byte| self.keeps(byte) || b"!$&'()*+,;=:@[]%".contains(&byte));
+    fn re_escape(self, written: &str, bytes: &[u8]) -> String {
+        let possible = written.bytes().all(|byte| self.allows_unescaped(byte) || b"!$&'()*+,;=:@[]%".contains(&byte));
         if possible { written.into() } else { self.escape(bytes) }
     }
 
@@ -54,7 +54,7 @@ impl Part {
         let (bytes, mut found, mut at) = (text.as_bytes(), Vec::with_capacity(text.len()), 0);
         while let Some(&byte) = bytes.get(at) {
             if byte != b'%' {
-                if is_host && byte.is_ascii() && !self.keeps(byte) {
+                if is_host && byte.is_ascii() && !self.allows_unescaped(byte) {
                     return Err(format!("invalid character {} in host name", quote(&char::from(byte).to_string())));
                 }
                 found.push(byte);
@@ -66,7 +66,7 @@ impl Part {
             let meant = meant.and_then(|escape| u8::from_str_radix(&escape[1..], 16).ok()).filter(|meant| match self {
                 // A host may escape only non-ASCII bytes and the `%` before an IPv6 zone.
                 Self::Host => !meant.is_ascii() || escape == b"%25",
-                Self::Zone => escape == b"%25" || *meant == b' ' || Self::Host.keeps(*meant),
+                Self::Zone => escape == b"%25" || *meant == b' ' || Self::Host.allows_unescaped(*meant),
                 _ => true,
             });
             found.push(meant.ok_or_else(|| format!("invalid URL escape {}", quote(&*String::from_utf8_lossy(escape))))?);
@@ -76,14 +76,14 @@ impl Part {
     }
 }
 
-impl Parts {
+impl UrlParts {
     /// Parses a URL. Also returns the string that Go would print.
     pub fn read(url: &str) -> Result<(Self, String), UrlError> {
         let (address, fragment) = url.split_once('#').unwrap_or((url, ""));
         let (parts, mut text) = read(address).map_err(|why| UrlError::Unreadable(address.into(), why))?;
         if !fragment.is_empty() {
-            let bytes = Part::Fragment.unescape(fragment).map_err(|why| UrlError::Unreadable(url.into(), why))?;
-            text = format!("{text}#{}", Part::Fragment.escape_again(fragment, &bytes));
+            let bytes = Component::Fragment.unescape(fragment).map_err(|why| UrlError::Unreadable(url.into(), why))?;
+            text = format!("{text}#{}", Component::Fragment.re_escape(fragment, &bytes));
         }
         Ok((parts, text))
     }
@@ -105,7 +105,7 @@ impl Parts {
 
     /// Host and path, escaped to contain no slash: the socket file that the URL names.
     pub fn file(&self) -> String {
-        Part::User.escape(format!("{}{}", self.authority, self.path).as_bytes())
+        Component::User.escape(format!("{}{}", self.authority, self.path).as_bytes())
     }
 
     /// The host, without the brackets of an IPv6 address.
@@ -138,7 +138,7 @@ fn is_port(text: &str) -> bool {
 }
 
 /// Parses the part before the fragment.
-fn read(url: &str) -> Result<(Parts, String), String> {
+fn read(url: &str) -> Result<(UrlParts, String), String> {
     if url.bytes().any(|byte| byte.is_ascii_control()) {
         return Err("net/url: invalid control character in URL".into());
     }
@@ -149,7 +149,7 @@ fn read(url: &str) -> Result<(Parts, String), String> {
     if !rest.starts_with('/') {
         if !scheme.is_empty() {
             let text = format!("{begin}{rest}{query}");
-            return Ok((Parts { scheme, ..Parts::default() }, text));
+            return Ok((UrlParts { scheme, ..UrlParts::default() }, text));
         }
         if rest.split('/').next().is_some_and(|segment| segment.contains(':')) {
             return Err("first path segment in URL cannot contain colon".into());
@@ -165,19 +165,19 @@ fn read(url: &str) -> Result<(Parts, String), String> {
         }
         None => (None, Vec::new(), rest),
     };
-    let path = Part::Path.unescape(written_path)?;
+    let path = Component::Path.unescape(written_path)?;
     let has_slashes = authority.is_some() && (user.is_some() || !host.is_empty() || !path.is_empty());
     let text = [
         begin.as_str(),
         if has_slashes { "//" } else { "" },
         &user.unwrap_or_default(),
-        &Part::Host.escape(&host),
-        &Part::Path.escape_again(written_path, &path),
+        &Component::Host.escape(&host),
+        &Component::Path.re_escape(written_path, &path),
         &query,
     ]
     .concat();
     let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok((Parts { scheme, authority: lossy(&host), path: lossy(&path) }, text))
+    Ok((UrlParts { scheme, authority: lossy(&host), path: lossy(&path) }, text))
 }
 
 /// Splits off the scheme. It is empty if there is none.
@@ -199,7 +199,7 @@ fn read_user(text: &str) -> Result<String, String> {
     if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte)) {
         return Err("net/url: invalid userinfo".into());
     }
-    let each = text.splitn(2, ':').map(|part| Ok(Part::User.escape(&Part::User.unescape(part)?)));
+    let each = text.splitn(2, ':').map(|part| Ok(Component::User.escape(&Component::User.unescape(part)?)));
     Ok(format!("{}@", each.collect::<Result<Vec<_>, String>>()?.join(":")))
 }
 
@@ -216,7 +216,7 @@ fn read_host(scheme: &str, text: &str) -> Result<Vec<u8>, String> {
             let (address, port) = text[1..].rsplit_once(']').ok_or("missing ']' in host")?;
             check_port(port)?;
             let (address, zone) = address.split_at(address.find("%25").unwrap_or(address.len()));
-            let bytes = [Part::Host.unescape(address)?, Part::Zone.unescape(zone)?].concat();
+            let bytes = [Component::Host.unescape(address)?, Component::Zone.unescape(zone)?].concat();
             check_address(&String::from_utf8_lossy(&bytes))?;
             return Ok([b"[", &bytes[..], b"]", port.as_bytes()].concat());
         }
@@ -225,7 +225,7 @@ fn read_host(scheme: &str, text: &str) -> Result<Vec<u8>, String> {
     // For non-HTTP schemes Go accepts a list of hosts in one URL, as some servers use.
     let colon = if scheme.starts_with("http") { text.find(':') } else { text.rfind(':') };
     check_port(&text[colon.unwrap_or(text.len())..])?;
-    Part::Host.unescape(text)
+    Component::Host.unescape(text)
 }
 
 /// Only IPv6 addresses have brackets. They may include a zone.

@@ -1,15 +1,15 @@
 //! The response future: drives a service's call, cancels it on leader loss, and records metrics.
 
-use super::body::{Answered, Counted};
-use super::services::Call;
-use super::slow::Timed;
-use crate::callers::Caller;
-use crate::grpc::answer_memory::Reserved;
+use super::body::{ResponseBody, MeteredResponse};
+use super::services::CallFuture;
+use super::slow::RequestTimer;
+use crate::callers::ClientConn;
+use crate::grpc::answer_memory::Reservation;
 use crate::grpc::status;
-use crate::grpc::transport::{self, Reading};
-use crate::metrics::{Method, Metrics, Underway};
+use crate::grpc::transport::{self, MessageKind};
+use crate::metrics::{Method, Metrics, InFlightRpc};
 use crate::server::Error;
-use crate::server::limits::Places;
+use crate::server::limits::InFlightPermits;
 use futures::future::BoxFuture;
 use http::Response;
 use std::convert::Infallible;
@@ -22,49 +22,49 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Code, Status};
 
 /// Resolves to the response to one request.
-pub enum AnswerFuture {
+pub enum ResponseFuture {
     /// A plain HTTP handler responds.
     Web(BoxFuture<'static, Result<Response<axum::body::Body>, Infallible>>),
     /// A pre-check rejected the RPC.
-    Refused(Option<Box<Response<tonic::body::Body>>>),
+    Rejected(Option<Box<Response<tonic::body::Body>>>),
     /// A gRPC service handles the RPC.
     Grpc {
         /// The service's future.
-        call: Call,
+        call: CallFuture,
         /// Records the RPC's status code.
-        method: Option<Underway>,
+        method: Option<InFlightRpc>,
         /// Cancels the RPC on leader loss.
-        ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+        leader_lost: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
         /// Logs the RPC if it is slow.
-        timed: Option<Timed>,
+        timed: Option<RequestTimer>,
         /// Counts sent bytes.
         metrics: Arc<Metrics>,
         /// The client to which the bytes are attributed.
-        caller: Option<Arc<Caller>>,
+        caller: Option<Arc<ClientConn>>,
     },
 }
 
-impl AnswerFuture {
+impl ResponseFuture {
     /// Rejects an RPC before it reaches a service.
-    pub fn refused(response: Response<tonic::body::Body>) -> Self {
-        Self::Refused(Some(Box::new(response)))
+    pub fn rejected(response: Response<tonic::body::Body>) -> Self {
+        Self::Rejected(Some(Box::new(response)))
     }
 
     /// Wraps a service's future. `leader_lost` cancels a stream.
     pub fn from_service(
-        call: Call,
+        call: CallFuture,
         method: Option<Arc<Method>>,
         ending: Option<CancellationToken>,
-        timed: Option<Timed>,
+        timed: Option<RequestTimer>,
         metrics: Arc<Metrics>,
         deadline: Option<Instant>,
     ) -> Self {
         let ending = ending.map(|token| Box::pin(token.cancelled_owned()));
-        Self::Grpc { call, method: method.map(|method| Underway::new(method, deadline)), ending, timed, metrics, caller: None }
+        Self::Grpc { call, method: method.map(|method| InFlightRpc::new(method, deadline)), leader_lost: ending, timed, metrics, caller: None }
     }
 
     /// Attributes the sent bytes to this client.
-    pub fn to(mut self, client: Option<Arc<Caller>>) -> Self {
+    pub fn for_client(mut self, client: Option<Arc<ClientConn>>) -> Self {
         if let Self::Grpc { caller, .. } = &mut self {
             *caller = client;
         }
@@ -72,29 +72,29 @@ impl AnswerFuture {
     }
 }
 
-impl Future for AnswerFuture {
-    type Output = Result<Response<Answered>, Infallible>;
+impl Future for ResponseFuture {
+    type Output = Result<Response<ResponseBody>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut *self {
-            Self::Web(call) => call.as_mut().poll(cx).map_ok(|response| response.map(Answered::Web)),
-            Self::Refused(response) => {
+            Self::Web(call) => call.as_mut().poll(cx).map_ok(|response| response.map(ResponseBody::Web)),
+            Self::Rejected(response) => {
                 let response = response.take().expect("future polled after completion");
-                Poll::Ready(Ok(response.map(|body| Answered::Grpc(Counted::new(body, None, None, None)))))
+                Poll::Ready(Ok(response.map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
             }
-            Self::Grpc { call, method, ending, timed, metrics, caller } => {
+            Self::Grpc { call, method, leader_lost: ending, timed, metrics, caller } => {
                 let Poll::Ready(Ok(mut response)) = call.as_mut().poll(cx) else {
                     // Leader loss also ends a stream that has sent no response, and so no headers,
                     // yet.
                     ready!(ending.as_mut().map_or(Poll::Pending, |ending| ending.as_mut().poll(cx)));
-                    return Poll::Ready(Ok(leaderless(method.take(), timed.take()).map(Answered::Grpc)));
+                    return Poll::Ready(Ok(no_leader_response(method.take(), timed.take()).map(ResponseBody::Grpc)));
                 };
-                if let Some(status) = response.extensions().get().and_then(|status| transport::unreadable(status, Reading::Request)) {
+                if let Some(status) = response.extensions().get().and_then(|status| transport::decode_error(status, MessageKind::Request)) {
                     response = status.into_http();
                 }
                 let status = response.extensions().get::<Status>();
                 if let (Some(exceeded), Some(caller)) = (status.and_then(status::exceeded), caller.as_ref()) {
-                    caller.was_refused(exceeded);
+                    caller.record_rejection(exceeded);
                 }
                 let code = status.map(Status::code);
                 if let (Some(timed), Some(method)) = (timed.take(), method.as_deref()) {
@@ -105,17 +105,17 @@ impl Future for AnswerFuture {
                     method.ended(code);
                 }
                 if let Some(method) = &mut method {
-                    method.handed_over();
+                    method.pause_timer();
                 }
                 let ending = ending.take();
                 let (metrics, caller) = (metrics.clone(), caller.take());
-                let large = response.extensions_mut().remove::<Arc<Reserved>>();
+                let large = response.extensions_mut().remove::<Arc<Reservation>>();
                 // An error response is complete with its headers, so its permits are released here.
-                let places = response.extensions_mut().remove::<Arc<Places>>().filter(|_| code.is_none());
+                let places = response.extensions_mut().remove::<Arc<InFlightPermits>>().filter(|_| code.is_none());
                 Poll::Ready(Ok(response.map(|body| {
-                    let mut body = Counted::new(body, method, ending, Some(metrics));
-                    (body.large, body.caller, body.places) = (large, caller, places);
-                    Answered::Grpc(body)
+                    let mut body = MeteredResponse::new(body, method, ending, Some(metrics));
+                    (body.large, body.caller, body.permits) = (large, caller, places);
+                    ResponseBody::Grpc(body)
                 })))
             }
         }
@@ -123,7 +123,7 @@ impl Future for AnswerFuture {
 }
 
 /// Fails an RPC that requires a leader and has not responded yet.
-fn leaderless(method: Option<Underway>, timed: Option<Timed>) -> Response<Counted> {
+fn no_leader_response(method: Option<InFlightRpc>, timed: Option<RequestTimer>) -> Response<MeteredResponse> {
     let status = Status::from(Error::NoLeader);
     if let Some(method) = method {
         method.ended(status.code());
@@ -131,15 +131,15 @@ fn leaderless(method: Option<Underway>, timed: Option<Timed>) -> Response<Counte
             timed.ended(&method, status.code());
         }
     }
-    status.into_http().map(|body| Counted::new(body, None, None, None))
+    status.into_http().map(|body| MeteredResponse::new(body, None, None, None))
 }
 
-impl Drop for AnswerFuture {
+impl Drop for ResponseFuture {
     /// Records an RPC that the client abandoned. The slowest RPCs end this way, so it is logged
     /// too.
     fn drop(&mut self) {
         if let Self::Grpc { method: Some(method), timed, .. } = self {
-            let code = method.given_up();
+            let code = method.cancellation_code();
             if let Some(timed) = timed.take() {
                 timed.ended(method, code);
             }

@@ -1,13 +1,13 @@
 //! Metered request and response bodies: they count bytes and messages, and end a response on leader
 //! loss.
 
-use super::messages::Messages;
-use super::slow::Asked;
-use crate::callers::{Caller, Cost};
-use crate::grpc::answer_memory::Reserved;
-use crate::metrics::{Method, Metrics, Underway};
+use super::messages::MessageCounter;
+use super::slow::CapturedRequest;
+use crate::callers::{ClientConn, ClientCounter};
+use crate::grpc::answer_memory::Reservation;
+use crate::metrics::{Method, Metrics, InFlightRpc};
 use crate::server::Error;
-use crate::server::limits::Places;
+use crate::server::limits::InFlightPermits;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -22,14 +22,14 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// An incoming request body. One type covers both sources, so that the services are compiled only
 /// once.
-pub enum Sent {
+pub enum RequestBody {
     /// From a network connection.
     Connection(Incoming),
     /// From the in-process JSON gateway.
     Gateway(axum::body::Body),
 }
 
-impl Body for Sent {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -54,30 +54,30 @@ impl Body for Sent {
 }
 
 /// A request body that counts bytes and messages.
-pub struct Received<B> {
+pub struct MeteredRequest<B> {
     body: B,
     metrics: Arc<Metrics>,
     method: Option<Arc<Method>>,
-    messages: Messages,
+    messages: MessageCounter,
     /// The start of the request, for the slow request log.
-    asked: Option<Arc<Mutex<Asked>>>,
+    captured: Option<Arc<Mutex<CapturedRequest>>>,
     /// The client to which written bytes are attributed; `None` for a read-only RPC.
-    writer: Option<Arc<Caller>>,
+    writer: Option<Arc<ClientConn>>,
 }
 
-impl<B> Received<B> {
+impl<B> MeteredRequest<B> {
     /// Wraps a request body. `captured` keeps its start for the slow request log.
-    pub fn new(body: B, metrics: Arc<Metrics>, method: Option<Arc<Method>>, asked: Option<Arc<Mutex<Asked>>>) -> Self {
-        Self { body, metrics, method, messages: Messages::default(), asked, writer: None }
+    pub fn new(body: B, metrics: Arc<Metrics>, method: Option<Arc<Method>>, asked: Option<Arc<Mutex<CapturedRequest>>>) -> Self {
+        Self { body, metrics, method, messages: MessageCounter::default(), captured: asked, writer: None }
     }
 
     /// Also counts the bytes as written by this client.
-    pub fn by(self, writer: Option<Arc<Caller>>) -> Self {
+    pub fn written_by(self, writer: Option<Arc<ClientConn>>) -> Self {
         Self { writer, ..self }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -89,10 +89,10 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
             let this = &mut *self;
             this.metrics.received_bytes.add(data.len() as u64);
             if let Some(writer) = &this.writer {
-                writer.client().add(Cost::WrittenBytes, data.len() as u64);
+                writer.client().add(ClientCounter::WrittenBytes, data.len() as u64);
             }
-            if let Some(asked) = &this.asked {
-                asked.lock().more(data);
+            if let Some(asked) = &this.captured {
+                asked.lock().append(data);
             }
             let begun = this.messages.begun(data);
             if let Some(method) = this.method.as_ref().filter(|_| begun > 0) {
@@ -110,14 +110,14 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
 }
 
 /// A gRPC or plain HTTP response body.
-pub enum Answered {
+pub enum ResponseBody {
     /// From a gRPC service.
-    Grpc(Counted),
+    Grpc(MeteredResponse),
     /// From a plain HTTP handler.
     Web(axum::body::Body),
 }
 
-impl Body for Answered {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -142,52 +142,52 @@ impl Body for Answered {
 }
 
 /// A gRPC response body that records its bytes and status code, and ends on leader loss.
-pub struct Counted {
+pub struct MeteredResponse {
     body: tonic::body::Body,
-    method: Option<Underway>,
+    method: Option<InFlightRpc>,
     /// Whether the status code has been recorded.
     counted: bool,
-    messages: Messages,
+    messages: MessageCounter,
     metrics: Option<Arc<Metrics>>,
     /// The client to which the bytes are attributed.
-    pub caller: Option<Arc<Caller>>,
-    ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    pub caller: Option<Arc<ClientConn>>,
+    leader_lost: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Holds a buffered response that is sent in chunks.
-    pub large: Option<Arc<Reserved>>,
+    pub large: Option<Arc<Reservation>>,
     /// The concurrency permits that the RPC holds while in flight.
-    pub places: Option<Arc<Places>>,
+    pub permits: Option<Arc<InFlightPermits>>,
     /// Sent after the last chunk of `large`.
     trailers: Option<Frame<Bytes>>,
     ended: bool,
 }
 
-impl Counted {
+impl MeteredResponse {
     /// Wraps a response body. Without `method` the status code is not recorded.
     pub fn new(
         body: tonic::body::Body,
-        method: Option<Underway>,
+        method: Option<InFlightRpc>,
         ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
         metrics: Option<Arc<Metrics>>,
     ) -> Self {
-        let (counted, messages) = (method.is_none(), Messages::default());
-        Self { body, method, counted, messages, metrics, caller: None, ending, large: None, places: None, trailers: None, ended: false }
+        let (counted, messages) = (method.is_none(), MessageCounter::default());
+        Self { body, method, counted, messages, metrics, caller: None, leader_lost: ending, large: None, permits: None, trailers: None, ended: false }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.ended {
             return Poll::Ready(None);
         }
-        let lost = self.ending.as_mut().is_some_and(|ending| ending.as_mut().poll(cx).is_ready());
+        let lost = self.leader_lost.as_mut().is_some_and(|ending| ending.as_mut().poll(cx).is_ready());
         if lost {
             return Poll::Ready(Some(self.end_without_leader()));
         }
         if let Some(method) = &mut self.method {
-            method.goes_on();
+            method.resume_timer();
         }
         let frame = ready!(self.next_frame(cx));
         if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
             // Release before the client sees the end and sends its next request.
-            self.places = None;
+            self.permits = None;
         }
         if let Some(Err(status)) = &frame {
             self.count(status.code());
@@ -196,11 +196,11 @@ impl Counted {
             if let (Some(data), Some(metrics)) = (frame.data_ref(), &self.metrics) {
                 metrics.sent_bytes.add(data.len() as u64);
                 if let Some(caller) = &self.caller {
-                    caller.client().add(Cost::SentBytes, data.len() as u64);
+                    caller.client().add(ClientCounter::SentBytes, data.len() as u64);
                 }
                 let begun = self.messages.begun(data);
                 if let Some(method) = &self.method {
-                    method.sends(begun);
+                    method.count_sent(begun);
                 }
             }
             if let Some(trailers) = frame.trailers_ref() {
@@ -209,7 +209,7 @@ impl Counted {
             }
         }
         if let Some(method) = &mut self.method {
-            method.handed_over();
+            method.pause_timer();
         }
         Poll::Ready(frame)
     }
@@ -217,7 +217,7 @@ impl Counted {
     /// Returns the service's next frame, or the next chunk of a large response.
     fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(large) = self.large.clone() else { return Pin::new(&mut self.body).poll_frame(cx) };
-        let piece = || large.next_piece().map_err(|lost| Status::resource_exhausted(lost.to_string())).transpose();
+        let piece = || large.next_chunk().map_err(|lost| Status::resource_exhausted(lost.to_string())).transpose();
         if let Some(piece) = piece() {
             return Poll::Ready(Some(piece.map(Frame::data)));
         }
@@ -239,7 +239,7 @@ impl Counted {
     }
 
     fn end_without_leader(&mut self) -> Result<Frame<Bytes>, Status> {
-        (self.ended, self.places) = (true, None);
+        (self.ended, self.permits) = (true, None);
         self.body = tonic::body::Body::empty();
         let status = Status::from(Error::NoLeader);
         self.count(status.code());
@@ -256,11 +256,11 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for MeteredResponse {
     /// Records an RPC that the client abandoned.
     fn drop(&mut self) {
         if let Some(method) = self.method.as_ref().filter(|_| !self.counted) {
-            method.ended(method.given_up());
+            method.ended(method.cancellation_code());
         }
     }
 }

@@ -12,14 +12,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 /// A member's pre-checks, shared by all its connections.
-pub struct Gates {
+pub struct Prechecks {
     server: Arc<Server>,
     metrics: Arc<Metrics>,
     /// Cancels the streams that require a leader, and is then replaced.
     leaderless: Mutex<CancellationToken>,
 }
 
-impl Gates {
+impl Prechecks {
     /// Must be called within the runtime: it spawns the task that cancels streams on leader loss,
     /// which exits when this value is dropped.
     pub fn new(server: Arc<Server>, metrics: Arc<Metrics>) -> Arc<Self> {
@@ -59,7 +59,7 @@ fn serves_as_learner(path: &str) -> bool {
 }
 
 /// Cancels the streams that require a leader after three election timeouts without one.
-async fn watch_leader(gates: Weak<Gates>, election_timeout: Duration) {
+async fn watch_leader(gates: Weak<Prechecks>, election_timeout: Duration) {
     let mut missed = 0;
     let mut ticks = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -5,20 +5,20 @@
 //! ones (watches, keep-alives, locks, elections) are exempt: a client waiting for its own lock
 //! could never release it. So are the RPCs that an operator needs to find and stop a noisy client.
 
-use super::body::{Received, Sent};
-use super::services::{Call, Services};
+use super::body::{MeteredRequest, RequestBody};
+use super::services::{CallFuture, Services};
 use crate::access::Credentials;
-use crate::callers::{Caller, Exceeded};
+use crate::callers::{ClientConn, LimitExceeded};
 use crate::grpc::Api;
 use crate::server::Error;
-use crate::server::limits::{Limiter, Places};
+use crate::server::limits::{Limiter, InFlightPermits};
 use http::Request;
 use rusd_storage::command::limit::Kind;
 use std::sync::Arc;
 use tonic::Status;
 
 /// The methods that count against the limits.
-const COUNTED: [&str; 11] = [
+const LIMITED_METHODS: [&str; 11] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
     "/etcdserverpb.KV/Put",
@@ -34,16 +34,16 @@ const COUNTED: [&str; 11] = [
 
 /// Whether a concurrency limit may apply to this method. Without limits this costs two relaxed
 /// loads.
-pub fn counts(limits: &Limiter, path: &str) -> bool {
-    (limits.has(Kind::Client) || limits.has(Kind::User)) && COUNTED.contains(&path)
+pub fn is_limited(limits: &Limiter, path: &str) -> bool {
+    (limits.has(Kind::Client) || limits.has(Kind::User)) && LIMITED_METHODS.contains(&path)
 }
 
 /// Calls a service unless too many RPCs are in flight. The response carries the permits.
-pub fn call(services: Services, request: Request<Received<Sent>>, caller: Option<Arc<Caller>>) -> Call {
+pub fn call(services: Services, request: Request<MeteredRequest<RequestBody>>, caller: Option<Arc<ClientConn>>) -> CallFuture {
     Box::pin(async move {
         let api = services.api();
         // Identifying the user has a cost, so do it only if there are user limits.
-        let credentials = api.server.limits.has(Kind::User).then(|| Credentials::of_call(&request));
+        let credentials = api.server.limits.has(Kind::User).then(|| Credentials::from_http(&request));
         match begin(api, credentials, caller.as_deref()).await {
             Ok(places) => {
                 let mut response = services.call(request).await?;
@@ -55,12 +55,12 @@ pub fn call(services: Services, request: Request<Received<Sent>>, caller: Option
     })
 }
 
-async fn begin(api: &Api, credentials: Option<Credentials>, caller: Option<&Caller>) -> Result<Places, Exceeded> {
+async fn begin(api: &Api, credentials: Option<Credentials>, caller: Option<&ClientConn>) -> Result<InFlightPermits, LimitExceeded> {
     let limits = &api.server.limits;
     let client = caller.map(|caller| limits.begin(Kind::Client, &caller.address)).transpose()?.flatten();
     let user = match credentials {
         // The service itself rejects an invalid token.
-        Some(credentials) => api.access.principal(&credentials).await.ok().filter(|who| !who.is_nobody()),
+        Some(credentials) => api.access.principal(&credentials).await.ok().filter(|who| !who.is_anonymous()),
         None => None,
     };
     let user = user.map(|who| limits.begin(Kind::User, who.name())).transpose()?.flatten();

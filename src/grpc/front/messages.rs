@@ -1,19 +1,19 @@
 //! Counts the messages in a gRPC body by parsing their length prefixes.
 
 /// A message starts with a compression flag and its length.
-const HEAD_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 /// Parser state for one body.
 #[derive(Debug, Default)]
-pub struct Messages {
-    head: [u8; HEAD_BYTES],
+pub struct MessageCounter {
+    head: [u8; PREFIX_BYTES],
     /// Bytes of the prefix received so far.
     known: usize,
     /// Bytes remaining in the current message.
     left: usize,
 }
 
-impl Messages {
+impl MessageCounter {
     /// Consumes `data` and returns the number of length prefixes that it completes.
     pub fn begun(&mut self, mut data: &[u8]) -> u64 {
         let mut begun = 0;
@@ -24,11 +24,11 @@ impl Messages {
                 data = &data[taken..];
                 continue;
             }
-            let taken = (HEAD_BYTES - self.known).min(data.len());
+            let taken = (PREFIX_BYTES - self.known).min(data.len());
             self.head[self.known..self.known + taken].copy_from_slice(&data[..taken]);
             self.known += taken;
             data = &data[taken..];
-            if self.known == HEAD_BYTES {
+            if self.known == PREFIX_BYTES {
                 let [_, length @ ..] = self.head;
                 (self.known, self.left) = (0, u32::from_be_bytes(length) as usize);
                 begun += 1;
@@ -43,10 +43,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wherever_the_bytes_are_cut() {
+    fn count_is_independent_of_chunking() {
         let body = [0, 0, 0, 0, 3, 1, 2, 3, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 9];
         for size in 1..=body.len() {
-            let mut messages = Messages::default();
+            let mut messages = MessageCounter::default();
             let begun: u64 = body.chunks(size).map(|data| messages.begun(data)).sum();
             assert_eq!(begun, 3, "chunk size {size}");
         }

@@ -29,7 +29,7 @@ use tower::Service;
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// A service's future for one RPC.
-pub type Call = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
+pub type CallFuture = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
 
 /// Applies the common message size and compression settings. A macro, because each generated server
 /// is a distinct type.
@@ -86,7 +86,7 @@ impl Services {
     }
 
     /// Calls the service that the path names.
-    pub fn call<B>(&self, request: Request<B>) -> Call
+    pub fn call<B>(&self, request: Request<B>) -> CallFuture
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,

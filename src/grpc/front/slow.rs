@@ -3,7 +3,7 @@
 //! the keys. Values are never logged, nor is the content of non-KV requests, which may hold
 //! passwords. Some RPCs are also sampled for the per-client statistics.
 
-use crate::callers::{Asks, Caller, Cost, SlowCall};
+use crate::callers::{RequestSamples, ClientConn, ClientCounter, SlowCall};
 use crate::metrics::{CallKind, Method};
 use parking_lot::Mutex;
 use std::fmt::Write;
@@ -12,25 +12,25 @@ use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// Bytes captured from the start of a request. This is enough, because the keys come first.
-const KEPT_BYTES: usize = 240;
+const CAPTURED_BYTES: usize = 240;
 /// A gRPC message starts with a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
 
 /// The start and size of a request, as received so far.
-pub struct Asked {
+pub struct CapturedRequest {
     bytes: usize,
-    kept: [u8; KEPT_BYTES],
+    kept: [u8; CAPTURED_BYTES],
 }
 
-impl Default for Asked {
+impl Default for CapturedRequest {
     fn default() -> Self {
-        Self { bytes: 0, kept: [0; KEPT_BYTES] }
+        Self { bytes: 0, kept: [0; CAPTURED_BYTES] }
     }
 }
 
-impl Asked {
+impl CapturedRequest {
     /// Appends received bytes.
-    pub fn more(&mut self, data: &[u8]) {
+    pub fn append(&mut self, data: &[u8]) {
         if let Some(rest) = self.kept.get_mut(self.bytes..) {
             let count = rest.len().min(data.len());
             rest[..count].copy_from_slice(&data[..count]);
@@ -44,7 +44,7 @@ impl Asked {
 
     /// Returns the beginning of the message, unless it is compressed.
     fn message(&self) -> Option<&[u8]> {
-        self.kept[..self.bytes.min(KEPT_BYTES)].strip_prefix(&[0])?.get(PREFIX_BYTES - 1..)
+        self.kept[..self.bytes.min(CAPTURED_BYTES)].strip_prefix(&[0])?.get(PREFIX_BYTES - 1..)
     }
 
     /// Returns the short method name of a KV request, and its first key.
@@ -114,32 +114,32 @@ fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
 }
 
 /// Times an RPC in flight.
-pub struct Timed {
+pub struct RequestTimer {
     begin: Instant,
     limit: Duration,
     /// `None` for an RPC without a connection.
-    caller: Option<Arc<Caller>>,
-    asked: Arc<Mutex<Asked>>,
+    caller: Option<Arc<ClientConn>>,
+    captured: Arc<Mutex<CapturedRequest>>,
 }
 
-impl Timed {
+impl RequestTimer {
     /// Starts timing an RPC. Returns `None` for streams, which may last indefinitely.
-    pub fn new(method: &Method, limit: Duration, caller: Option<&Arc<Caller>>) -> Option<Self> {
-        (method.kind == CallKind::Unary).then(|| Self { begin: Instant::now(), limit, caller: caller.cloned(), asked: Arc::default() })
+    pub fn new(method: &Method, limit: Duration, caller: Option<&Arc<ClientConn>>) -> Option<Self> {
+        (method.kind == CallKind::Unary).then(|| Self { begin: Instant::now(), limit, caller: caller.cloned(), captured: Arc::default() })
     }
 
     /// Returns the capture buffer for the request.
-    pub fn asked(&self) -> Arc<Mutex<Asked>> {
-        self.asked.clone()
+    pub fn captured(&self) -> Arc<Mutex<CapturedRequest>> {
+        self.captured.clone()
     }
 
     /// Samples some RPCs for the client's top-requests statistics.
     fn sample(&self, method: &Method) {
         let Some(client) = self.caller.as_ref().map(|caller| caller.client()) else { return };
-        if Asks::wants(client.cost(if method.writes { Cost::Writes } else { Cost::Calls }))
-            && let Some((name, key)) = self.asked.lock().first_key(&method.path)
+        if RequestSamples::should_sample(client.counter(if method.writes { ClientCounter::Writes } else { ClientCounter::Calls }))
+            && let Some((name, key)) = self.captured.lock().first_key(&method.path)
         {
-            client.asks.note(name, key, method.writes);
+            client.samples.record(name, key, method.writes);
         }
     }
 
@@ -151,7 +151,7 @@ impl Timed {
         if !is_slow && !tracing::enabled!(tracing::Level::DEBUG) {
             return;
         }
-        let asked = self.asked.lock();
+        let asked = self.captured.lock();
         let remote = self.caller.as_ref().map_or("", |caller| &*caller.remote);
         macro_rules! log_at {
             ($level:ident) => {
@@ -173,9 +173,9 @@ impl Timed {
             log_at!(debug)
         }
         if let Some(caller) = self.caller.as_ref().filter(|_| is_slow) {
-            caller.was_slow(SlowCall {
+            caller.record_slow(SlowCall {
                 at: Instant::now(),
-                took,
+                latency: took,
                 client: remote.to_owned(),
                 method: method.path.clone(),
                 content: asked.content(&method.path),
@@ -193,47 +193,47 @@ mod tests {
     use prost::Message;
 
     /// Captures a request in chunks of seven bytes.
-    fn asked(message: &impl Message) -> Asked {
+    fn captured(message: &impl Message) -> CapturedRequest {
         let mut bytes = vec![0];
         bytes.extend(u32::try_from(message.encoded_len()).expect("small").to_be_bytes());
         message.encode(&mut bytes).expect("the buffer grows");
-        let mut asked = Asked::default();
-        bytes.chunks(7).for_each(|piece| asked.more(piece));
+        let mut asked = CapturedRequest::default();
+        bytes.chunks(7).for_each(|piece| asked.append(piece));
         assert_eq!(asked.size(), message.encoded_len());
         asked
     }
 
     #[test]
-    fn keys_are_told_and_values_are_not() {
+    fn keys_are_logged_and_values_are_not() {
         let range = RangeRequest { key: "/a\n".into(), range_end: "/b".into(), limit: 7, ..Default::default() };
-        assert_eq!(asked(&range).content("/etcdserverpb.KV/Range"), r#"key:"/a\n" range_end:"/b""#);
+        assert_eq!(captured(&range).content("/etcdserverpb.KV/Range"), r#"key:"/a\n" range_end:"/b""#);
         let all = DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: true };
-        assert_eq!(asked(&all).content("/etcdserverpb.KV/DeleteRange"), r#"key:"\x00" range_end:"\x00""#);
+        assert_eq!(captured(&all).content("/etcdserverpb.KV/DeleteRange"), r#"key:"\x00" range_end:"\x00""#);
         let put = PutRequest { key: "secret".into(), value: vec![b'v'; 100_000].into(), ..Default::default() };
-        assert_eq!(asked(&put).content("/etcdserverpb.KV/Put"), r#"key:"secret" value_size:100000"#);
-        assert_eq!(asked(&put).content("/etcdserverpb.Auth/Authenticate"), "");
+        assert_eq!(captured(&put).content("/etcdserverpb.KV/Put"), r#"key:"secret" value_size:100000"#);
+        assert_eq!(captured(&put).content("/etcdserverpb.Auth/Authenticate"), "");
     }
 
     #[test]
     fn the_first_key_of_a_call_is_found() {
         let put = PutRequest { key: "/put".into(), value: vec![b'v'; 1000].into(), ..Default::default() };
-        assert_eq!(asked(&put).first_key("/etcdserverpb.KV/Put"), Some(("Put", &b"/put"[..])));
-        assert_eq!(asked(&put).first_key("/etcdserverpb.Auth/Authenticate"), None);
+        assert_eq!(captured(&put).first_key("/etcdserverpb.KV/Put"), Some(("Put", &b"/put"[..])));
+        assert_eq!(captured(&put).first_key("/etcdserverpb.Auth/Authenticate"), None);
         let keyless = PutRequest { value: "secret".into(), ..Default::default() };
-        assert_eq!(asked(&keyless).first_key("/etcdserverpb.KV/Put"), None);
+        assert_eq!(captured(&keyless).first_key("/etcdserverpb.KV/Put"), None);
         let txn =
             |put| TxnRequest { success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }], ..Default::default() };
-        assert_eq!(asked(&txn(keyless)).first_key("/etcdserverpb.KV/Txn"), None);
+        assert_eq!(captured(&txn(keyless)).first_key("/etcdserverpb.KV/Txn"), None);
         let mut txn = txn(put);
-        assert_eq!(asked(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/put"[..])));
+        assert_eq!(captured(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/put"[..])));
         txn.compare.push(Compare { result: 1, target: 2, key: "/compared".into(), ..Default::default() });
-        assert_eq!(asked(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/compared"[..])));
+        assert_eq!(captured(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/compared"[..])));
     }
 
     #[test]
-    fn what_is_cut_off_or_garbled_is_no_harm() {
+    fn truncated_or_malformed_requests_are_harmless() {
         let long = PutRequest { key: vec![b'k'; 1000].into(), value: "v".into(), ..Default::default() };
-        let text = asked(&long).content("/etcdserverpb.KV/Put");
+        let text = captured(&long).content("/etcdserverpb.KV/Put");
         assert!(text.starts_with("key:\"kkk") && text.ends_with("k...\""), "{text}");
         for bytes in [
             &[][..],
@@ -242,8 +242,8 @@ mod tests {
             &[0, 0, 0, 0, 9, 0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
             &[0, 0, 0, 0, 2, 0x0a],
         ] {
-            let mut asked = Asked::default();
-            asked.more(bytes);
+            let mut asked = CapturedRequest::default();
+            asked.append(bytes);
             assert_eq!(asked.content("/etcdserverpb.KV/Range"), "", "{bytes:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! Distributed tracing: one OpenTelemetry span per RPC, from its headers to the end of its
 //! response.
 
-use super::services::Call;
+use super::services::CallFuture;
 use crate::spans::{Span, Spans};
 use bytes::Bytes;
 use http::Request;
@@ -14,9 +14,9 @@ use std::task::{Context, Poll, ready};
 use tonic::{Code, Status};
 
 /// The span of an RPC in flight. If it is dropped early, the RPC is recorded as cancelled.
-pub struct Traced(Option<Span>);
+pub struct RpcSpan(Option<Span>);
 
-impl Traced {
+impl RpcSpan {
     /// Starts the span and makes it the parent of the service's spans. Returns `None` if the RPC is
     /// not traced. `local` is the address that the client connected to.
     pub fn begin<B>(spans: &Spans, request: &mut Request<B>, local: Option<SocketAddr>) -> Option<Self> {
@@ -29,7 +29,7 @@ impl Traced {
                 KeyValue::new("server.port", i64::from(local.port())),
             ]);
         }
-        request.extensions_mut().insert(spans.branch(&span));
+        request.extensions_mut().insert(spans.parent_handle(&span));
         Some(Self(Some(span)))
     }
 
@@ -46,19 +46,19 @@ impl Traced {
     }
 
     /// Keeps the span open until the response ends.
-    pub fn follow(self, call: Call) -> Call {
+    pub fn instrument(self, call: CallFuture) -> CallFuture {
         Box::pin(async move {
             let response = call.await?;
             if let Some(status) = Status::from_header_map(response.headers()) {
                 self.end(&status);
                 return Ok(response);
             }
-            Ok(response.map(|body| tonic::body::Body::new(Followed { body, traced: Some(self) })))
+            Ok(response.map(|body| tonic::body::Body::new(TracedBody { body, traced: Some(self) })))
         })
     }
 }
 
-impl Drop for Traced {
+impl Drop for RpcSpan {
     fn drop(&mut self) {
         if let Some(span) = &mut self.0 {
             span.set_attribute(KeyValue::new("rpc.response.status_code", name_of(Code::Cancelled)));
@@ -79,12 +79,12 @@ fn name_of(code: Code) -> String {
 }
 
 /// A response body that ends a span when it finishes.
-struct Followed {
+struct TracedBody {
     body: tonic::body::Body,
-    traced: Option<Traced>,
+    traced: Option<RpcSpan>,
 }
 
-impl Body for Followed {
+impl Body for TracedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_named_as_elsewhere() {
+    fn codes_use_opentelemetry_names() {
         let names = [Code::Ok, Code::Cancelled, Code::InvalidArgument, Code::DataLoss].map(name_of);
         assert_eq!(names, ["OK", "CANCELLED", "INVALID_ARGUMENT", "DATA_LOSS"]);
     }

@@ -4,7 +4,7 @@
 use crate::pb::inspect::Found;
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use rusd_storage::mvcc::Sight;
+use rusd_storage::mvcc::SearchHit;
 use std::collections::BTreeMap;
 
 /// Approximate size limit of a message, which may always hold one result. Clients accept 4 MiB.
@@ -12,17 +12,17 @@ const MESSAGE_BYTES: usize = 1 << 20;
 /// Approximate size of a result, besides key and value.
 const OVERHEAD_BYTES: usize = 64;
 /// Length of a value excerpt: about two lines.
-const SHOWN_BYTES: usize = 200;
+const EXCERPT_BYTES: usize = 200;
 /// Context before the match, short enough for the match to be in the first line.
-const BEFORE_BYTES: usize = 60;
+const CONTEXT_BYTES: usize = 60;
 
 /// A substring to search for, ignoring ASCII case.
-pub struct Part {
+pub struct Pattern {
     finder: Finder<'static>,
     lowered: Vec<u8>,
 }
 
-impl Part {
+impl Pattern {
     /// An empty pattern matches everything.
     pub fn new(part: &[u8]) -> Self {
         Self { finder: Finder::new(&part.to_ascii_lowercase()).into_owned(), lowered: Vec::new() }
@@ -46,20 +46,20 @@ impl Part {
 }
 
 /// The matches, by the position of their keys.
-pub struct Finds {
+pub struct Matches {
     found: BTreeMap<usize, Found>,
     bytes: usize,
-    most: usize,
+    limit: usize,
     /// Matches from this position on were dropped.
     end: usize,
     /// Bytes of values scanned.
     pub read_bytes: u64,
 }
 
-impl Finds {
+impl Matches {
     /// Collects up to `limit` matches.
     pub fn new(most: usize) -> Self {
-        Self { found: BTreeMap::new(), bytes: 0, most, end: usize::MAX, read_bytes: 0 }
+        Self { found: BTreeMap::new(), bytes: 0, limit: most, end: usize::MAX, read_bytes: 0 }
     }
 
     /// Number of matches.
@@ -69,11 +69,11 @@ impl Finds {
 
     /// Whether later keys can be skipped.
     pub fn is_full(&self) -> bool {
-        self.end < usize::MAX || self.len() >= self.most || self.bytes >= MESSAGE_BYTES
+        self.end < usize::MAX || self.len() >= self.limit || self.bytes >= MESSAGE_BYTES
     }
 
     /// Adds a key if its value contains the pattern.
-    pub fn look_at(&mut self, sight: &Sight<'_>, part: &mut Part) {
+    pub fn check(&mut self, sight: &SearchHit<'_>, part: &mut Pattern) {
         self.read_bytes += sight.value.len() as u64;
         if sight.place >= self.end {
             return;
@@ -90,7 +90,7 @@ impl Finds {
         };
         self.bytes += size(&found);
         self.found.insert(sight.place, found);
-        while (self.found.len() > self.most || self.bytes > MESSAGE_BYTES && self.found.len() > 1)
+        while (self.found.len() > self.limit || self.bytes > MESSAGE_BYTES && self.found.len() > 1)
             && let Some((place, found)) = self.found.pop_last()
         {
             self.bytes -= size(&found);
@@ -111,8 +111,8 @@ fn size(found: &Found) -> usize {
 /// Returns the start of a value, or the bytes around the match at `at` if that is further in. Does
 /// not split UTF-8 characters.
 fn excerpt(value: &[u8], at: usize, length: usize) -> &[u8] {
-    let from = if at + length <= SHOWN_BYTES { 0 } else { at.saturating_sub(BEFORE_BYTES).min(value.len() - SHOWN_BYTES) };
-    let end = (from + SHOWN_BYTES).min(value.len());
+    let from = if at + length <= EXCERPT_BYTES { 0 } else { at.saturating_sub(CONTEXT_BYTES).min(value.len() - EXCERPT_BYTES) };
+    let end = (from + EXCERPT_BYTES).min(value.len());
     // A UTF-8 character has at most four bytes. Binary data is cut anywhere.
     let is_cut = |at: &usize| *at > 0 && value.get(*at).is_some_and(|byte| byte & 0xc0 == 0x80);
     let begin = (from..from + 4).find(|at| !is_cut(at)).unwrap_or(from);
@@ -124,15 +124,15 @@ fn excerpt(value: &[u8], at: usize, length: usize) -> &[u8] {
 mod tests {
     use super::*;
 
-    fn sight(place: usize, value: &str) -> Sight<'_> {
-        Sight { place, key: b"k", value: value.as_bytes(), create_revision: 1, mod_revision: 2, version: 3, lease: 4 }
+    fn candidate(place: usize, value: &str) -> SearchHit<'_> {
+        SearchHit { place, key: b"k", value: value.as_bytes(), create_revision: 1, mod_revision: 2, version: 3, lease: 4 }
     }
 
     #[test]
-    fn the_first_keys_count_whatever_was_read_first() {
-        let (mut finds, mut part) = (Finds::new(2), Part::new(b"X"));
+    fn the_first_keys_win_regardless_of_read_order() {
+        let (mut finds, mut part) = (Matches::new(2), Pattern::new(b"X"));
         for (place, value) in [(9, "x"), (3, "aX"), (5, "y"), (7, "x"), (8, "x"), (1, "x")] {
-            finds.look_at(&sight(place, value), &mut part);
+            finds.check(&candidate(place, value), &mut part);
         }
         assert_eq!(finds.found.keys().copied().collect::<Vec<_>>(), [1, 3]);
         assert!(finds.is_full() && finds.into_found().1, "others were left out");
@@ -140,32 +140,32 @@ mod tests {
 
     #[test]
     fn a_message_has_no_hole_where_a_long_key_was() {
-        let (mut finds, mut part) = (Finds::new(100), Part::new(b""));
+        let (mut finds, mut part) = (Matches::new(100), Pattern::new(b""));
         let long = vec![b'k'; MESSAGE_BYTES];
-        finds.look_at(&sight(1, ""), &mut part);
-        finds.look_at(&Sight { key: &long, ..sight(2, "") }, &mut part);
-        finds.look_at(&sight(3, ""), &mut part);
+        finds.check(&candidate(1, ""), &mut part);
+        finds.check(&SearchHit { key: &long, ..candidate(2, "") }, &mut part);
+        finds.check(&candidate(3, ""), &mut part);
         assert_eq!(finds.found.keys().copied().collect::<Vec<_>>(), [1]);
-        let mut finds = Finds::new(100);
-        finds.look_at(&Sight { key: &long, ..sight(2, "") }, &mut part);
+        let mut finds = Matches::new(100);
+        finds.check(&SearchHit { key: &long, ..candidate(2, "") }, &mut part);
         assert_eq!((finds.len(), finds.into_found().1), (1, false), "one always fits");
     }
 
     #[test]
-    fn excerpts_show_what_was_looked_for() {
+    fn excerpts_contain_the_match() {
         let value = format!("{}needle{}", "ä".repeat(300), "ö".repeat(300));
-        let at = Part::new(b"NEEDLE").find(value.as_bytes()).expect("it is there");
+        let at = Pattern::new(b"NEEDLE").find(value.as_bytes()).expect("it is there");
         assert_eq!(at, 600);
         let shown = std::str::from_utf8(excerpt(value.as_bytes(), at, 6)).expect("whole characters");
-        assert_eq!((shown.find("needle"), shown.len()), (Some(BEFORE_BYTES), SHOWN_BYTES));
+        assert_eq!((shown.find("needle"), shown.len()), (Some(CONTEXT_BYTES), EXCERPT_BYTES));
         // Here the excerpt would start or end inside a character.
         let odd = value.replace("needle", "yneedle");
         let shown = std::str::from_utf8(excerpt(odd.as_bytes(), at + 1, 6)).expect("whole characters");
-        assert_eq!((shown.find("needle"), shown.len()), (Some(BEFORE_BYTES - 1), SHOWN_BYTES - 1));
+        assert_eq!((shown.find("needle"), shown.len()), (Some(CONTEXT_BYTES - 1), EXCERPT_BYTES - 1));
         let odd = format!("x{value}");
-        assert!(std::str::from_utf8(excerpt(odd.as_bytes(), 0, 0)).is_ok_and(|shown| shown.len() == SHOWN_BYTES - 1));
+        assert!(std::str::from_utf8(excerpt(odd.as_bytes(), 0, 0)).is_ok_and(|shown| shown.len() == EXCERPT_BYTES - 1));
         assert_eq!(excerpt(b"short", 1, 2), b"short");
-        assert_eq!(excerpt(&[0x80; 500], 400, 5).len(), SHOWN_BYTES, "binary data");
+        assert_eq!(excerpt(&[0x80; 500], 400, 5).len(), EXCERPT_BYTES, "binary data");
         assert_eq!(excerpt(b"", 0, 0), b"");
     }
 }

@@ -7,38 +7,38 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 /// Length of a time slice: the longest that another thread waits for the core.
-const WORK: Duration = Duration::from_millis(4);
+const TIME_SLICE: Duration = Duration::from_millis(4);
 /// Sleep after each slice. It is long enough for a put, and costs searches only a fifth.
-const REST: Duration = Duration::from_millis(1);
+const SLEEP_TIME: Duration = Duration::from_millis(1);
 
-static TURN: Mutex<()> = Mutex::new(());
+static SEARCH_LOCK: Mutex<()> = Mutex::new(());
 
 /// Throttles one search, on a thread that may block.
-pub struct Pace<'a> {
-    gone: &'a CancellationToken,
-    turn: MutexGuard<'static, ()>,
+pub struct SearchThrottle<'a> {
+    cancelled: &'a CancellationToken,
+    guard: MutexGuard<'static, ()>,
     since: Instant,
 }
 
-impl<'a> Pace<'a> {
+impl<'a> SearchThrottle<'a> {
     /// Waits for the first time slice. `cancelled` stops the search.
     pub fn new(gone: &'a CancellationToken) -> Self {
-        Self { gone, turn: TURN.lock(), since: Instant::now() }
+        Self { cancelled: gone, guard: SEARCH_LOCK.lock(), since: Instant::now() }
     }
 
     /// Must be called often, and with no lock held.
-    pub fn rest(&mut self) {
-        if self.since.elapsed() >= WORK {
-            std::thread::sleep(REST);
+    pub fn yield_if_due(&mut self) {
+        if self.since.elapsed() >= TIME_SLICE {
+            std::thread::sleep(SLEEP_TIME);
             // Hand the lock to the longest waiter.
-            MutexGuard::bump(&mut self.turn);
+            MutexGuard::bump(&mut self.guard);
             self.since = Instant::now();
         }
     }
 
     /// Yields if the slice is over, and returns whether the search is still wanted.
-    pub fn goes_on(&mut self) -> bool {
-        self.rest();
-        !self.gone.is_cancelled()
+    pub fn should_continue(&mut self) -> bool {
+        self.yield_if_due();
+        !self.cancelled.is_cancelled()
     }
 }

@@ -1,9 +1,9 @@
 //! Transcodes gRPC response bodies to JSON, chunk by chunk, with backpressure from the client.
 
-use super::json::Writer;
+use super::json::JsonWriter;
 use super::schema::Method;
-use super::{given_up, in_json, refusal, too_late};
-use crate::grpc::front::Answered;
+use super::{cancelled, json_response, refusal, deadline_exceeded};
+use crate::grpc::front::ResponseBody;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -18,28 +18,28 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Code, Status};
 
 /// As in Go, a unary response up to this size is sent with a `Content-Length`.
-const AT_ONCE_BYTES: usize = 2048;
+const BUFFERED_BYTES_MAX: usize = 2048;
 
 /// A service's response, as JSON.
-pub struct JsonAnswer {
-    body: Answered,
-    writer: Writer,
+pub struct JsonResponse {
+    body: ResponseBody,
+    writer: JsonWriter,
     /// The error status, if the RPC failed before sending a message.
     end: Option<Status>,
     deadline: Option<Pin<Box<Sleep>>>,
-    left: Pin<Box<WaitForCancellationFutureOwned>>,
-    in_lines: bool,
+    disconnected: Pin<Box<WaitForCancellationFutureOwned>>,
+    is_stream: bool,
     /// Buffered output, which is sent first.
     first: Bytes,
     ended: bool,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl JsonAnswer {
+impl JsonResponse {
     /// Wraps a method's response. It ends, and releases the permit, when the client has
     /// `disconnected`.
     pub fn new(
-        response: http::Response<Answered>,
+        response: http::Response<ResponseBody>,
         method: &Method,
         deadline: Option<Instant>,
         left: CancellationToken,
@@ -48,44 +48,44 @@ impl JsonAnswer {
         let end = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
         Self {
             body: response.into_body(),
-            writer: Writer::new(method.response, method.gives_many),
+            writer: JsonWriter::new(method.response, method.is_server_streaming),
             end,
             deadline: deadline.map(|deadline| Box::pin(sleep_until(deadline))),
-            left: Box::pin(left.cancelled_owned()),
-            in_lines: method.gives_many,
+            disconnected: Box::pin(left.cancelled_owned()),
+            is_stream: method.is_server_streaming,
             first: Bytes::new(),
             ended: false,
-            _turn: turn,
+            _permit: turn,
         }
     }
 
     /// Waits for the start of the response, so that an early failure sets the HTTP status.
     pub async fn send(mut self) -> Response {
         let mut first = Vec::new();
-        while first.is_empty() || (!self.in_lines && (first.len() <= AT_ONCE_BYTES || !self.writer.is_within())) {
-            match poll_fn(|cx| self.poll_piece(cx)).await {
+        while first.is_empty() || (!self.is_stream && (first.len() <= BUFFERED_BYTES_MAX || !self.writer.is_mid_message())) {
+            match poll_fn(|cx| self.poll_chunk(cx)).await {
                 Some(Ok(piece)) if first.is_empty() => first = piece,
                 Some(Ok(piece)) => first.extend_from_slice(&piece),
-                Some(Err(status)) if self.in_lines => return refusal::line(&status),
-                Some(Err(status)) => return refusal::answer(&status),
+                Some(Err(status)) if self.is_stream => return refusal::stream_error(&status),
+                Some(Err(status)) => return refusal::unary_error(&status),
                 // An empty body has no content type.
                 None if first.is_empty() => return StatusCode::OK.into_response(),
-                None => return well(first.into()),
+                None => return ok_response(first.into()),
             }
         }
         self.first = first.into();
-        well(Body::new(self))
+        ok_response(Body::new(self))
     }
 
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
         if let Some(end) = self.end.take() {
             return Poll::Ready(Some(Err(end)));
         }
         if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
-            return Poll::Ready(Some(Err(too_late())));
+            return Poll::Ready(Some(Err(deadline_exceeded())));
         }
-        if self.left.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Some(Err(given_up())));
+        if self.disconnected.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Some(Err(cancelled())));
         }
         loop {
             let Some(frame) = ready!(http_body::Body::poll_frame(Pin::new(&mut self.body), cx)) else { return Poll::Ready(None) };
@@ -106,14 +106,14 @@ impl JsonAnswer {
     }
 }
 
-fn well(body: Body) -> Response {
-    let mut response = in_json(StatusCode::OK, body);
+fn ok_response(body: Body) -> Response {
+    let mut response = json_response(StatusCode::OK, body);
     // grpc-gateway forwards the RPC's headers, and this is the only one that etcd sends.
     response.headers_mut().insert("grpc-metadata-content-type", HeaderValue::from_static("application/grpc"));
     response
 }
 
-impl http_body::Body for JsonAnswer {
+impl http_body::Body for JsonResponse {
     type Data = Bytes;
     /// A message was truncated. The connection is aborted, so that the client cannot mistake it for
     /// a complete one.
@@ -126,11 +126,11 @@ impl http_body::Body for JsonAnswer {
         if self.ended {
             return Poll::Ready(None);
         }
-        Poll::Ready(match ready!(self.poll_piece(cx)) {
+        Poll::Ready(match ready!(self.poll_chunk(cx)) {
             Some(Ok(piece)) => Some(Ok(Frame::data(piece.into()))),
             Some(Err(status)) => {
                 self.ended = true;
-                let is_line = self.in_lines && !self.writer.is_within();
+                let is_line = self.is_stream && !self.writer.is_mid_message();
                 Some(if is_line { Ok(Frame::data(refusal::last_line(&status).into())) } else { Err(status) })
             }
             None => None,

@@ -25,7 +25,7 @@ pub fn metadata(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// Whether a form POST overrides its method with another, which the gateway never supports.
-pub fn mean_another_method(headers: &HeaderMap) -> bool {
+pub fn has_method_override(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/x-www-form-urlencoded")
         && headers
             .get("x-http-method-override")
@@ -38,7 +38,7 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn a_call_gets_its_token_and_what_is_meant_for_it() {
+    fn only_the_token_and_metadata_are_forwarded() {
         let given = [
             ("authorization", "Bearer x"),
             ("accept", "*/*"),

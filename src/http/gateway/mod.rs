@@ -21,16 +21,16 @@ mod routes;
 mod schema;
 mod socket;
 
-use super::serve::Visit;
-use super::take_rest;
+use super::serve::ConnInfo;
+use super::drain_body;
 use crate::grpc::deadline;
-use crate::grpc::front::{Front, Sent};
-use answer::JsonAnswer;
+use crate::grpc::front::{Middleware, RequestBody};
+use answer::JsonResponse;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
-use rusd_transport::Remote;
+use rusd_transport::RemotePeer;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -41,46 +41,46 @@ use tonic::Status;
 /// The gateway, shared by all connections.
 #[derive(Clone)]
 pub struct Gateway {
-    front: Front,
+    middleware: Middleware,
     /// etcd's gateway uses a single gRPC connection, so `--max-concurrent-streams` limits all
     /// gateway RPCs together, and the excess waits.
-    turns: Arc<Semaphore>,
-    arriving: request::Arriving,
+    permits: Arc<Semaphore>,
+    body_budget: request::BodyBudget,
 }
 
 impl Gateway {
     /// Creates a gateway that dispatches to this middleware.
-    pub fn new(front: Front) -> Self {
+    pub fn new(front: Middleware) -> Self {
         let turns = usize::try_from(front.max_concurrent_streams()).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        Self { front, turns: Arc::new(Semaphore::new(turns)), arriving: request::Arriving::default() }
+        Self { middleware: front, permits: Arc::new(Semaphore::new(turns)), body_budget: request::BodyBudget::default() }
     }
 
     /// Handles a request whose path starts with `/v3/`.
-    pub async fn answer(&self, visit: &Visit, request: Request) -> Response {
+    pub async fn answer(&self, visit: &ConnInfo, request: Request) -> Response {
         match socket::is_upgrade(request.headers()) {
-            true => socket::begin(self, visit, request),
-            false => self.call(&visit.remote, &visit.left, request).await,
+            true => socket::upgrade_response(self, visit, request),
+            false => self.call(&visit.remote, &visit.disconnected, request).await,
         }
     }
 
     /// Makes one RPC. As in etcd, it is cancelled when the client has `disconnected`, which must
     /// not then acquire a lock that it was waiting for.
-    async fn call(&self, remote: &Remote, left: &CancellationToken, request: Request) -> Response {
+    async fn call(&self, remote: &RemotePeer, left: &CancellationToken, request: Request) -> Response {
         let status = match routes::find(request.uri().path()) {
-            Some(method) if request.method() == Method::POST && !headers::mean_another_method(request.headers()) => {
-                let outcome = left.run_until_cancelled(self.ask(remote, left, method, request)).await;
-                return outcome.unwrap_or_else(|| Err(given_up())).unwrap_or_else(|status| refusal::answer(&status));
+            Some(method) if request.method() == Method::POST && !headers::has_method_override(request.headers()) => {
+                let outcome = left.run_until_cancelled(self.dispatch(remote, left, method, request)).await;
+                return outcome.unwrap_or_else(|| Err(cancelled())).unwrap_or_else(|status| refusal::unary_error(&status));
             }
             Some(_) => Status::unimplemented("Method Not Allowed"),
             None => Status::not_found("Not Found"),
         };
-        take_rest(request.into_body()).await;
-        refusal::answer(&status)
+        drain_body(request.into_body()).await;
+        refusal::unary_error(&status)
     }
 
-    async fn ask(
+    async fn dispatch(
         &self,
-        remote: &Remote,
+        remote: &RemotePeer,
         left: &CancellationToken,
         method: &'static schema::Method,
         request: Request,
@@ -88,28 +88,28 @@ impl Gateway {
         let (parts, body) = request.into_parts();
         let caller = parts.extensions.get().cloned();
         let deadline = deadline::of(&parts.headers)?;
-        let bytes_max = self.front.request_bytes_max();
-        let body = match method.takes_many {
-            true => Body::new(request::Many::new(body, method.request, bytes_max)),
-            false => Body::from(request::one(body, method.request, bytes_max, &self.arriving).await?),
+        let bytes_max = self.middleware.request_bytes_max();
+        let body = match method.is_client_streaming {
+            true => Body::new(request::RequestStream::new(body, method.request, bytes_max)),
+            false => Body::from(request::read_unary(body, method.request, bytes_max, &self.body_budget).await?),
         };
         let asked = async {
-            let turn = Arc::clone(&self.turns).acquire_owned().await.expect("never closed");
+            let turn = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
             let Ok::<_, Infallible>(response) =
-                self.front.for_gateway(remote, caller).answer(grpc(method, &parts.headers, deadline, body)).await;
+                self.middleware.for_gateway(remote, caller).answer(grpc_request(method, &parts.headers, deadline, body)).await;
             (response, turn)
         };
-        Ok(match in_time(deadline, asked).await {
-            Ok((response, turn)) => JsonAnswer::new(response, method, deadline, left.clone(), turn).send().await,
-            Err(status) if method.gives_many => refusal::line(&status),
+        Ok(match with_deadline(deadline, asked).await {
+            Ok((response, turn)) => JsonResponse::new(response, method, deadline, left.clone(), turn).send().await,
+            Err(status) if method.is_server_streaming => refusal::stream_error(&status),
             Err(status) => return Err(status),
         })
     }
 }
 
 /// Builds the request that a gRPC client would send.
-fn grpc(method: &schema::Method, headers: &HeaderMap, deadline: Option<Instant>, body: Body) -> http::Request<Sent> {
-    let mut request = http::Request::new(Sent::Gateway(body));
+fn grpc_request(method: &schema::Method, headers: &HeaderMap, deadline: Option<Instant>, body: Body) -> http::Request<RequestBody> {
+    let mut request = http::Request::new(RequestBody::Gateway(body));
     *request.method_mut() = Method::POST;
     *request.version_mut() = Version::HTTP_2;
     *request.uri_mut() = method.path.clone();
@@ -124,25 +124,25 @@ fn grpc(method: &schema::Method, headers: &HeaderMap, deadline: Option<Instant>,
     request
 }
 
-async fn in_time<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
+async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
     match deadline {
         None => Ok(work.await),
         // Do not start the work, because some of it continues after cancellation.
-        Some(deadline) if deadline <= Instant::now() => Err(too_late()),
-        Some(deadline) => tokio::time::timeout_at(deadline, work).await.map_err(|_| too_late()),
+        Some(deadline) if deadline <= Instant::now() => Err(deadline_exceeded()),
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.map_err(|_| deadline_exceeded()),
     }
 }
 
-fn too_late() -> Status {
+fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-fn given_up() -> Status {
+fn cancelled() -> Status {
     Status::cancelled("context canceled")
 }
 
 /// Builds a response with a JSON body.
-fn in_json(status: StatusCode, body: Body) -> Response {
+fn json_response(status: StatusCode, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

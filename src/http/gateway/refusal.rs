@@ -1,14 +1,14 @@
 //! Maps gRPC errors to HTTP statuses and JSON error bodies.
 
-use super::in_json;
+use super::json_response;
 use super::json::escape;
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
 use tonic::{Code, Status};
 
 /// Builds the error response of a unary RPC.
-pub fn answer(status: &Status) -> Response {
-    let mut response = in_json(http_status(status.code()), text(status, false).into());
+pub fn unary_error(status: &Status) -> Response {
+    let mut response = json_response(http_status(status.code()), text(status, false).into());
     if status.code() == Code::Unauthenticated
         && let Ok(message) = HeaderValue::from_str(status.message())
     {
@@ -18,8 +18,8 @@ pub fn answer(status: &Status) -> Response {
 }
 
 /// Builds the error response of a streaming RPC: a single error line.
-pub fn line(status: &Status) -> Response {
-    in_json(http_status(status.code()), last_line(status).into())
+pub fn stream_error(status: &Status) -> Response {
+    json_response(http_status(status.code()), last_line(status).into())
 }
 
 /// Builds the final error line of a stream that has already started.

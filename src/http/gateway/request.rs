@@ -1,14 +1,14 @@
 //! Transcodes JSON request bodies to gRPC bodies, within a memory budget.
 
-use super::super::take_rest;
-use super::json::{self, Ending, Scan, Unreadable};
-use crate::pb::Refusal;
+use super::super::drain_body;
+use super::json::{self, EofState, JsonScanner, ParseError};
+use crate::pb::ValidationError;
 use crate::server::Error;
 use axum::body::Body;
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
-use rusd_storage::raft::aside;
+use rusd_storage::raft::run_blocking;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -18,35 +18,35 @@ use tokio::time::Instant;
 use tonic::Status;
 
 /// Longer bodies are parsed off the async workers, so that they do not delay other requests.
-const ASIDE_BYTES: usize = 128 << 10;
+const BLOCKING_PARSE_BYTES: usize = 128 << 10;
 
 /// Bodies up to this size, which most are, do not count against the budget.
 const SMALL_BYTES: usize = 64 << 10;
 /// Memory budget for all larger bodies while they are received.
-const ARRIVING_BYTES: usize = 128 << 20;
+const BODY_BUDGET_BYTES: usize = 128 << 20;
 /// How long a request waits for budget. It equals etcd's request timeout.
-const PATIENCE: Duration = Duration::from_secs(7);
+const BUDGET_TIMEOUT: Duration = Duration::from_secs(7);
 /// A client that holds budget must keep sending, because others may be waiting. Its body may take
 /// this long, plus a second per [`MIN_BYTES_PER_SEC`] received.
-const SENDING: Duration = Duration::from_secs(10);
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum upload rate for a large body.
-const BYTES_PER_SEC: usize = 64 << 10;
+const MIN_BYTES_PER_SEC: usize = 64 << 10;
 
 /// The memory budget for incoming bodies, so that many unfinished uploads cannot exhaust memory.
 #[derive(Clone, Debug)]
-pub struct Arriving(Arc<Semaphore>);
+pub struct BodyBudget(Arc<Semaphore>);
 
-impl Default for Arriving {
+impl Default for BodyBudget {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(ARRIVING_BYTES / SMALL_BYTES)))
+        Self(Arc::new(Semaphore::new(BODY_BUDGET_BYTES / SMALL_BYTES)))
     }
 }
 
-impl Arriving {
+impl BodyBudget {
     /// Waits for budget for a body of this length.
     async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
-        let places = bytes.div_ceil(SMALL_BYTES).min(ARRIVING_BYTES / SMALL_BYTES);
-        let place = tokio::time::timeout(PATIENCE, self.0.acquire_many(u32::try_from(places).unwrap_or(u32::MAX))).await;
+        let places = bytes.div_ceil(SMALL_BYTES).min(BODY_BUDGET_BYTES / SMALL_BYTES);
+        let place = tokio::time::timeout(BUDGET_TIMEOUT, self.0.acquire_many(u32::try_from(places).unwrap_or(u32::MAX))).await;
         place.map_err(|_| Error::TooManyRequests.into()).map(|place| place.expect("never closed"))
     }
 }
@@ -62,11 +62,11 @@ pub fn text_bytes_max(bytes_max: usize) -> usize {
 ///
 /// # Errors
 /// The body is not a valid request.
-pub async fn one(mut body: Body, kind: usize, bytes_max: usize, arriving: &Arriving) -> Result<Bytes, Status> {
+pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, arriving: &BodyBudget) -> Result<Bytes, Status> {
     let (most, mut place, mut since, mut deadline) = (text_bytes_max(bytes_max), None, None, None);
-    let (mut text, mut scan, mut end, mut bytes) = (BytesMut::new(), Scan::default(), None, 0_usize);
+    let (mut text, mut scan, mut end, mut bytes) = (BytesMut::new(), JsonScanner::default(), None, 0_usize);
     // Always drain the body: a client may not read the response until it has sent everything.
-    while let Some(frame) = in_time(deadline, body.frame()).await? {
+    while let Some(frame) = with_deadline(deadline, body.frame()).await? {
         let Ok(data) = frame.map_err(|error| Status::invalid_argument(error.to_string()))?.into_data() else { continue };
         bytes += data.len();
         if end.is_some() {
@@ -84,27 +84,27 @@ pub async fn one(mut body: Body, kind: usize, bytes_max: usize, arriving: &Arriv
             place = match arriving.reserve(expected).await {
                 Ok(place) => Some(place),
                 Err(refused) => {
-                    take_rest(body).await;
+                    drain_body(body).await;
                     return Err(refused);
                 }
             };
             since = Some(Instant::now());
         }
-        deadline = since.map(|since| since + SENDING + Duration::from_secs((bytes / BYTES_PER_SEC) as u64));
+        deadline = since.map(|since| since + BODY_READ_TIMEOUT + Duration::from_secs((bytes / MIN_BYTES_PER_SEC) as u64));
         end = scan.read(&data).transpose().map(|end| end.map(|end| text.len() + end));
         text.extend_from_slice(&data);
     }
     let length = match (end, scan.ending()) {
         (Some(end), _) => end.map_err(|error| Status::invalid_argument(error.to_string()))?,
         (None, _) if bytes > most => return Ok(too_large(bytes)),
-        (None, Ending::Cut) => return Err(Status::invalid_argument("unexpected EOF")),
-        (None, Ending::Nothing) => return Ok(head(0)),
-        (None, Ending::Value) => text.len(),
+        (None, EofState::Truncated) => return Err(Status::invalid_argument("unexpected EOF")),
+        (None, EofState::Empty) => return Ok(length_prefix(0)),
+        (None, EofState::Value) => text.len(),
     };
     read(&text[..length], kind)
 }
 
-async fn in_time<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
+async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
     match deadline {
         None => Ok(work.await),
         Some(deadline) => {
@@ -115,15 +115,15 @@ async fn in_time<T>(deadline: Option<Instant>, work: impl Future<Output = T>) ->
 
 fn read(text: &[u8], kind: usize) -> Result<Bytes, Status> {
     let text = text.trim_ascii();
-    let read = if text.len() < ASIDE_BYTES { json::read(text, kind) } else { aside(|| json::read(text, kind)) };
+    let read = if text.len() < BLOCKING_PARSE_BYTES { json::read(text, kind) } else { run_blocking(|| json::read(text, kind)) };
     read.map_err(|error| match error {
-        Unreadable::TooDeep => Refusal::TooManyOps.into(),
+        ParseError::TooDeep => ValidationError::TooManyOps.into(),
         other => Status::invalid_argument(other.to_string()),
     })
 }
 
 /// Builds the gRPC prefix for a message of this size.
-fn head(length: u32) -> Bytes {
+fn length_prefix(length: u32) -> Bytes {
     let mut head = BytesMut::with_capacity(5);
     head.put_u8(0);
     head.put_u32(length);
@@ -133,26 +133,26 @@ fn head(length: u32) -> Bytes {
 /// Builds a prefix with the estimated size of an oversized request, which makes the service reject
 /// it.
 fn too_large(text_bytes: usize) -> Bytes {
-    head(u32::try_from(text_bytes / 4 * 3).unwrap_or(u32::MAX))
+    length_prefix(u32::try_from(text_bytes / 4 * 3).unwrap_or(u32::MAX))
 }
 
 /// The requests of a stream, parsed on demand. As in etcd, an invalid one ends the stream without
 /// an error for the service. A transport error is passed on, because the client has disconnected.
-pub struct Many {
+pub struct RequestStream {
     body: Body,
     kind: usize,
     text_bytes_max: usize,
     text: BytesMut,
     /// Bytes of `text` scanned so far.
     seen: usize,
-    scan: Scan,
+    scan: JsonScanner,
     ended: bool,
 }
 
-impl Many {
+impl RequestStream {
     /// Reads messages of this type.
     pub fn new(body: Body, kind: usize, bytes_max: usize) -> Self {
-        let (text, scan) = (BytesMut::new(), Scan::default());
+        let (text, scan) = (BytesMut::new(), JsonScanner::default());
         Self { body, kind, text_bytes_max: text_bytes_max(bytes_max), text, seen: 0, scan, ended: false }
     }
 
@@ -164,12 +164,12 @@ impl Many {
             return Ok(None);
         };
         let request = self.text.split_to(self.seen + end);
-        (self.seen, self.scan) = (0, Scan::default());
+        (self.seen, self.scan) = (0, JsonScanner::default());
         read(&request, self.kind).map(Some)
     }
 }
 
-impl http_body::Body for Many {
+impl http_body::Body for RequestStream {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -114,8 +114,8 @@ mod tests {
     fn each_path_leads_to_a_method() {
         let rows = PATHS.iter().map(|(_, methods)| methods.len()).sum::<usize>();
         assert_eq!((rows, METHODS.len()), (59, 59));
-        assert!(find("/v3/watch").is_some_and(|method| method.takes_many && method.gives_many));
-        assert!(find("/v3/maintenance/snapshot").is_some_and(|method| !method.takes_many && method.gives_many));
+        assert!(find("/v3/watch").is_some_and(|method| method.is_client_streaming && method.is_server_streaming));
+        assert!(find("/v3/maintenance/snapshot").is_some_and(|method| !method.is_client_streaming && method.is_server_streaming));
         assert!(find("/v3/kv/put/").is_none() && find("/v3/kv").is_none() && find("kv/put").is_none());
     }
 }

@@ -63,9 +63,9 @@ pub struct Method {
     pub request: usize,
     pub response: usize,
     /// Whether clients send a stream.
-    pub takes_many: bool,
+    pub is_client_streaming: bool,
     /// Whether clients get a stream.
-    pub gives_many: bool,
+    pub is_server_streaming: bool,
 }
 
 impl FieldKind {
@@ -100,7 +100,7 @@ impl Schema {
 
     fn read(descriptors: &[u8]) -> Self {
         let set = FileDescriptorSet::decode(descriptors).expect("generated from our .proto files");
-        let mut found = Found::default();
+        let mut found = DescriptorIndex::default();
         for file in &set.file {
             let package = format!(".{}", file.package());
             file.enum_type.iter().for_each(|one| found.note_enum(&package, one));
@@ -116,8 +116,8 @@ impl Schema {
                     path: path.parse().expect("a valid path"),
                     request: found.index(method.input_type()),
                     response: found.index(method.output_type()),
-                    takes_many: method.client_streaming(),
-                    gives_many: method.server_streaming(),
+                    is_client_streaming: method.client_streaming(),
+                    is_server_streaming: method.server_streaming(),
                 };
                 methods.insert(path, known);
             }
@@ -128,13 +128,13 @@ impl Schema {
 
 /// The descriptors by full name, for resolving names to indexes.
 #[derive(Default)]
-struct Found<'a> {
+struct DescriptorIndex<'a> {
     messages: Vec<(String, &'a DescriptorProto)>,
     enums: Vec<&'a EnumDescriptorProto>,
     indexes: HashMap<String, usize>,
 }
 
-impl<'a> Found<'a> {
+impl<'a> DescriptorIndex<'a> {
     fn note(&mut self, within: &str, message: &'a DescriptorProto) {
         let name = format!("{within}.{}", message.name());
         self.indexes.insert(name.clone(), self.messages.len());
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn names_are_found_in_both_spellings() {
         let put = SCHEMA.method("etcdserverpb.KV", "Put").expect("a method");
-        assert_eq!((put.path.path(), put.takes_many, put.gives_many), ("/etcdserverpb.KV/Put", false, false));
+        assert_eq!((put.path.path(), put.is_client_streaming, put.is_server_streaming), ("/etcdserverpb.KV/Put", false, false));
         let put = &SCHEMA.messages[put.request];
         for name in ["prev_kv", "prevKv"] {
             let (_, field) = put.field(name).expect("a field");

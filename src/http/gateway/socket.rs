@@ -3,8 +3,8 @@
 //! WebSocket, so the token comes as a subprotocol (`Bearer, TOKEN`) or a cookie.
 
 use super::{Gateway, routes};
-use crate::http::lines;
-use crate::http::serve::Visit;
+use crate::http::plain_text;
+use crate::http::serve::ConnInfo;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use rusd_transport::Remote;
+use rusd_transport::RemotePeer;
 use sha1::{Digest, Sha1};
 use std::convert::Infallible;
 use tokio::sync::mpsc;
@@ -37,30 +37,30 @@ const READ_BUFFER_BYTES: usize = 4 << 10;
 
 /// Whether a request asks for a WebSocket upgrade.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
-    lists(headers, &header::CONNECTION, "upgrade") && lists(headers, &header::UPGRADE, "websocket")
+    has_token(headers, &header::CONNECTION, "upgrade") && has_token(headers, &header::UPGRADE, "websocket")
 }
 
 /// Whether a comma-separated header contains this token.
-fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
+fn has_token(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|listed| listed.trim().eq_ignore_ascii_case(word))
 }
 
 /// Accepts the upgrade. The connection switches protocols after this response.
-pub fn begin(gateway: &Gateway, visit: &Visit, mut request: Request) -> Response {
+pub fn upgrade_response(gateway: &Gateway, visit: &ConnInfo, mut request: Request) -> Response {
     let accepted = match accept(&request) {
         Ok(accepted) => accepted,
         Err(status) => {
             let reason = format!("{}\n", status.canonical_reason().unwrap_or_default());
-            return ([(header::SEC_WEBSOCKET_VERSION, "13")], lines(status, reason)).into_response();
+            return ([(header::SEC_WEBSOCKET_VERSION, "13")], plain_text(status, reason)).into_response();
         }
     };
     let bears = text(request.headers(), &header::SEC_WEBSOCKET_PROTOCOL).is_some_and(|protocol| protocol.starts_with("Bearer"));
-    let (upgrade, asked) = (hyper::upgrade::on(&mut request), asked(&request));
+    let (upgrade, asked) = (hyper::upgrade::on(&mut request), inner_request(&request));
     let (gateway, remote) = (gateway.clone(), visit.remote.clone());
-    visit.go_on_with(async move {
+    visit.continue_with(async move {
         match upgrade.await {
-            Ok(connection) => talk(&gateway, &remote, connection, asked).await,
+            Ok(connection) => relay(&gateway, &remote, connection, asked).await,
             Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
     });
@@ -79,7 +79,7 @@ fn accept(request: &Request) -> Result<String, StatusCode> {
     }
     let key = text(request.headers(), &header::SEC_WEBSOCKET_KEY).unwrap_or_default();
     let is_key = STANDARD.decode(key).is_ok_and(|key| key.len() == KEY_BYTES);
-    match is_key && lists(request.headers(), &header::SEC_WEBSOCKET_VERSION, "13") {
+    match is_key && has_token(request.headers(), &header::SEC_WEBSOCKET_VERSION, "13") {
         true => Ok(STANDARD.encode(Sha1::digest(format!("{key}{MAGIC}")))),
         false => Err(StatusCode::BAD_REQUEST),
     }
@@ -91,7 +91,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
 
 /// Builds the equivalent plain HTTP request, without a body yet. Only the token is copied from the
 /// headers.
-fn asked(request: &Request) -> Request {
+fn inner_request(request: &Request) -> Request {
     let mut asked = Request::new(Body::empty());
     (*asked.method_mut(), *asked.uri_mut()) = (Method::POST, request.uri().clone());
     if let Some(token) = token(request.headers()).and_then(|token| HeaderValue::try_from(token).ok()) {
@@ -111,14 +111,14 @@ fn token(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Relays messages between the socket and the RPC until either side ends.
-async fn talk(gateway: &Gateway, remote: &Remote, connection: Upgraded, mut asked: Request) {
-    let bytes_max = Some(super::request::text_bytes_max(gateway.front.request_bytes_max()));
+async fn relay(gateway: &Gateway, remote: &RemotePeer, connection: Upgraded, mut asked: Request) {
+    let bytes_max = Some(super::request::text_bytes_max(gateway.middleware.request_bytes_max()));
     let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES).max_message_size(bytes_max).max_frame_size(bytes_max);
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
     let (mut sink, mut texts) = socket.split();
     let (sender, receiver) = mpsc::channel::<Bytes>(1);
     // A method with a single request must not wait for more.
-    let takes_one = routes::find(asked.uri().path()).is_some_and(|method| !method.takes_many);
+    let takes_one = routes::find(asked.uri().path()).is_some_and(|method| !method.is_client_streaming);
     *asked.body_mut() = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
     let listen = async {
         let mut sender = Some(sender);
@@ -156,18 +156,18 @@ async fn send(mut answer: Body, sink: &mut (impl Sink<Message, Error = Error> + 
             let end = data.iter().position(|byte| *byte == b'\n');
             let piece = data.split_to(end.unwrap_or(data.len()));
             data.advance(usize::from(end.is_some()));
-            sink.send(piece_of_text(piece, !is_within, end.is_some())).await?;
+            sink.send(text_frame(piece, !is_within, end.is_some())).await?;
             is_within = end.is_none();
         }
     }
     if is_within {
         // Only streaming responses end with a newline.
-        sink.send(piece_of_text(Bytes::new(), false, true)).await?;
+        sink.send(text_frame(Bytes::new(), false, true)).await?;
     }
     sink.close().await
 }
 
-fn piece_of_text(piece: Bytes, is_first: bool, is_last: bool) -> Message {
+fn text_frame(piece: Bytes, is_first: bool, is_last: bool) -> Message {
     let kind = if is_first { Data::Text } else { Data::Continue };
     Message::Frame(Frame::message(piece, OpCode::Data(kind), is_last))
 }

@@ -32,11 +32,11 @@ pub struct Discovered {
 /// Why the records list no cluster with this member.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
-pub enum DomainError {
+pub enum SrvDiscoveryError {
     #[error("{}", lines(.0))]
-    Nobody(Vec<ServiceError>),
+    NoMembers(Vec<ServiceError>),
     #[error("cannot find local etcd member {0:?} in SRV records")]
-    NotUs(String),
+    LocalMemberMissing(String),
 }
 
 /// Why the records of one service list no members.
@@ -67,7 +67,7 @@ fn lines(errors: &[ServiceError]) -> String {
 ///
 /// # Errors
 /// There are none, or this one isn't among them.
-pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, DomainError> {
+pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, SrvDiscoveryError> {
     let (mut members, mut errors) = (Vec::new(), Vec::new());
     for (scheme, service) in SERVICES {
         let service_name = domain.service(service);
@@ -94,12 +94,12 @@ pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, Dom
         tracing::warn!(error = lines(&errors), "failed to resolve during SRV discovery");
     }
     if members.is_empty() {
-        return Err(DomainError::Nobody(errors));
+        return Err(SrvDiscoveryError::NoMembers(errors));
     }
     members.iter().for_each(|node| tracing::info!(node, "got bootstrap from DNS for etcd-server"));
     let cluster = urls::parse_cluster(&members.join(",")).unwrap_or_default();
     if !cluster.iter().any(|(name, _)| *name == config.name) {
-        return Err(DomainError::NotUs(config.name.clone()));
+        return Err(SrvDiscoveryError::LocalMemberMissing(config.name.clone()));
     }
     let is_secure = members.iter().any(|member| member.contains("https://"));
     let names_no_ca = config.security.peers.settings.trusted_ca.is_none();

@@ -10,7 +10,7 @@
 //! the registry for the other, and each sees the other's entries. The registry is trusted: it
 //! decides who the members are.
 
-use super::service::{Service, ServiceError};
+use super::service::{DiscoveryClient, ServiceError};
 use crate::config::{Registry, urls};
 use crate::pb::mvccpb::KeyValue;
 use tonic::Status;
@@ -40,7 +40,7 @@ pub enum RegistryError {
 /// The registry doesn't know the token, is full without this member, or can't be used.
 pub async fn join(settings: &Registry, id: u64, ours: &str) -> Result<urls::Cluster, RegistryError> {
     let root = root(&settings.token);
-    let mut entrance = Entrance { service: Service::new(settings).await?, own: format!("{root}/members/{id:x}"), root };
+    let mut entrance = Registration { service: DiscoveryClient::new(settings).await?, own: format!("{root}/members/{id:x}"), root };
     let (discovery_token, discovery_endpoints) = (&settings.token, settings.endpoints.join(","));
     match entrance.join(ours).await {
         Ok(text) => {
@@ -69,54 +69,54 @@ fn root(token: &str) -> String {
 }
 
 /// One member's registration.
-struct Entrance<'a> {
-    service: Service<'a>,
+struct Registration<'a> {
+    service: DiscoveryClient<'a>,
     root: String,
     own: String,
 }
 
 /// The contents of the registry.
-struct Found {
+struct RegistryState {
     size: usize,
-    members: Vec<Registered>,
+    members: Vec<RegisteredMember>,
     revision: i64,
 }
 
 /// A member that has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Registered {
+struct RegisteredMember {
     since: i64,
     key: String,
     urls: String,
 }
 
-impl Entrance<'_> {
+impl Registration<'_> {
     /// Returns the cluster in the format of `--initial-cluster`.
     async fn join(&mut self, ours: &str) -> Result<String, RegistryError> {
         self.size_and_members().await?;
         self.service.write(&self.own, ours).await;
         tracing::info!(memberKey = self.own, memberInfo = ours, "register member itself successfully");
-        let Found { size, mut members, mut revision } = self.size_and_members().await?;
+        let RegistryState { size, mut members, mut revision } = self.size_and_members().await?;
         while members.len() < size {
             let ended = self.wait(size, &mut members, revision).await;
             let Err(status) = ended else { break };
             // The missed events may be compacted, so read everything again.
-            self.service.failed("waiting for peers", &status).await;
+            self.service.back_off("waiting for peers", &status).await;
             (members, revision) = self.members().await;
         }
         cluster(&members, size)
     }
 
     /// Reads the size and the members. Fails if the cluster is full without this member.
-    async fn size_and_members(&mut self) -> Result<Found, RegistryError> {
+    async fn size_and_members(&mut self) -> Result<RegistryState, RegistryError> {
         let answer = self.service.read(&format!("{}/_config/size", self.root), "").await;
         let size = size(&answer.kvs.first().ok_or(RegistryError::NoSize)?.value).ok_or(RegistryError::BadSize)?;
         let (members, revision) = self.members().await;
         let others = members.iter().take_while(|member| member.key != self.own).count();
-        if others >= size { Err(RegistryError::Full) } else { Ok(Found { size, members, revision }) }
+        if others >= size { Err(RegistryError::Full) } else { Ok(RegistryState { size, members, revision }) }
     }
 
-    async fn members(&mut self) -> (Vec<Registered>, i64) {
+    async fn members(&mut self) -> (Vec<RegisteredMember>, i64) {
         let (first, end) = self.range();
         let answer = self.service.read(&first, &end).await;
         let mut members = Vec::new();
@@ -130,7 +130,7 @@ impl Entrance<'_> {
     }
 
     /// Adds the members that register after `revision`, until there are enough.
-    async fn wait(&self, size: usize, members: &mut Vec<Registered>, revision: i64) -> Result<(), Status> {
+    async fn wait(&self, size: usize, members: &mut Vec<RegisteredMember>, revision: i64) -> Result<(), Status> {
         let (first, end) = self.range();
         let mut answers = self.service.watch(&first, &end, revision.saturating_add(1)).await?;
         tracing::info!(clusterSize = size, found_peers = members.len(), "waiting for peers from discovery service");
@@ -147,9 +147,9 @@ impl Entrance<'_> {
 }
 
 /// Inserts an entry in registration order, if it is valid.
-fn add(members: &mut Vec<Registered>, kv: &KeyValue) {
+fn add(members: &mut Vec<RegisteredMember>, kv: &KeyValue) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    let member = Registered { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };
+    let member = RegisteredMember { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };
     let wrong = if !member.urls.contains('=') {
         "invalid peer info returned from discovery service"
     } else if members.iter().any(|known| known.key == member.key) {
@@ -167,7 +167,7 @@ fn size(text: &[u8]) -> Option<usize> {
     std::str::from_utf8(text).ok()?.parse::<i64>().ok().and_then(|size| usize::try_from(size).ok()).filter(|size| *size > 0)
 }
 
-fn cluster(members: &[Registered], size: usize) -> Result<String, RegistryError> {
+fn cluster(members: &[RegisteredMember], size: usize) -> Result<String, RegistryError> {
     let text = members.iter().take(size).map(|member| &member.urls[..]).collect::<Vec<_>>().join(",");
     urls::parse_cluster(&text).map(|_| text).map_err(|_| RegistryError::BadUrl)
 }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_who_came_are_the_cluster() {
+    fn the_first_members_to_register_form_the_cluster() {
         let mut members = Vec::new();
         for (key, value, since) in [
             ("m/1", "c=http://c:1", 9),

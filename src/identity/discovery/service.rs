@@ -17,15 +17,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 /// Delay before the next endpoint is tried, as in etcd's client.
-const NEXT: Duration = Duration::from_millis(25);
+const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(25);
 /// The maximum backoff in seconds is 2 to the power of this.
-const DOUBLINGS_MAX: u32 = 8;
+const MAX_BACKOFF_EXPONENT: u32 = 8;
 /// grpc-go's minimum. etcd closes connections that ping too often.
-const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
+const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout message of etcd's client.
-const LATE: &str = "context deadline exceeded";
+const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 /// The error for a login to a cluster without authentication, where no token is needed.
-const NO_USERS: &str = "etcdserver: authentication is not enabled";
+const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
 /// Permanent errors, which a retry can't fix.
 #[derive(Debug, thiserror::Error)]
@@ -36,13 +36,13 @@ pub enum ServiceError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("Username/Password and Token configurations are mutually exclusive")]
-    TwoUsers,
+    ConflictingCredentials,
     #[error("{0}")]
     Login(String),
 }
 
 /// A client of the discovery service.
-pub struct Service<'a> {
+pub struct DiscoveryClient<'a> {
     settings: &'a Registry,
     dialer: Dialer,
     /// The endpoint that is tried next comes first.
@@ -69,18 +69,18 @@ impl Client {
     }
 }
 
-impl<'a> Service<'a> {
+impl<'a> DiscoveryClient<'a> {
     /// Reads the certificates, and logs in if a user is configured.
     pub async fn new(settings: &'a Registry) -> Result<Self, ServiceError> {
         let has_tls = !settings.insecure_transport
-            || settings.trusts_anybody
+            || settings.skip_verify
             || [&settings.certificate, &settings.key, &settings.trusted_ca].into_iter().any(Option::is_some)
             || settings.server_name.is_some();
         let urls = remote::urls_of(&settings.endpoints, has_tls);
         let dialer = dialer(settings, has_tls)?;
-        let token = settings.user_token.as_deref().map(text).transpose()?;
+        let token = settings.user_token.as_deref().map(token_header).transpose()?;
         if token.is_some() && settings.login.is_some() {
-            return Err(ServiceError::TwoUsers);
+            return Err(ServiceError::ConflictingCredentials);
         }
         let client = Client { channel: channel(settings, &dialer, &urls), token };
         let mut service = Self { settings, dialer, urls, client, failures: 0 };
@@ -92,60 +92,60 @@ impl<'a> Service<'a> {
     async fn log_in(&mut self) -> Result<(), ServiceError> {
         let Some(login) = &self.settings.login else { return Ok(()) };
         let request = pb::AuthenticateRequest { name: login.name.clone(), password: login.password.clone() };
-        let asked = self.ask(limit(self.settings.dial_timeout), async |client| {
+        let asked = self.call_with_failover(limit(self.settings.dial_timeout), async |client| {
             AuthClient::new(client.channel.clone()).authenticate(request.clone()).await
         });
         self.client.token = match asked.await {
-            Ok(answer) => Some(text(&answer.token)?),
-            Err(status) if status.message() == NO_USERS => None,
+            Ok(answer) => Some(token_header(&answer.token)?),
+            Err(status) if status.message() == AUTH_NOT_ENABLED => None,
             Err(status) => return Err(ServiceError::Login(status.message().into())),
         };
         Ok(())
     }
 
     /// Sends a request, failing over to the next endpoint when one is unavailable.
-    async fn ask<T>(&mut self, limit: Duration, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> Result<T, Status> {
+    async fn call_with_failover<T>(&mut self, limit: Duration, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> Result<T, Status> {
         let answered = async {
             loop {
                 match call(&self.client).await {
                     Err(status) if status.code() == Code::Unavailable => {
                         tracing::debug!(endpoint = self.urls[0], %status, "discovery service endpoint unavailable");
-                        tokio::time::sleep(NEXT).await;
-                        self.turn();
+                        tokio::time::sleep(NEXT_ENDPOINT_DELAY).await;
+                        self.next_endpoint();
                     }
                     answer => return answer.map(Response::into_inner),
                 }
             }
         };
-        tokio::time::timeout(limit, answered).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(LATE)))
+        tokio::time::timeout(limit, answered).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)))
     }
 
     /// Switches to the next endpoint.
-    fn turn(&mut self) {
+    fn next_endpoint(&mut self) {
         self.urls.rotate_left(1);
         self.client.channel = channel(self.settings, &self.dialer, &self.urls);
     }
 
     /// Retries until the request succeeds. `what` names it in the log.
-    async fn insist<T>(&mut self, what: &str, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> T {
+    async fn retry<T>(&mut self, what: &str, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> T {
         loop {
-            match self.ask(self.settings.request_timeout, &call).await {
+            match self.call_with_failover(self.settings.request_timeout, &call).await {
                 Ok(answer) => {
                     self.failures = 0;
                     return answer;
                 }
-                Err(status) => self.failed(what, &status).await,
+                Err(status) => self.back_off(what, &status).await,
             }
         }
     }
 
     /// Waits with exponential backoff, and logs in again, since tokens expire.
-    pub async fn failed(&mut self, what: &str, status: &Status) {
-        self.failures = (self.failures + 1).min(DOUBLINGS_MAX);
+    pub async fn back_off(&mut self, what: &str, status: &Status) {
+        self.failures = (self.failures + 1).min(MAX_BACKOFF_EXPONENT);
         let backoff = Duration::from_secs(1 << self.failures);
         tracing::warn!(error = status.message(), ?backoff, reason = what, "retry connecting to discovery service");
         tokio::time::sleep(backoff).await;
-        self.turn();
+        self.next_endpoint();
         if let Err(error) = self.log_in().await {
             tracing::warn!(%error, "can't log in to the discovery service");
         }
@@ -154,7 +154,7 @@ impl<'a> Service<'a> {
     /// Reads the keys from `key` up to `end`; with an empty `end` only that key.
     pub async fn read(&mut self, key: &str, end: &str) -> pb::RangeResponse {
         let request = pb::RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() };
-        self.insist("cluster status check", async |client| {
+        self.retry("cluster status check", async |client| {
             KvClient::new(client.channel.clone()).range(client.request(request.clone())).await
         })
         .await
@@ -163,7 +163,7 @@ impl<'a> Service<'a> {
     /// Writes a key. A duplicate write is harmless here.
     pub async fn write(&mut self, key: &str, value: &str) {
         let request = pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-        self.insist("register member itself", async |client| {
+        self.retry("register member itself", async |client| {
             KvClient::new(client.channel.clone()).put(client.request(request.clone())).await
         })
         .await;
@@ -186,7 +186,7 @@ fn limit(timeout: Duration) -> Duration {
     if timeout.is_zero() { Duration::MAX } else { timeout }
 }
 
-fn text(token: &str) -> Result<MetadataValue<Ascii>, ServiceError> {
+fn token_header(token: &str) -> Result<MetadataValue<Ascii>, ServiceError> {
     MetadataValue::try_from(token).map_err(|_| ServiceError::Login("the auth token is not ASCII".into()))
 }
 
@@ -196,18 +196,18 @@ fn dialer(settings: &Registry, has_tls: bool) -> Result<Dialer, ServiceError> {
         true => Dialer::new(Arc::new(Connector::new(&Settings {
             client_pair: pair,
             trusted_ca: settings.trusted_ca.clone(),
-            trusts_anybody: settings.trusts_anybody,
+            insecure_skip_verify: settings.skip_verify,
             ..Settings::default()
         })?)),
         false => Dialer::default(),
     };
-    Ok(dialer.expecting(settings.server_name.as_deref()))
+    Ok(dialer.with_server_name(settings.server_name.as_deref()))
 }
 
 fn channel(settings: &Registry, dialer: &Dialer, urls: &[String]) -> Channel {
     let mut endpoint = Endpoint::from_static("http://localhost");
     if !settings.keepalive_time.is_zero() {
-        endpoint = endpoint.http2_keep_alive_interval(settings.keepalive_time.max(KEEPALIVE_MIN));
+        endpoint = endpoint.http2_keep_alive_interval(settings.keepalive_time.max(MIN_KEEPALIVE_INTERVAL));
     }
     if !settings.keepalive_timeout.is_zero() {
         endpoint = endpoint.keep_alive_timeout(settings.keepalive_timeout);

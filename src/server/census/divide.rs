@@ -2,38 +2,38 @@
 //! large partition is split further only while that narrows down where the data is: pods in a
 //! thousand namespaces are reported together.
 
-use crate::backup::status::{joint, part_end};
-use rusd_storage::mvcc::{Part, Store, Sum};
+use crate::backup::status::{separator_end, part_end};
+use rusd_storage::mvcc::{KeyPartition, Store, KeyTotals};
 
 /// Maximum number of partitions reported.
-const PARTS_MAX: usize = 1000;
+const MAX_PARTITIONS: usize = 1000;
 /// A partition is split if it holds more than 1/N of the total.
-const SHARE: u64 = 20;
+const SPLIT_THRESHOLD_DIVISOR: u64 = 20;
 /// Maximum number of split attempts.
-const ROUNDS: usize = 32;
+const MAX_SPLITS: usize = 32;
 /// Maximum number of key bytes reported after the common prefix. A key may be as long as a request.
-const NAME_BYTES: usize = 512;
+const MAX_SUFFIX_BYTES: usize = 512;
 /// Longer prefixes are not split.
 const PREFIX_BYTES_MAX: usize = 8 << 10;
 
 /// Partitions the keys that start with `prefix`. The result is sorted by name.
-pub fn divide(store: &Store, prefix: &[u8]) -> Vec<Part> {
-    let mut parts = vec![store.whole(prefix)];
+pub fn partition(store: &Store, prefix: &[u8]) -> Vec<KeyPartition> {
+    let mut parts = vec![store.prefix_total(prefix)];
     let whole = parts[0].sum;
     // A single partition is uninformative.
-    for _ in 0..ROUNDS {
+    for _ in 0..MAX_SPLITS {
         match &parts[..] {
-            [only] if !only.is_key && only.name.len() <= PREFIX_BYTES_MAX => parts = anyhow(store, &only.name),
+            [only] if !only.is_key && only.name.len() <= PREFIX_BYTES_MAX => parts = split_any(store, &only.name),
             _ => break,
         }
     }
     let mut settled = 0;
-    for _ in 0..ROUNDS {
+    for _ in 0..MAX_SPLITS {
         // Largest first. Partitions that are not split keep their position.
         parts[settled..].sort_by_key(|part| std::cmp::Reverse(weight(&part.sum)));
-        let Some(heaviest) = parts.get(settled).filter(|part| is_much(&part.sum, &whole)) else { break };
-        let most = if heaviest.is_key || heaviest.name.len() > PREFIX_BYTES_MAX { 0 } else { PARTS_MAX.saturating_sub(parts.len()) };
-        let inner = by_parts(store, &heaviest.name, most);
+        let Some(heaviest) = parts.get(settled).filter(|part| is_large(&part.sum, &whole)) else { break };
+        let most = if heaviest.is_key || heaviest.name.len() > PREFIX_BYTES_MAX { 0 } else { MAX_PARTITIONS.saturating_sub(parts.len()) };
+        let inner = split_at_segments(store, &heaviest.name, most);
         match inner.filter(|inner| inner.iter().any(|part| !part.is_key && weight(&part.sum) > weight(&heaviest.sum) / 2)) {
             Some(inner) => drop(parts.splice(settled..=settled, inner)),
             None => settled += 1,
@@ -44,38 +44,38 @@ pub fn divide(store: &Store, prefix: &[u8]) -> Vec<Part> {
 }
 
 /// Returns a partition's weight. Changes with empty keys and values also count.
-fn weight(sum: &Sum) -> u64 {
+fn weight(sum: &KeyTotals) -> u64 {
     sum.history.saturating_add(sum.revisions)
 }
 
-fn is_much(part: &Sum, whole: &Sum) -> bool {
-    weight(part) > weight(whole) / SHARE
+fn is_large(part: &KeyTotals, whole: &KeyTotals) -> bool {
+    weight(part) > weight(whole) / SPLIT_THRESHOLD_DIVISOR
 }
 
 /// Splits at path segments, if that gives at most `max_parts` partitions.
-fn by_parts(store: &Store, prefix: &[u8], most: usize) -> Option<Vec<Part>> {
-    store.parts(prefix, &|key| part_end(near(key, prefix), prefix.len()), most)
+fn split_at_segments(store: &Store, prefix: &[u8], most: usize) -> Option<Vec<KeyPartition>> {
+    store.parts(prefix, &|key| part_end(truncated(key, prefix), prefix.len()), most)
 }
 
 /// Splits arbitrary keys. Keys without separators are split at the first differing byte, which
 /// gives at most 256 partitions plus the key that ends there.
-fn anyhow(store: &Store, prefix: &[u8]) -> Vec<Part> {
+fn split_any(store: &Store, prefix: &[u8]) -> Vec<KeyPartition> {
     let by_joints = || {
         let end = |key: &[u8]| {
-            let key = near(key, prefix);
-            joint(key, prefix.len()).unwrap_or(key.len())
+            let key = truncated(key, prefix);
+            separator_end(key, prefix.len()).unwrap_or(key.len())
         };
-        store.parts(prefix, &end, PARTS_MAX)
+        store.parts(prefix, &end, MAX_PARTITIONS)
     };
     let by_letters = || {
-        let common = store.common(prefix).unwrap_or(prefix.len());
-        store.parts(prefix, &|_| (common + 1).min(prefix.len() + NAME_BYTES), PARTS_MAX)
+        let common = store.common_prefix_len(prefix).unwrap_or(prefix.len());
+        store.parts(prefix, &|_| (common + 1).min(prefix.len() + MAX_SUFFIX_BYTES), MAX_PARTITIONS)
     };
-    by_parts(store, prefix, PARTS_MAX).or_else(by_joints).or_else(by_letters).unwrap_or_default()
+    split_at_segments(store, prefix, MAX_PARTITIONS).or_else(by_joints).or_else(by_letters).unwrap_or_default()
 }
 
 /// Truncates a key to the bytes in which its partition name must end. The search blocks puts, and a
 /// key may be 1 MiB long.
-fn near<'a>(key: &'a [u8], prefix: &[u8]) -> &'a [u8] {
-    &key[..key.len().min(prefix.len() + NAME_BYTES)]
+fn truncated<'a>(key: &'a [u8], prefix: &[u8]) -> &'a [u8] {
+    &key[..key.len().min(prefix.len() + MAX_SUFFIX_BYTES)]
 }

@@ -15,15 +15,15 @@ mod write_rate;
 
 use crate::server::Server;
 use crate::watch::Hub;
-use rusd_storage::mvcc::Part;
+use rusd_storage::mvcc::KeyPartition;
 use std::time::Duration;
-use watched::Watched;
+use watched::WatcherCounts;
 
 /// Statistics of one partition of the keyspace.
 #[derive(Clone, Debug)]
-pub struct Figures {
+pub struct PartitionStats {
     /// Its name and size.
-    pub part: Part,
+    pub part: KeyPartition,
     /// Number of recent changes.
     pub changes: u64,
     /// Number of watchers on any of its keys.
@@ -32,34 +32,34 @@ pub struct Figures {
 
 /// Statistics of the keys under one prefix.
 #[derive(Clone, Debug)]
-pub struct Census {
+pub struct PrefixStats {
     /// The current revision.
     pub revision: i64,
     /// Totals for the requested prefix.
-    pub whole: Figures,
+    pub whole: PartitionStats,
     /// Disjoint partitions, sorted by name.
-    pub parts: Vec<Figures>,
+    pub parts: Vec<PartitionStats>,
     /// The window in which changes were counted; zero if not yet known.
-    pub lately: Duration,
+    pub window: Duration,
 }
 
 /// Partitions the whole keyspace and returns only sizes. Takes a few milliseconds and does no I/O.
-pub fn sizes(server: &Server) -> Vec<Part> {
-    divide::divide(&server.state.store(), b"")
+pub fn sizes(server: &Server) -> Vec<KeyPartition> {
+    divide::partition(&server.state.store(), b"")
 }
 
 /// Collects statistics for the keys that start with `prefix`. Reads from disk and may take tens of
 /// milliseconds.
-pub fn take(server: &Server, hub: &Hub, prefix: &[u8]) -> Census {
+pub fn collect(server: &Server, hub: &Hub, prefix: &[u8]) -> PrefixStats {
     let store = server.state.store();
-    let (whole, parts) = (store.whole(prefix), divide::divide(&store, prefix));
+    let (whole, parts) = (store.prefix_total(prefix), divide::partition(&store, prefix));
     let (lately, changes, all) = write_rate::count(server, &store, prefix, &parts);
-    let watched = Watched::new(hub.watched());
-    let figures = |part: Part, changes| Figures { changes, watchers: watched.by(&part), part };
-    Census {
+    let watched = WatcherCounts::new(hub.watched());
+    let figures = |part: KeyPartition, changes| PartitionStats { changes, watchers: watched.overlapping(&part), part };
+    PrefixStats {
         revision: store.revision(),
         whole: figures(whole, all),
         parts: parts.into_iter().zip(changes).map(|(part, changes)| figures(part, changes)).collect(),
-        lately,
+        window: lately,
     }
 }

@@ -6,16 +6,16 @@
 use crate::watch::KeyRange;
 use crate::watch::range::RangeEnd;
 use bytes::Bytes;
-use rusd_storage::mvcc::{Part, behind};
+use rusd_storage::mvcc::{KeyPartition, prefix_end};
 
 /// Sorted starts and ends of all watched ranges, each with a cumulative watcher count.
-pub struct Watched {
+pub struct WatcherCounts {
     begins: Vec<(Bytes, u64)>,
     ends: Vec<(RangeEnd, u64)>,
 }
 
 /// Sorts the bounds and turns the counts into prefix sums.
-fn added<T: Ord>(mut places: Vec<(T, u64)>) -> Vec<(T, u64)> {
+fn cumulative<T: Ord>(mut places: Vec<(T, u64)>) -> Vec<(T, u64)> {
     places.sort_unstable();
     let mut sum = 0;
     for (_, count) in &mut places {
@@ -25,7 +25,7 @@ fn added<T: Ord>(mut places: Vec<(T, u64)>) -> Vec<(T, u64)> {
     places
 }
 
-impl Watched {
+impl WatcherCounts {
     pub fn new(ranges: Vec<(KeyRange, usize)>) -> Self {
         let (mut begins, mut ends) = (Vec::with_capacity(ranges.len()), Vec::with_capacity(ranges.len()));
         for (range, count) in ranges {
@@ -39,13 +39,13 @@ impl Watched {
             begins.push((begin, count as u64));
             ends.push((end, count as u64));
         }
-        Self { begins: added(begins), ends: added(ends) }
+        Self { begins: cumulative(begins), ends: cumulative(ends) }
     }
 
     /// Number of watchers on any key of the partition.
-    pub fn by(&self, part: &Part) -> u64 {
+    pub fn overlapping(&self, part: &KeyPartition) -> u64 {
         let upto = |sums: Option<&u64>| sums.copied().unwrap_or(0);
-        let end = if part.is_key { Some([&part.name[..], &[0]].concat()) } else { behind(&part.name) };
+        let end = if part.is_key { Some([&part.name[..], &[0]].concat()) } else { prefix_end(&part.name) };
         let ended = self.ends.partition_point(|(end, _)| matches!(end, RangeEnd::Before(end) if end[..] <= part.name[..]));
         let begun = end.map_or(self.begins.len(), |end| self.begins.partition_point(|(begin, _)| begin[..] < end[..]));
         let before = upto(self.ends[..ended].last().map(|(_, sum)| sum));
@@ -55,18 +55,18 @@ impl Watched {
 }
 
 #[test]
-fn watchers_count_where_their_ranges_meet() {
+fn watchers_are_counted_where_ranges_overlap() {
     let key = |key: &'static str| KeyRange::Point(key.into());
     let span = |begin: &'static str, end: &'static str| KeyRange::Span(begin.into(), RangeEnd::Before(end.into()));
-    let watched = Watched::new(vec![
+    let watched = WatcherCounts::new(vec![
         (key("/a"), 3),
         (span("/a/", "/a0"), 10),
         (span("/b/x", "/b/y"), 100),
         (KeyRange::Span("/b/".into(), RangeEnd::Open), 1000),
     ]);
-    let count_at = |name: &str, is_key| watched.by(&Part { name: name.into(), is_key, sum: Default::default() });
+    let count_at = |name: &str, is_key| watched.overlapping(&KeyPartition { name: name.into(), is_key, sum: Default::default() });
     assert_eq!((count_at("", false), count_at("/", false), count_at("/a", false), count_at("/a", true)), (1113, 1113, 13, 3));
     assert_eq!((count_at("/a/", false), count_at("/b/", false), count_at("/b/x", true), count_at("/b/xx/", false)), (10, 1100, 1100, 1100));
     assert_eq!((count_at("/b/y", true), count_at("/aa", false), count_at("/z", false)), (1000, 0, 1000));
-    assert_eq!(Watched::new(Vec::new()).by(&Part { name: Vec::new(), is_key: false, sum: Default::default() }), 0);
+    assert_eq!(WatcherCounts::new(Vec::new()).overlapping(&KeyPartition { name: Vec::new(), is_key: false, sum: Default::default() }), 0);
 }

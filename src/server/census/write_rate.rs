@@ -3,29 +3,29 @@
 //! extrapolated.
 
 use crate::server::Server;
-use rusd_storage::mvcc::{Part, ReadError, Store};
+use rusd_storage::mvcc::{KeyPartition, ReadError, Store};
 use std::time::Duration;
 
 /// Sampling window, if the member knows its revision at the window's start.
-const LATELY: Duration = Duration::from_secs(5);
+const WINDOW: Duration = Duration::from_secs(5);
 /// Enough slices to detect a write burst of a third of a second.
 const SLICES: i64 = 16;
 /// Bytes read per slice. All slices together take a few milliseconds.
 const SLICE_BYTES: usize = 256 << 10;
 /// A revision with more changes, such as a prefix deletion, is an outlier: it is counted once and
 /// not extrapolated.
-const USUAL_CHANGES_MAX: usize = 1000;
+const MAX_TYPICAL_CHANGES: usize = 1000;
 /// A partition that contains a key sorts at most this many positions before it.
-const NEAR: usize = 4;
+const MAX_LOOKBEHIND: usize = 4;
 
 /// Returns the window's length, the changes per partition, and the total for keys that start with
 /// `prefix`. `parts` must be sorted by name.
-pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[Part]) -> (Duration, Vec<u64>, u64) {
+pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[KeyPartition]) -> (Duration, Vec<u64>, u64) {
     let unknown = || (Duration::ZERO, vec![0; parts.len()], 0);
-    let Some((since, lately)) = server.times.since(LATELY) else { return unknown() };
+    let Some((since, lately)) = server.revision_times.since(WINDOW) else { return unknown() };
     let to = store.revision();
     let from = (since + 1).max(store.oldest());
-    let mut tally = Tally::new(prefix, parts);
+    let mut tally = ChangeCounts::new(prefix, parts);
     let step = (to - from) / SLICES + 1;
     for first in (0..SLICES).map(|slice| from.saturating_add(slice * step)).take_while(|first| from <= to && *first <= to) {
         // A concurrent compaction or snapshot install removed these revisions. The next request
@@ -43,14 +43,14 @@ pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[Part]) -> (
 }
 
 /// Changes per partition. An extra last element counts keys that have no partition yet.
-struct Tally<'a> {
+struct ChangeCounts<'a> {
     prefix: &'a [u8],
-    parts: &'a [Part],
+    parts: &'a [KeyPartition],
     sums: Vec<f64>,
 }
 
-impl<'a> Tally<'a> {
-    fn new(prefix: &'a [u8], parts: &'a [Part]) -> Self {
+impl<'a> ChangeCounts<'a> {
+    fn new(prefix: &'a [u8], parts: &'a [KeyPartition]) -> Self {
         Self { prefix, parts, sums: vec![0.0; parts.len() + 1] }
     }
 
@@ -68,9 +68,9 @@ impl<'a> Tally<'a> {
             }
             (changes, bytes) = (changes + 1, bytes + record_bytes);
             if key.starts_with(self.prefix) {
-                usual.push(place(self.parts, key).unwrap_or(self.parts.len()));
+                usual.push(partition_index(self.parts, key).unwrap_or(self.parts.len()));
             }
-            if changes > USUAL_CHANGES_MAX {
+            if changes > MAX_TYPICAL_CHANGES {
                 usual.drain(begin..).for_each(|index| self.sums[index] += 1.0);
                 bytes = bytes_before;
             }
@@ -83,17 +83,17 @@ impl<'a> Tally<'a> {
 }
 
 /// Index of the key's partition. A new key may have none yet.
-fn place(parts: &[Part], key: &[u8]) -> Option<usize> {
+fn partition_index(parts: &[KeyPartition], key: &[u8]) -> Option<usize> {
     let upto = parts.partition_point(|part| part.name[..] <= *key);
-    let holds = |part: &Part| if part.is_key { part.name == key } else { key.starts_with(&part.name) };
-    (upto.saturating_sub(NEAR)..upto).rev().find(|index| holds(&parts[*index]))
+    let holds = |part: &KeyPartition| if part.is_key { part.name == key } else { key.starts_with(&part.name) };
+    (upto.saturating_sub(MAX_LOOKBEHIND)..upto).rev().find(|index| holds(&parts[*index]))
 }
 
 #[test]
-fn a_key_finds_its_part() {
-    let part = |name: &str, is_key| Part { name: name.into(), is_key, sum: Default::default() };
+fn a_key_maps_to_its_partition() {
+    let part = |name: &str, is_key| KeyPartition { name: name.into(), is_key, sum: Default::default() };
     let parts = [part("/a", true), part("/a/", false), part("/b", true), part("/b/x/", false), part("/b/y/", false)];
     for (key, expected) in [("/a", Some(0)), ("/a/1", Some(1)), ("/aa", None), ("/b", Some(2)), ("/b/x/1", Some(3)), ("/", None)] {
-        assert_eq!(place(&parts, key.as_bytes()), expected, "{key}");
+        assert_eq!(partition_index(&parts, key.as_bytes()), expected, "{key}");
     }
 }

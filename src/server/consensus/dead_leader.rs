@@ -10,7 +10,7 @@
 //! firewall that drops packets, one dead address of several), the election timeout applies.
 
 use crate::server::consensus::Consensus;
-use rusd_network::Presence;
+use rusd_network::Liveness;
 use rusd_transport::port_is_closed;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,16 +18,16 @@ use std::time::{Duration, Instant};
 
 /// Delay before each pre-vote attempt in a member's turn. Members that still trust the leader
 /// reject the pre-vote, so later attempts give them time to detect the failure.
-const TRIES: [Duration; 3] = [Duration::from_millis(15), Duration::from_millis(30), Duration::from_millis(45)];
+const PRE_VOTE_DELAYS: [Duration; 3] = [Duration::from_millis(15), Duration::from_millis(30), Duration::from_millis(45)];
 /// Length of one member's turn. Winning an election takes three fdatasyncs.
-const TURN: Duration = Duration::from_millis(200);
+const CAMPAIGN_TURN: Duration = Duration::from_millis(200);
 
 /// Delay before each probe of the leader. An exiting process closes its sockets one by one, so its
 /// port may briefly outlive a stream.
-const LOOKS: [Duration; 4] = [Duration::ZERO, Duration::from_millis(3), Duration::from_millis(10), Duration::from_millis(30)];
+const PROBE_DELAYS: [Duration; 4] = [Duration::ZERO, Duration::from_millis(3), Duration::from_millis(10), Duration::from_millis(30)];
 
 /// Monitors the peers' append streams and pings until the member stops.
-pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Presence>) {
+pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
     let mut ended = consensus.links().appends_ended.subscribe();
     let mut seen = presence.watch();
     let stop = consensus.stopping().clone();
@@ -38,12 +38,12 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Presence>) {
                 told = ended.changed() => told,
                 told = seen.changed() => told,
                 // On a busy machine the signs may appear after both of these events.
-                () = tokio::time::sleep(TURN), if unclear_until.is_some() => Ok(()),
+                () = tokio::time::sleep(CAMPAIGN_TURN), if unclear_until.is_some() => Ok(()),
             };
             if told.is_err() {
                 return;
             }
-            replace(&consensus, &presence).await;
+            fail_over(&consensus, &presence).await;
             let is_unclear = presence.gone(consensus.believed_leader()).is_some();
             let until = unclear_until.unwrap_or_else(|| Instant::now() + consensus.timeouts().election);
             // After that the election timer applies, as when connections are not refused.
@@ -54,9 +54,9 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Presence>) {
 }
 
 /// Replaces the leader if it is dead.
-async fn replace(consensus: &Consensus, presence: &Presence) {
+async fn fail_over(consensus: &Consensus, presence: &Liveness) {
     let dead = consensus.believed_leader();
-    if dead == 0 || dead == consensus.member_id() || !turns_out_dead(consensus, presence, dead).await {
+    if dead == 0 || dead == consensus.member_id() || !confirm_dead(consensus, presence, dead).await {
         return;
     }
     let mut term = voted_term(consensus);
@@ -73,13 +73,13 @@ async fn replace(consensus: &Consensus, presence: &Presence) {
     };
     let count = u32::try_from(voters.len()).unwrap_or(u32::MAX);
     let work = async {
-        tokio::time::sleep(TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
+        tokio::time::sleep(CAMPAIGN_TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
         while take_turn(consensus, presence, dead, term).await {
             // openraft responds only once this member's vote is durable, however slow the disk.
-            let Some(voted) = consensus.look(|state| state.vote_ref().leader_id.term).await else { return };
-            tokio::time::sleep(TURN * count).await;
+            let Some(voted) = consensus.read_state(|state| state.vote_ref().leader_id.term).await else { return };
+            tokio::time::sleep(CAMPAIGN_TURN * count).await;
             // This term's candidate has had its chance. After a split vote the turns must continue.
-            if voted_term(consensus) == voted && !consensus.links().contact.leader.is_within(TURN) {
+            if voted_term(consensus) == voted && !consensus.links().contact.leader.is_within(CAMPAIGN_TURN) {
                 term = voted;
             }
         }
@@ -93,30 +93,30 @@ async fn replace(consensus: &Consensus, presence: &Presence) {
 }
 
 /// Makes a few pre-vote attempts. Returns false once the leader is not certainly dead.
-async fn take_turn(consensus: &Consensus, presence: &Presence, dead: u64, term: u64) -> bool {
-    for pause in TRIES {
+async fn take_turn(consensus: &Consensus, presence: &Liveness, dead: u64, term: u64) -> bool {
+    for pause in PRE_VOTE_DELAYS {
         tokio::time::sleep(pause).await;
-        if sign_of(consensus, presence, dead).await != Sign::Dead {
+        if probe(consensus, presence, dead).await != ProbeResult::Dead {
             return false;
         }
         // After granting a vote or pre-vote, give that candidate time to win.
-        if voted_term(consensus) == term && !consensus.links().contact.candidate.is_within(TURN) {
+        if voted_term(consensus) == term && !consensus.links().contact.candidate.is_within(CAMPAIGN_TURN) {
             consensus.campaign(true).await;
         }
     }
     true
 }
 
-async fn turns_out_dead(consensus: &Consensus, presence: &Presence, id: u64) -> bool {
-    for pause in LOOKS {
+async fn confirm_dead(consensus: &Consensus, presence: &Liveness, id: u64) -> bool {
+    for pause in PROBE_DELAYS {
         tokio::time::sleep(pause).await;
         if consensus.believed_leader() != id {
             return false;
         }
-        match sign_of(consensus, presence, id).await {
-            Sign::Alive => return false,
-            Sign::Dead => return true,
-            Sign::Unclear => {}
+        match probe(consensus, presence, id).await {
+            ProbeResult::Alive => return false,
+            ProbeResult::Dead => return true,
+            ProbeResult::Unclear => {}
         }
     }
     false
@@ -124,7 +124,7 @@ async fn turns_out_dead(consensus: &Consensus, presence: &Presence, id: u64) -> 
 
 /// Result of probing a member.
 #[derive(PartialEq, Eq)]
-enum Sign {
+enum ProbeResult {
     Alive,
     Dead,
     Unclear,
@@ -132,11 +132,11 @@ enum Sign {
 
 /// Pings the member on the existing connection, which settles almost every case. A timeout is
 /// inconclusive: the kernel of a dead process refuses immediately.
-async fn sign_of(consensus: &Consensus, presence: &Presence, id: u64) -> Sign {
-    match tokio::time::timeout(TURN / 2, presence.answers(id)).await {
-        Ok(true) => Sign::Alive,
-        Ok(false) if port_is_closed(&consensus.links().table.to_dial(id), TURN / 2).await => Sign::Dead,
-        _ => Sign::Unclear,
+async fn probe(consensus: &Consensus, presence: &Liveness, id: u64) -> ProbeResult {
+    match tokio::time::timeout(CAMPAIGN_TURN / 2, presence.responds(id)).await {
+        Ok(true) => ProbeResult::Alive,
+        Ok(false) if port_is_closed(&consensus.links().table.to_dial(id), CAMPAIGN_TURN / 2).await => ProbeResult::Dead,
+        _ => ProbeResult::Unclear,
     }
 }
 

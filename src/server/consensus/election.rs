@@ -38,7 +38,7 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
         let lag = if was_behind { timeouts.round_trip } else { Duration::ZERO };
         let mut has_voted = tokio::time::timeout_at((since + wait + lag - head_start).into(), view.changed()).await.is_ok();
         // openraft responds only once a vote it is saving is durable.
-        has_voted = has_voted || consensus.look(|state| state.vote_ref().leader_id.term).await.is_some_and(|term| term != seen.term);
+        has_voted = has_voted || consensus.read_state(|state| state.vote_ref().leader_id.term).await.is_some_and(|term| term != seen.term);
         head_start = Duration::ZERO;
         if has_voted {
             (since, may_defer) = (Instant::now(), true);
@@ -75,7 +75,7 @@ impl Consensus {
     async fn elect_if_alone(&self) -> bool {
         let me = self.member_id;
         let is_due =
-            self.look(move |state| state.server_state == ServerState::Follower && state.membership_state.effective().voter_ids().eq([me]));
+            self.read_state(move |state| state.server_state == ServerState::Follower && state.membership_state.effective().voter_ids().eq([me]));
         match is_due.await {
             Some(true) => self.raft.trigger().elect(false).await.is_ok(),
             is_due => is_due.is_some(),

@@ -7,7 +7,7 @@ use crate::server::Error;
 use crate::server::consensus::Consensus;
 use crate::server::consensus::membership::Progress;
 use crate::server::leases::Leases;
-use rusd_network::Presence;
+use rusd_network::Liveness;
 use rusd_storage::apply::State;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,25 +16,25 @@ use tokio::time::Instant;
 
 /// Maximum replication lag of a successor. It cannot be zero, because writes continue until the
 /// transfer.
-const LACK_MAX: u64 = 1000;
+const MAX_LAG_ENTRIES: u64 = 1000;
 /// A member whose ping takes this much longer than two round trips is not chosen.
-const LOOK: Duration = Duration::from_millis(250);
+const PING_SLACK: Duration = Duration::from_millis(250);
 /// Interval between checks that a successor is ready.
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The transfer request is resent if the target has not become leader in this time.
-const TRANSFER_TURN: Duration = Duration::from_millis(250);
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Transfers leadership from this member to another.
-pub struct HandOver {
+pub struct LeaderTransfer {
     consensus: Arc<Consensus>,
     state: Arc<State>,
-    presence: Arc<Presence>,
+    presence: Arc<Liveness>,
     leases: Arc<Leases>,
 }
 
-impl HandOver {
+impl LeaderTransfer {
     /// Requires a running consensus. `leases` passes the remaining lease TTLs to the successor.
-    pub fn new(consensus: Arc<Consensus>, state: Arc<State>, presence: Arc<Presence>, leases: Arc<Leases>) -> Self {
+    pub fn new(consensus: Arc<Consensus>, state: Arc<State>, presence: Arc<Liveness>, leases: Arc<Leases>) -> Self {
         Self { consensus, state, presence, leases }
     }
 
@@ -55,13 +55,13 @@ impl HandOver {
             return Err(Error::NotLeader);
         }
         let deadline = Instant::now() + patience;
-        while !self.is_ready(target) || !self.presence.answers(target).await {
+        while !self.is_ready(target) || !self.presence.responds(target).await {
             if Instant::now() >= deadline || self.consensus.believed_leader() != self.consensus.member_id() {
                 return Err(Error::TimeoutLeaderTransfer);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.leases.part().await;
+        self.leases.checkpoint_all().await;
         self.consensus
             .transfer_leader(target, deadline.saturating_duration_since(Instant::now()) + election, || self.presence.seen(target).is_some())
             .await
@@ -77,7 +77,7 @@ impl HandOver {
         let deadline = Instant::now() + patience;
         let mut last = Error::Unhealthy;
         loop {
-            let (there, unsure) = self.answering().await;
+            let (there, unsure) = self.ping_voters().await;
             // This member also votes.
             if there.len() + unsure + 1 < self.consensus.voters().len() / 2 + 1 {
                 return Err(last);
@@ -88,30 +88,30 @@ impl HandOver {
                 }
                 match self.to(target, deadline - Instant::now(), Duration::ZERO).await {
                     Ok(()) => return Ok(target),
-                    Err(Error::NotLeader) => return self.somebody_else(),
+                    Err(Error::NotLeader) => return self.other_leader(),
                     Err(error) => last = error,
                 }
             }
             if Instant::now() >= deadline {
                 return Err(last);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Pings the recently seen voters, to avoid choosing and waiting for one that has just exited.
     /// Returns those that respond, and the number that timed out but may be alive.
-    async fn answering(&self) -> (Vec<u64>, usize) {
+    async fn ping_voters(&self) -> (Vec<u64>, usize) {
         let me = self.consensus.member_id();
         let seen = self.consensus.voters().into_iter().filter(|id| *id != me).filter_map(|id| Some((id, self.presence.seen(id)?)));
         let asked =
-            seen.map(|(id, seen)| async move { (id, tokio::time::timeout(LOOK + seen.round_trip * 2, self.presence.answers(id)).await) });
+            seen.map(|(id, seen)| async move { (id, tokio::time::timeout(PING_SLACK + seen.round_trip * 2, self.presence.responds(id)).await) });
         let looks = futures::future::join_all(asked).await;
         let unsure = looks.iter().filter(|(_, answers)| answers.is_err()).count();
         (looks.into_iter().filter(|(_, answers)| matches!(answers, Ok(true))).map(|(id, _)| id).collect(), unsure)
     }
 
-    fn somebody_else(&self) -> Result<u64, Error> {
+    fn other_leader(&self) -> Result<u64, Error> {
         let leader = self.consensus.believed_leader();
         if leader != 0 && leader != self.consensus.member_id() { Ok(leader) } else { Err(Error::NotLeader) }
     }
@@ -124,7 +124,7 @@ impl HandOver {
         let voters = self.state.members().into_iter().filter(|record| record.id != me && !record.is_learner);
         let mut ready: Vec<_> = voters
             .filter_map(|record| {
-                let (seen, behind) = (self.presence.seen(record.id)?, lack(&progress, record.id)?);
+                let (seen, behind) = (self.presence.seen(record.id)?, lag(&progress, record.id)?);
                 Some((seen.disk_is_slow, behind, seen.since, record.id))
             })
             .collect();
@@ -140,14 +140,14 @@ impl HandOver {
 
     fn is_ready(&self, target: u64) -> bool {
         let Some(progress) = self.consensus.progress() else { return false };
-        self.presence.seen(target).is_some() && lack(&progress, target).is_some()
+        self.presence.seen(target).is_some() && lag(&progress, target).is_some()
     }
 }
 
 /// Lets other members campaign in this term once a transfer finishes or is cancelled.
-struct Release<'a>(&'a Consensus, u64);
+struct ReleaseTermGuard<'a>(&'a Consensus, u64);
 
-impl Drop for Release<'_> {
+impl Drop for ReleaseTermGuard<'_> {
     fn drop(&mut self) {
         self.0.released_term.fetch_max(self.1, Relaxed);
     }
@@ -164,7 +164,7 @@ impl Consensus {
         let mut leader = self.watch_leader();
         let deadline = Instant::now() + patience;
         let (first, term) = self.believed_leadership();
-        let _release = (first == self.member_id).then(|| Release(self, term));
+        let _release = (first == self.member_id).then(|| ReleaseTermGuard(self, term));
         loop {
             match self.believed_leadership() {
                 // openraft notifies the target only once; if that RPC is lost, there is no leader
@@ -182,7 +182,7 @@ impl Consensus {
                 // An election is in progress.
                 _ => {}
             }
-            let turn = deadline.min(Instant::now() + TRANSFER_TURN.min(self.timeouts().election / 4));
+            let turn = deadline.min(Instant::now() + TRANSFER_RETRY_INTERVAL.min(self.timeouts().election / 4));
             let other = leader.wait_for(|leader| *leader != self.member_id && *leader != 0);
             match tokio::time::timeout_at(turn, other).await {
                 Ok(Ok(now)) if *now == target => return Ok(()),
@@ -197,8 +197,8 @@ impl Consensus {
 
 /// A successor's replication lag; `None` if it is too large. A member with no known match index
 /// never qualifies, even if the whole log is shorter than [`MAX_LAG_ENTRIES`].
-fn lack(progress: &Progress, id: u64) -> Option<u64> {
-    progress.lack(id).filter(|lack| *lack <= LACK_MAX)
+fn lag(progress: &Progress, id: u64) -> Option<u64> {
+    progress.lag(id).filter(|lack| *lack <= MAX_LAG_ENTRIES)
 }
 
 #[cfg(test)]
@@ -207,13 +207,13 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn who_is_far_behind_is_no_successor_wherever_the_log_begins() {
+    fn a_lagging_member_is_no_successor_wherever_the_log_starts() {
         for begin in [0, 1 << 32] {
             let matched = BTreeMap::from([(1, begin + 500), (2, begin + 499), (3, begin + 1)]);
             let young = Progress { last: begin + 500, matched: matched.clone() };
-            assert_eq!([1, 2, 3, 4].map(|id| lack(&young, id)), [Some(0), Some(1), Some(499), None], "{begin}");
+            assert_eq!([1, 2, 3, 4].map(|id| lag(&young, id)), [Some(0), Some(1), Some(499), None], "{begin}");
             let old = Progress { last: begin + 1500, matched };
-            assert_eq!([1, 2, 3, 4].map(|id| lack(&old, id)), [Some(1000), None, None, None], "{begin}");
+            assert_eq!([1, 2, 3, 4].map(|id| lag(&old, id)), [Some(1000), None, None, None], "{begin}");
         }
     }
 }

@@ -12,7 +12,7 @@
 use crate::server::consensus::Consensus;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rusd_network::{Client, Purpose, pb};
+use rusd_network::{Client, TrafficClass, pb};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -57,7 +57,7 @@ async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
     let Some(_slot) = metrics.confirmation_slot() else { return };
     let request = pb::ConfirmRequest { term, leader, heartbeat };
     let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
-    if links.call(id, Purpose::Heartbeat, Some(links.timeouts.round_trip), request, send).await.is_ok_and(|response| response.granted) {
+    if links.call(id, TrafficClass::Heartbeat, Some(links.timeouts.round_trip), request, send).await.is_ok_and(|response| response.granted) {
         metrics.followed.touch();
     }
 }

@@ -3,28 +3,28 @@
 
 /// Tracks the last leader that was logged.
 #[derive(Debug, Default)]
-pub struct Leadership {
+pub struct LeaderLogger {
     /// 0 if there is none.
-    announced: u64,
+    logged: u64,
     /// Whether the last poll found no leader. Debounces the false loss that a briefly paused
     /// process sees when it resumes.
-    doubted: bool,
+    suspected: bool,
 }
 
 /// A change of leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Event {
+enum LeaderEvent {
     Lost(u64),
     Elected(u64),
 }
 
-impl Leadership {
+impl LeaderLogger {
     /// Logs any change. `leader` is the current leader, or 0; `me` is the local member.
     pub fn log_changes(&mut self, me: u64, leader: u64, term: u64) {
         for event in self.events(leader).into_iter().flatten() {
             let (words, whom) = match event {
-                Event::Lost(whom) => ("lost leader", whom),
-                Event::Elected(whom) => ("elected leader", whom),
+                LeaderEvent::Lost(whom) => ("lost leader", whom),
+                LeaderEvent::Elected(whom) => ("elected leader", whom),
             };
             let leader = format!("{whom:x}");
             tracing::info!(leader, term, "raft.node: {me:x} {words} {leader} at term {term}");
@@ -33,16 +33,16 @@ impl Leadership {
 
     /// A direct change of leader yields both events, since the old leader is always lost before the
     /// new one is elected.
-    fn events(&mut self, leader: u64) -> [Option<Event>; 2] {
-        if leader == 0 && self.announced != 0 && !std::mem::replace(&mut self.doubted, true) {
+    fn events(&mut self, leader: u64) -> [Option<LeaderEvent>; 2] {
+        if leader == 0 && self.logged != 0 && !std::mem::replace(&mut self.suspected, true) {
             return [None, None];
         }
-        self.doubted = false;
-        if leader == self.announced {
+        self.suspected = false;
+        if leader == self.logged {
             return [None, None];
         }
-        let before = std::mem::replace(&mut self.announced, leader);
-        [Some(before).filter(|id| *id != 0).map(Event::Lost), Some(leader).filter(|id| *id != 0).map(Event::Elected)]
+        let before = std::mem::replace(&mut self.logged, leader);
+        [Some(before).filter(|id| *id != 0).map(LeaderEvent::Lost), Some(leader).filter(|id| *id != 0).map(LeaderEvent::Elected)]
     }
 }
 
@@ -51,11 +51,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_is_told_at_the_second_look_and_an_election_at_once() {
-        let mut leadership = Leadership::default();
-        let events: Vec<Vec<Event>> =
+    fn a_loss_is_logged_at_the_second_poll_and_an_election_at_once() {
+        let mut leadership = LeaderLogger::default();
+        let events: Vec<Vec<LeaderEvent>> =
             [0, 0, 1, 1, 0, 1, 0, 0, 0, 2, 3, 0, 4].map(|leader| leadership.events(leader).into_iter().flatten().collect()).into();
-        let (lost, elected) = (Event::Lost, Event::Elected);
+        let (lost, elected) = (LeaderEvent::Lost, LeaderEvent::Elected);
         assert_eq!(
             events,
             [

@@ -8,7 +8,7 @@
 
 use crate::server::Server;
 use crate::server::consensus::Consensus;
-use rusd_network::Presence;
+use rusd_network::Liveness;
 use rusd_storage::apply::State;
 use rusd_storage::engine::Engine;
 use std::sync::Arc;
@@ -17,37 +17,37 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
 /// Interval between checks of the log.
-const TICK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A snapshot is due after this many bytes of log, regardless of `--snapshot-count`.
-const LOG_BYTES: u64 = 32 << 20;
+const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 /// Log beyond both this size and an eighth of the state is not retained for absent members:
 /// replaying it would take as long as a snapshot transfer.
-const AMPLE_BYTES: u64 = 16 << 20;
+const MIN_RETENTION_BYTES: u64 = 16 << 20;
 
 /// Log size worth retaining for this state, if no reachable member needs more.
-pub fn ample_bytes(state: &State) -> u64 {
-    AMPLE_BYTES.max(state.sizes().live / 8)
+pub fn retention_bytes(state: &State) -> u64 {
+    MIN_RETENTION_BYTES.max(state.sizes().live / 8)
 }
 
 /// Maximum size of the log retained for other members.
-const KEPT_BYTES_MAX: u64 = 4 << 30;
+const MAX_RETAINED_BYTES: u64 = 4 << 30;
 /// Maximum number of frames retained for other members. There is one frame per fdatasync, and each
 /// takes 100 bytes of memory.
-const KEPT_FRAMES_MAX: usize = 500_000;
+const MAX_RETAINED_FRAMES: usize = 500_000;
 /// Free disk space required to retain log for other members.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// Log size that triggers a purge when the disk is nearly full.
-const LOW_LOG_BYTES: u64 = 4 << 20;
+const LOW_DISK_LOG_BYTES: u64 = 4 << 20;
 
 /// The task that purges the log. It runs on the consensus runtime.
-pub struct LogPurging {
+pub struct LogPurger {
     /// Purges the log and reports replication progress.
     consensus: Arc<Consensus>,
     /// Provides the member list.
     state: Arc<State>,
     /// Reports which members are reachable.
-    presence: Arc<Presence>,
+    presence: Arc<Liveness>,
     /// Reports the log size and free disk space.
     engine: Engine,
     /// The value of `--snapshot-count`.
@@ -56,7 +56,7 @@ pub struct LogPurging {
     catchup: u64,
 }
 
-impl LogPurging {
+impl LogPurger {
     /// Creates the task from this member's configuration.
     pub fn of(server: &Server) -> Self {
         Self {
@@ -71,7 +71,7 @@ impl LogPurging {
 
     /// Runs until consensus stops.
     pub async fn run(self) {
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // openraft starts with a snapshot of the applied state but reports it slightly later. Until
         // then its index is 0, and a log that starts at 2^32 would appear that long.
@@ -82,7 +82,7 @@ impl LogPurging {
             // The leader may have sent a snapshot.
             last = last.max(self.consensus.snapshot_index());
             let entries = applied.saturating_sub(last);
-            if self.engine.is_low() && entries > 0 && self.engine.log_bytes() >= LOW_LOG_BYTES && !self.can_wait() {
+            if self.engine.is_low() && entries > 0 && self.engine.log_bytes() >= LOW_DISK_LOG_BYTES && !self.can_wait() {
                 // Members that need this log get a snapshot instead. The snapshot is asynchronous,
                 // so the purge takes effect on the second iteration.
                 if self.consensus.make_snapshot().await.is_err() || self.consensus.purge_log().await.is_err() {
@@ -91,12 +91,12 @@ impl LogPurging {
                 last = self.consensus.snapshot_index();
                 continue;
             }
-            if self.is_ample() && self.consensus.purge_log().await.is_err() {
+            if self.exceeds_retention() && self.consensus.purge_log().await.is_err() {
                 return;
             }
             let now = self.engine.usage().frame_bytes;
             bytes = bytes.min(now);
-            let due = entries >= self.count.max(1) || (entries > 0 && now - bytes >= LOG_BYTES);
+            let due = entries >= self.count.max(1) || (entries > 0 && now - bytes >= SNAPSHOT_LOG_BYTES);
             if !due || (self.is_needed(applied) && self.may_keep_log()) {
                 continue;
             }
@@ -115,29 +115,29 @@ impl LogPurging {
     }
 
     /// Whether the log exceeds its retention size and part of it can be purged.
-    fn is_ample(&self) -> bool {
+    fn exceeds_retention(&self) -> bool {
         let covered = self.consensus.snapshot_index();
-        self.engine.log_bytes() > ample_bytes(&self.state)
+        self.engine.log_bytes() > retention_bytes(&self.state)
             && self.engine.log_bounds().1.map_or(0, |floor| floor.index + 1) < covered
-            && !self.consensus.is_lacking(&self.state, &self.presence, covered)
+            && !self.consensus.is_any_member_behind(&self.state, &self.presence, covered)
     }
 
     /// Whether a reachable member lacks entries that a snapshot would purge.
     fn is_needed(&self, applied: u64) -> bool {
-        self.consensus.is_lacking(&self.state, &self.presence, applied.saturating_sub(self.catchup))
+        self.consensus.is_any_member_behind(&self.state, &self.presence, applied.saturating_sub(self.catchup))
     }
 
     fn may_keep_log(&self) -> bool {
-        self.engine.log_bytes() < KEPT_BYTES_MAX
-            && self.engine.log_frames() < KEPT_FRAMES_MAX
-            && self.engine.free_bytes_for_long().is_none_or(|free| free > FREE_BYTES_MIN)
+        self.engine.log_bytes() < MAX_RETAINED_BYTES
+            && self.engine.log_frames() < MAX_RETAINED_FRAMES
+            && self.engine.eventual_free_bytes().is_none_or(|free| free > FREE_BYTES_MIN)
     }
 }
 
 impl Consensus {
     /// Whether a reachable member lacks entries up to `index`, or will after its snapshot transfer.
     /// A member with no known match index lacks all entries, wherever the log starts.
-    pub fn is_lacking(&self, state: &State, presence: &Presence, index: u64) -> bool {
+    pub fn is_any_member_behind(&self, state: &State, presence: &Liveness, index: u64) -> bool {
         if self.links().snapshots_in_flight.load(Ordering::Relaxed) > 0 {
             return true;
         }

@@ -10,28 +10,28 @@
 
 use super::reach;
 use crate::server::Server;
-use rusd_storage::headway::{Reminder, rounded};
+use rusd_storage::headway::{LogBackoff, format_duration};
 use std::time::{Duration, Instant};
 
 /// Interval between checks. A change in a member's liveness triggers one earlier.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum duration of a loss. A briefly paused process sees all peers as lost when it resumes.
-const DOUBT: Duration = Duration::from_millis(200);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Which voters are reachable. Learners are not counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Reach {
+struct VoterReachability {
     voters: usize,
     missing: Vec<u64>,
 }
 
-impl Reach {
+impl VoterReachability {
     fn of(voters: &[u64], me: u64, answers: impl Fn(u64) -> bool) -> Self {
         let missing = voters.iter().copied().filter(|id| *id != me && !answers(*id)).collect();
         Self { voters: voters.len(), missing }
     }
 
-    fn there(&self) -> usize {
+    fn reachable(&self) -> usize {
         self.voters - self.missing.len()
     }
 
@@ -39,22 +39,22 @@ impl Reach {
         self.voters / 2 + 1
     }
 
-    fn is_majority(&self) -> bool {
-        self.there() >= self.needed()
+    fn has_quorum(&self) -> bool {
+        self.reachable() >= self.needed()
     }
 }
 
 /// This member's current view of which voters are reachable.
-fn reach_of(server: &Server) -> Reach {
+fn reachability(server: &Server) -> VoterReachability {
     let (consensus, presence) = (&server.consensus, server.members.presence());
-    let silent = consensus.silent();
-    Reach::of(&consensus.voters(), consensus.member_id(), |id| presence.seen(id).is_some() && !silent.contains(&id))
+    let silent = consensus.unresponsive_voters();
+    VoterReachability::of(&consensus.voters(), consensus.member_id(), |id| presence.seen(id).is_some() && !silent.contains(&id))
 }
 
 /// Whether the reachable voters cannot commit anything.
-async fn is_lost(server: &Server, reach: &Reach) -> bool {
+async fn is_lost(server: &Server, reach: &VoterReachability) -> bool {
     // A new member may hear from its leader before it knows any voter.
-    if reach.is_majority() || reach.voters == 0 {
+    if reach.has_quorum() || reach.voters == 0 {
         return false;
     }
     let leader = server.consensus.status().leader;
@@ -65,51 +65,51 @@ async fn is_lost(server: &Server, reach: &Reach) -> bool {
 pub async fn watch(server: &Server) {
     let mut seen = server.members.presence().watch();
     loop {
-        if server.consensus.had_a_leader() && is_lost(server, &reach_of(server)).await {
-            tokio::time::sleep(DOUBT).await;
-            let reach = reach_of(server);
+        if server.consensus.had_a_leader() && is_lost(server, &reachability(server)).await {
+            tokio::time::sleep(DEBOUNCE).await;
+            let reach = reachability(server);
             if is_lost(server, &reach).await {
-                outlast(server, reach).await;
+                log_until_restored(server, reach).await;
             }
         }
-        let _ = tokio::time::timeout(LOOK, seen.changed()).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, seen.changed()).await;
     }
 }
 
 /// Logs the loss periodically until there is a quorum and a leader again.
-async fn outlast(server: &Server, first: Reach) {
+async fn log_until_restored(server: &Server, first: VoterReachability) {
     let (began, me) = (Instant::now(), server.consensus.member_id());
     if server.consensus.believed_leader() == me {
         // The message is that of etcd's Raft library.
         tracing::warn!("{me:x} stepped down to follower since quorum is not active");
     }
-    tell(server, &first);
-    let mut reminder = Reminder::default();
+    log_loss(server, &first);
+    let mut reminder = LogBackoff::default();
     loop {
-        tokio::time::sleep(LOOK).await;
-        let reach = reach_of(server);
-        if reach.is_majority() && server.consensus.status().leader != 0 {
-            let (there, voters) = (reach.there(), reach.voters);
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let reach = reachability(server);
+        if reach.has_quorum() && server.consensus.status().leader != 0 {
+            let (there, voters) = (reach.reachable(), reach.voters);
             let lasted = began.elapsed();
-            tracing::info!(?lasted, "quorum restored after {}: {there} of {voters} voters reachable", rounded(lasted));
+            tracing::info!(?lasted, "quorum restored after {}: {there} of {voters} voters reachable", format_duration(lasted));
             return;
         }
         if reminder.is_due() {
-            tell(server, &reach);
+            log_loss(server, &reach);
         }
     }
 }
 
-fn tell(server: &Server, reach: &Reach) {
-    let (there, voters, needed) = (reach.there(), reach.voters, reach.needed());
-    if reach.is_majority() {
+fn log_loss(server: &Server, reach: &VoterReachability) {
+    let (there, voters, needed) = (reach.reachable(), reach.voters, reach.needed());
+    if reach.has_quorum() {
         return tracing::warn!("{there} of {voters} voters reachable again; waiting for a leader election");
     }
     let (presence, table) = (server.members.presence(), &server.consensus.links().table);
     let missing = reach.missing.iter().map(|id| {
         let (name, urls) = (reach::name(server, *id), table.to_dial(*id).join(" and "));
         match presence.gone(*id) {
-            Some(gone) => format!("{name} at {urls} for {}: {}", rounded(gone.since.elapsed()), gone.why),
+            Some(gone) => format!("{name} at {urls} for {}: {}", format_duration(gone.since.elapsed()), gone.cause),
             None => format!("{name} at {urls}: timed out"),
         }
     });
@@ -124,8 +124,8 @@ mod tests {
     #[test]
     fn this_member_counts_if_it_votes() {
         let reach = |voters: &[u64], me, up: &[u64]| {
-            let reach = Reach::of(voters, me, |id| up.contains(&id));
-            (reach.there(), reach.needed(), reach.is_majority())
+            let reach = VoterReachability::of(voters, me, |id| up.contains(&id));
+            (reach.reachable(), reach.needed(), reach.has_quorum())
         };
         assert_eq!(reach(&[1], 1, &[]), (1, 1, true));
         assert_eq!(reach(&[1, 2, 3], 1, &[]), (1, 2, false));

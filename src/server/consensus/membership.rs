@@ -9,8 +9,8 @@ use crate::server::consensus::Consensus;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::{ChangeMembershipRequest, ClientWriteResponse};
 use openraft::{ChangeMembers, Precondition};
-use rusd_network::Presence;
-use rusd_storage::command::Encoded;
+use rusd_network::Liveness;
+use rusd_storage::command::EncodedProposal;
 use rusd_storage::raft::types::{Command, CommittedLeaderId, Membership, Node, Payload, TypeConfig, log_id, position};
 use rusd_storage::types::LogPosition;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// The effective membership, which may be uncommitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Effective {
+pub struct EffectiveMembership {
     /// Position of its log entry; `None` before the cluster is bootstrapped.
     pub at: Option<LogPosition>,
     /// The voters. There is only one set, because changes are single-step, without joint consensus.
@@ -29,9 +29,9 @@ pub struct Effective {
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum MembershipChange {
     /// Sets the voters and nodes. Existing nodes must keep their URLs.
-    Members(Effective),
+    Members(EffectiveMembership),
     /// Changes one node's peer URLs.
     Moved(u64, Vec<String>),
 }
@@ -72,7 +72,7 @@ impl Progress {
     }
 
     /// A member's replication lag in entries; `None` if it has no known match index.
-    pub fn lack(&self, id: u64) -> Option<u64> {
+    pub fn lag(&self, id: u64) -> Option<u64> {
         Some(self.last.saturating_sub(*self.matched.get(&id)?))
     }
 }
@@ -82,10 +82,10 @@ impl Consensus {
     ///
     /// # Errors
     /// Consensus has stopped.
-    pub async fn effective_membership(&self) -> Result<Effective, AppendFailure> {
-        self.look(|state| {
+    pub async fn effective_membership(&self) -> Result<EffectiveMembership, AppendFailure> {
+        self.read_state(|state| {
             let effective = state.membership_state.effective();
-            Effective {
+            EffectiveMembership {
                 at: effective.log_id().as_ref().map(position),
                 voters: effective.voter_ids().collect(),
                 peer_urls: effective.membership().nodes().map(|(id, node)| (*id, node.peer_urls.clone())).collect(),
@@ -102,8 +102,8 @@ impl Consensus {
     /// See [`AppendFailure`].
     pub async fn change_membership(
         &self,
-        next: Next,
-        command: Encoded,
+        next: MembershipChange,
+        command: EncodedProposal,
         base: Option<LogPosition>,
         term: u64,
     ) -> Result<LogPosition, AppendFailure> {
@@ -113,12 +113,12 @@ impl Consensus {
         ];
         let payload = Payload { command: Some(Command::from(command)), membership: None };
         let answer = match next {
-            Next::Members(next) => {
+            MembershipChange::Members(next) => {
                 let nodes: BTreeMap<u64, Node> = next.peer_urls.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
                 let membership = Membership::new(vec![next.voters], nodes).expect("every voter is an existing node");
                 self.raft().append_membership(membership, payload, conditions).await
             }
-            Next::Moved(id, peer_urls) => {
+            MembershipChange::Moved(id, peer_urls) => {
                 let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, Node { peer_urls })]));
                 let request = ChangeMembershipRequest::new(moved, true).with_preconditions(conditions);
                 // The voters do not change, so there is no joint step, only the uniform entry.
@@ -142,10 +142,10 @@ impl Consensus {
 
     /// Returns the voters that have not responded to this leader for an election timeout. Empty
     /// while it has a quorum.
-    pub fn silent(&self) -> Vec<u64> {
+    pub fn unresponsive_voters(&self) -> Vec<u64> {
         let election = self.timeouts().election;
         // A new leader has not heard from the others yet.
-        if self.leader_since().elapsed() < election || self.believed_leader() != self.member_id() || self.leads() {
+        if self.leader_since().elapsed() < election || self.believed_leader() != self.member_id() || self.is_leader() {
             return Vec::new();
         }
         self.voters().into_iter().filter(|id| !self.links().metrics(*id).followed.is_within(election)).collect()
@@ -171,7 +171,7 @@ impl Consensus {
 
     /// Resets openraft's replication backoff whenever a member connects or reconnects. Runs until
     /// consensus stops.
-    pub async fn hurry_after_absence(self: Arc<Self>, presence: Arc<Presence>) {
+    pub async fn reset_backoff_on_reconnect(self: Arc<Self>, presence: Arc<Liveness>) {
         let mut changed = presence.watch();
         while let Some(Ok(())) = self.stopping().run_until_cancelled(changed.changed()).await {
             // Fails only if consensus has stopped, which is handled elsewhere.

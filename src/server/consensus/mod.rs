@@ -45,18 +45,18 @@ pub use start::StartError;
 pub use view::RaftStatus;
 
 use crate::server::Error;
-use crate::server::consensus::standing::Standing;
-use crate::server::consensus::view::{Glance, View};
+use crate::server::consensus::standing::LearnerStatus;
+use crate::server::consensus::view::{LeaderCache, RaftView};
 use crate::server::consensus::waiters::Waiters;
-use crate::server::turnover::Turnover;
+use crate::server::turnover::LeaderChange;
 use openraft::RaftState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use rusd_network::{LastSeen, Links, Raft, Timeouts};
+use rusd_network::{LastSeen, PeerLinks, Raft, Timeouts};
 use rusd_storage::raft::types::TypeConfig;
-use rusd_storage::raft::{SoleMember, StateMachine, VoteCell, Voters, aside};
-use rusd_storage::transfer::Moment;
+use rusd_storage::raft::{SingleMemberTracker, StateMachine, VoteCell, Voters, run_blocking};
+use rusd_storage::transfer::PinnedState;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{oneshot, watch};
@@ -68,14 +68,14 @@ pub struct Consensus {
     member_id: u64,
     waiters: Arc<Waiters>,
     vote: Arc<VoteCell>,
-    sole: Arc<SoleMember>,
-    links: Arc<Links>,
-    standing: Standing,
+    single_member: Arc<SingleMemberTracker>,
+    links: Arc<PeerLinks>,
+    learner_status: LearnerStatus,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
-    view: watch::Sender<View>,
-    glance: Glance,
+    view: watch::Sender<RaftView>,
+    leader_cache: LeaderCache,
     leader: watch::Sender<u64>,
-    turnover: Turnover,
+    leader_change: LeaderChange,
     leader_changes: AtomicU64,
     has_led: AtomicBool,
     failed: watch::Sender<Option<String>>,
@@ -97,7 +97,7 @@ impl Consensus {
 
     /// Runs `at` on the state in openraft's core; `None` once that has stopped. openraft's own
     /// `with_raft_state` logs an error whenever the caller was cancelled.
-    pub(crate) async fn look<T: Send + 'static>(&self, at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static) -> Option<T> {
+    pub(crate) async fn read_state<T: Send + 'static>(&self, at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static) -> Option<T> {
         let (tell, told) = oneshot::channel();
         self.raft.external_request(|state| drop(tell.send(at(state)))).await.ok()?;
         told.await.ok()
@@ -114,13 +114,13 @@ impl Consensus {
     }
 
     /// The links to the other members.
-    pub fn links(&self) -> &Arc<Links> {
+    pub fn links(&self) -> &Arc<PeerLinks> {
         &self.links
     }
 
     /// Wakes retrying requests after a leader change.
-    pub fn turnover(&self) -> &Turnover {
-        &self.turnover
+    pub fn leader_change(&self) -> &LeaderChange {
+        &self.leader_change
     }
 
     /// Cancelled when this member stops.
@@ -130,7 +130,7 @@ impl Consensus {
 
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
-        self.standing.is_learner()
+        self.learner_status.is_learner()
     }
 
     /// The index of the last entry in the local log, committed or not.
@@ -142,26 +142,26 @@ impl Consensus {
     ///
     /// # Errors
     /// Consensus has stopped.
-    pub async fn moment(&self) -> Result<Moment, Error> {
-        let taken = self.raft.with_state_machine(|state: &mut StateMachine| Box::pin(async { aside(|| state.moment()) }));
+    pub async fn pinned_state(&self) -> Result<PinnedState, Error> {
+        let taken = self.raft.with_state_machine(|state: &mut StateMachine| Box::pin(async { run_blocking(|| state.pinned_state()) }));
         taken.await.map_err(|_| Error::Stopped)
     }
 
     /// Sets whether the member record marks this member as a learner; `None` if there is no record.
     /// Clients see a pending voter as a voter.
     pub fn set_learner(&self, is_learner: Option<bool>) {
-        self.standing.by_record(is_learner);
+        self.learner_status.by_record(is_learner);
     }
 
     /// Returns the term of the last applied entry if this is a single-member cluster. No client can
     /// then have seen state newer than what it has applied.
-    pub fn sole_term(&self) -> Option<u64> {
-        self.sole.applied_term(self.member_id)
+    pub fn single_member_term(&self) -> Option<u64> {
+        self.single_member.applied_term(self.member_id)
     }
 
     /// The voters, unless the log may hold an unapplied change to them.
     pub fn settled_voters(&self) -> Option<Arc<Voters>> {
-        self.sole.voters()
+        self.single_member.voters()
     }
 
     /// Applied index, 1-based as in etcd.

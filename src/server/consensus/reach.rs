@@ -10,7 +10,7 @@
 //! | a response from etcd, another cluster or another service | what is listening |
 //! | open port, no response | the peer may still be starting |
 
-use crate::identity::remote::{self, AskError};
+use crate::identity::remote::{self, PeerHttpError};
 use crate::server::Server;
 use futures::future::join_all;
 use rusd_network::cause::innermost;
@@ -19,9 +19,9 @@ use rusd_transport::{Dialer, port_is_open};
 use std::time::Duration;
 
 /// Timeout for the probe's response. It affects only the wording of a log line.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the TCP connect.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The handshake error when the peer does not use TLS.
 const NO_TLS: &str = "first record does not look like a TLS handshake";
 
@@ -41,11 +41,11 @@ pub async fn describe(server: &Server, ids: &[u64]) -> String {
     let links = server.consensus.links();
     let rejections = links.rejections.borrow().clone();
     let each = ids.iter().map(|id| {
-        let (name, urls, refusal) = (name(server, *id), links.table.to_dial(*id), rejections.verdict_of(*id).map(refused));
+        let (name, urls, refusal) = (name(server, *id), links.table.to_dial(*id), rejections.verdict_of(*id).map(describe_rejection));
         async move {
             match refusal {
                 Some(refusal) => format!("{name} at {}: {refusal}", urls.join(" and ")),
-                None => format!("{name} {}", by_url(&links.dialer, &urls, server.identity.cluster_id).await),
+                None => format!("{name} {}", diagnose_urls(&links.dialer, &urls, server.identity.cluster_id).await),
             }
         }
     });
@@ -55,13 +55,13 @@ pub async fn describe(server: &Server, ids: &[u64]) -> String {
 }
 
 /// Probes each URL and describes the result.
-pub async fn by_url(dialer: &Dialer, urls: &[String], cluster_id: u64) -> String {
-    let each = urls.iter().map(|url| async move { format!("at {url}: {}", said(dialer, url, cluster_id).await) });
+pub async fn diagnose_urls(dialer: &Dialer, urls: &[String], cluster_id: u64) -> String {
+    let each = urls.iter().map(|url| async move { format!("at {url}: {}", diagnose(dialer, url, cluster_id).await) });
     join_all(each).await.join(", ")
 }
 
 /// Describes a peer's rejection of this member.
-fn refused(verdict: Verdict) -> &'static str {
+fn describe_rejection(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::OtherCluster => OTHER_CLUSTER,
         Verdict::Removed => "it reports that this member was removed from the cluster",
@@ -78,21 +78,21 @@ fn refused(verdict: Verdict) -> &'static str {
 const OTHER_CLUSTER: &str =
     "it belongs to another cluster; --initial-cluster and --initial-cluster-token must be the same on all initial members";
 
-async fn said(dialer: &Dialer, url: &str, cluster_id: u64) -> String {
-    match tokio::time::timeout(ANSWER, remote::members(dialer, url)).await {
+async fn diagnose(dialer: &Dialer, url: &str, cluster_id: u64) -> String {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, remote::members(dialer, url)).await {
         Ok(Ok(remote)) if remote.protocol.is_none() => "the peer is etcd; etcd and rusd members cannot form one cluster".into(),
         // The id is 0 while this member does not know its cluster.
         Ok(Ok(remote)) if cluster_id != 0 && remote.cluster_id != cluster_id => OTHER_CLUSTER.into(),
         Ok(Ok(_)) => "it responds, but the peer connection is not established yet".into(),
-        Ok(Err(error)) => unanswered(dialer, url, &error).await,
-        Err(_) if port_is_open(&[url.to_owned()], CONNECT).await => {
+        Ok(Err(error)) => diagnose_error(dialer, url, &error).await,
+        Err(_) if port_is_open(&[url.to_owned()], CONNECT_TIMEOUT).await => {
             "it accepts connections but does not respond; it may still be starting".into()
         }
-        Err(_) => format!("no response within {ANSWER:?}; the host may be down, or a firewall may be dropping packets"),
+        Err(_) => format!("no response within {RESPONSE_TIMEOUT:?}; the host may be down, or a firewall may be dropping packets"),
     }
 }
 
-async fn unanswered(dialer: &Dialer, url: &str, error: &AskError) -> String {
+async fn diagnose_error(dialer: &Dialer, url: &str, error: &PeerHttpError) -> String {
     let text = innermost(error);
     if text.contains(NO_TLS) {
         return "it does not use TLS, but its URL is https".into();
@@ -111,7 +111,7 @@ async fn unanswered(dialer: &Dialer, url: &str, error: &AskError) -> String {
         return "it uses TLS, but its URL is http".into();
     }
     match error {
-        AskError::Status(_) | AskError::NoClusterId | AskError::Json(_) => format!("the service at this URL is not a cluster member ({text})"),
+        PeerHttpError::Status(_) | PeerHttpError::NoClusterId | PeerHttpError::Json(_) => format!("the service at this URL is not a cluster member ({text})"),
         _ => text,
     }
 }
@@ -119,7 +119,7 @@ async fn unanswered(dialer: &Dialer, url: &str, error: &AskError) -> String {
 /// Whether the port of an http URL serves TLS, whether or not it accepts this member's certificate.
 async fn speaks_tls(dialer: &Dialer, url: &str) -> bool {
     let Some(rest) = url.strip_prefix("http://") else { return false };
-    match tokio::time::timeout(ANSWER, dialer.dial(&[format!("https://{rest}")])).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, dialer.dial(&[format!("https://{rest}")])).await {
         Ok(Ok(_)) => true,
         Ok(Err(error)) => {
             let text = error.to_string();
@@ -135,7 +135,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// Responds to every connection with these bytes, then closes it.
-    async fn answering(answer: &'static [u8]) -> String {
+    async fn serve(answer: &'static [u8]) -> String {
         let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", port.local_addr().expect("it is bound"));
         tokio::spawn(async move {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_answers_is_told_from_whoever_does_not() {
+    async fn each_kind_of_peer_gets_its_diagnosis() {
         let etcd = b"HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: a\r\nConnection: close\r\nContent-Length: 2\r\n\r\n[]";
         let rusd = b"HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: a\r\nX-Rusd-Protocol: 1-3\r\nConnection: close\r\nContent-Length: 2\r\n\r\n[]";
         let other = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
@@ -163,13 +163,13 @@ mod tests {
             (&other[..], 10, "the service at this URL is not a cluster member (status 404 Not Found)"),
             (&alert[..], 10, "it uses TLS, but its URL is http"),
         ] {
-            let text = said(&dialer, &answering(answer).await, cluster).await;
+            let text = diagnose(&dialer, &serve(answer).await, cluster).await;
             assert!(text.starts_with(expected), "{text} instead of {expected}");
         }
-        let plain = answering(other).await.replace("http:", "https:");
-        assert_eq!(said(&dialer, &plain, 10).await, "it does not use TLS, but its URL is https");
-        assert_eq!(by_url(&dialer, &["http://127.0.0.1:1".into()], 10).await, "at http://127.0.0.1:1: connection refused");
-        let nowhere = said(&dialer, "http://nowhere.invalid:1", 10).await;
+        let plain = serve(other).await.replace("http:", "https:");
+        assert_eq!(diagnose(&dialer, &plain, 10).await, "it does not use TLS, but its URL is https");
+        assert_eq!(diagnose_urls(&dialer, &["http://127.0.0.1:1".into()], 10).await, "at http://127.0.0.1:1: connection refused");
+        let nowhere = diagnose(&dialer, "http://nowhere.invalid:1", 10).await;
         // Without DNS the lookup may time out instead.
         assert!(nowhere.starts_with("its name doesn't resolve") || nowhere.starts_with("no response"), "{nowhere}");
     }

@@ -14,27 +14,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Combines openraft's view with the member record.
 #[derive(Debug, Default)]
-pub struct Standing {
-    signs: Mutex<Signs>,
+pub struct LearnerStatus {
+    sources: Mutex<LearnerSources>,
     /// The combined result, which every request reads without a lock.
     learner: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Signs {
+struct LearnerSources {
     by_raft: bool,
     by_record: Option<bool>,
 }
 
-impl Standing {
+impl LearnerStatus {
     /// Sets whether openraft considers this member a learner.
     pub fn by_raft(&self, learner: bool) {
-        self.note(|signs| signs.by_raft = learner);
+        self.update(|signs| signs.by_raft = learner);
     }
 
     /// Sets whether the member record marks it as a learner; `None` if there is no record.
     pub fn by_record(&self, learner: Option<bool>) {
-        self.note(|signs| signs.by_record = learner);
+        self.update(|signs| signs.by_record = learner);
     }
 
     /// Whether this member serves as a learner.
@@ -44,8 +44,8 @@ impl Standing {
 
     /// The result is stored under the lock, so that of two concurrent callers the later one sees
     /// both changes.
-    fn note(&self, change: impl FnOnce(&mut Signs)) {
-        let mut signs = self.signs.lock();
+    fn update(&self, change: impl FnOnce(&mut LearnerSources)) {
+        let mut signs = self.sources.lock();
         change(&mut signs);
         self.learner.store(signs.by_record.unwrap_or(signs.by_raft), Ordering::Release);
     }
@@ -56,8 +56,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_counts_once_there_is_one() {
-        let standing = Standing::default();
+    fn the_member_record_takes_precedence() {
+        let standing = LearnerStatus::default();
         standing.by_raft(true);
         assert!(standing.is_learner(), "nothing else is known yet");
         standing.by_record(Some(false));

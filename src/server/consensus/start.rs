@@ -3,14 +3,14 @@
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::server::consensus::Consensus;
-use crate::server::consensus::standing::Standing;
-use crate::server::consensus::view::{Glance, view_of};
+use crate::server::consensus::standing::LearnerStatus;
+use crate::server::consensus::view::{LeaderCache, view_of};
 use crate::server::consensus::waiters::Waiters;
-use crate::server::turnover::Turnover;
+use crate::server::turnover::LeaderChange;
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use rusd_network::{Factory, LastSeen, Links, Raft, Timeouts};
+use rusd_network::{NetworkFactory, LastSeen, PeerLinks, Raft, Timeouts};
 use rusd_storage::raft::types::Node;
 use rusd_storage::raft::{LogStore, StateMachine};
 use std::collections::BTreeMap;
@@ -73,29 +73,29 @@ impl Consensus {
         log_store: LogStore,
         state_machine: StateMachine,
         waiters: Arc<Waiters>,
-        links: Arc<Links>,
+        links: Arc<PeerLinks>,
     ) -> Result<Arc<Self>, StartError> {
         let raft_config = raft_config(config, links.timeouts)?;
         let (vote, sole) = (log_store.vote_cell(), log_store.sole_member());
         let first_term = vote.get().map_or(0, |vote| vote.leader_id.term);
-        let raft = Raft::new(identity.member_id, Arc::new(raft_config), Factory::new(links.clone()), log_store, state_machine);
+        let raft = Raft::new(identity.member_id, Arc::new(raft_config), NetworkFactory::new(links.clone()), log_store, state_machine);
         let raft = raft.await.map_err(|error| StartError::Storage(error.to_string()))?;
         let first = view_of(&raft.server_metrics().borrow_watched(), Instant::now());
         let leader = watch::Sender::new(first.leader);
-        let turnover = Turnover::new(leader.subscribe(), waiters.watch_applied_term());
+        let turnover = LeaderChange::new(leader.subscribe(), waiters.watch_applied_term());
         let consensus = Arc::new(Self {
             data: raft.data_metrics(),
             raft,
             member_id: identity.member_id,
             waiters,
             vote,
-            sole,
+            single_member: sole,
             links,
-            standing: Standing::default(),
+            learner_status: LearnerStatus::default(),
             view: watch::Sender::new(first),
-            glance: Glance::default(),
+            leader_cache: LeaderCache::default(),
             leader,
-            turnover,
+            leader_change: turnover,
             leader_changes: AtomicU64::new(0),
             has_led: AtomicBool::new(false),
             failed: watch::Sender::new(None),
@@ -105,8 +105,8 @@ impl Consensus {
             pre_vote: config.pre_vote,
             stop: CancellationToken::new(),
         });
-        consensus.glance.take(&first);
-        consensus.standing.by_raft(first.learner);
+        consensus.leader_cache.update(&first);
+        consensus.learner_status.by_raft(first.learner);
         Ok(consensus)
     }
 

@@ -1,7 +1,7 @@
 //! The local view of Raft leadership. `mod.rs` lists which query to use and how stale each can be.
 
 use crate::server::consensus::Consensus;
-use crate::server::consensus::leadership::Leadership;
+use crate::server::consensus::leadership::LeaderLogger;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Maximum interval between checks that a quorum has acknowledged a new leader.
-const ACKNOWLEDGED: Duration = Duration::from_millis(20);
+const MAX_ACK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// openraft's view of leadership; changes rarely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct View {
+pub(super) struct RaftView {
     pub term: u64,
     /// Id of the leader; 0 if there is none.
     pub leader: u64,
@@ -28,18 +28,18 @@ pub(super) struct View {
 
 /// Lock-free cache of the part of the view that every request reads.
 #[derive(Debug, Default)]
-pub(super) struct Glance {
+pub(super) struct LeaderCache {
     term: AtomicU64,
     leader: AtomicU64,
     /// The leader that was live at the last check; 0 forces a new check.
-    present: AtomicU64,
+    live_leader: AtomicU64,
 }
 
-impl Glance {
-    pub fn take(&self, view: &View) {
+impl LeaderCache {
+    pub fn update(&self, view: &RaftView) {
         self.term.store(view.term, Ordering::Release);
         self.leader.store(view.leader, Ordering::Release);
-        self.present.store(0, Ordering::Release);
+        self.live_leader.store(0, Ordering::Release);
     }
 }
 
@@ -59,9 +59,9 @@ pub struct RaftStatus {
     pub is_learner: bool,
 }
 
-pub(super) fn view_of(metrics: &RaftServerMetrics<TypeConfig>, since: Instant) -> View {
+pub(super) fn view_of(metrics: &RaftServerMetrics<TypeConfig>, since: Instant) -> RaftView {
     let config = metrics.membership_config.get_joint_config();
-    View {
+    RaftView {
         term: metrics.vote.leader_id.term,
         leader: metrics.current_leader.unwrap_or(0),
         learner: metrics.state == ServerState::Learner,
@@ -73,13 +73,13 @@ pub(super) fn view_of(metrics: &RaftServerMetrics<TypeConfig>, since: Instant) -
 impl Consensus {
     /// The current term, for response headers.
     pub fn term(&self) -> u64 {
-        self.glance.term.load(Ordering::Acquire)
+        self.leader_cache.term.load(Ordering::Acquire)
     }
 
     /// The leader, for response headers; 0 if there is none. May be stale by one heartbeat
     /// interval.
     pub fn leader(&self) -> u64 {
-        match self.glance.present.load(Ordering::Acquire) {
+        match self.leader_cache.live_leader.load(Ordering::Acquire) {
             0 => self.status().leader,
             present => present,
         }
@@ -87,8 +87,8 @@ impl Consensus {
 
     /// Keeps [`Self::leader`] fresh, so that responses need no liveness check, and logs leader
     /// changes. Runs until consensus stops.
-    pub async fn look_for_leader(self: Arc<Self>) {
-        let (mut leadership, mut changed) = (Leadership::default(), self.watch_leader());
+    pub async fn refresh_leader_cache(self: Arc<Self>) {
+        let (mut leadership, mut changed) = (LeaderLogger::default(), self.watch_leader());
         let look = async {
             loop {
                 let RaftStatus { leader, term, .. } = self.status();
@@ -98,10 +98,10 @@ impl Consensus {
                 let serves = leader == self.member_id || (leader != 0 && self.links.contact.leader.is_within(self.timeouts().election));
                 let serving_voters = if serves { self.raft.voter_ids().count() as u64 } else { 0 };
                 self.links.serving_voters.store(serving_voters, Ordering::Relaxed);
-                self.glance.present.store(leader, Ordering::Release);
+                self.leader_cache.live_leader.store(leader, Ordering::Release);
                 if self.believed_leader() != leader {
                     // Another leader was elected meanwhile.
-                    self.glance.present.store(0, Ordering::Release);
+                    self.leader_cache.live_leader.store(0, Ordering::Release);
                 }
                 let _ = tokio::time::timeout(self.timeouts().heartbeat, changed.changed()).await;
             }
@@ -121,7 +121,7 @@ impl Consensus {
     }
 
     /// Whether this member is the leader, recently confirmed by a quorum.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.status().leader == self.member_id
     }
 
@@ -132,12 +132,12 @@ impl Consensus {
     }
 
     /// Waits until this member [is the leader](Self::is_leader).
-    pub async fn until_it_leads(&self) {
+    pub async fn wait_until_leader(&self) {
         let mut leader = self.watch_leader();
-        while !self.leads() {
+        while !self.is_leader() {
             if *leader.borrow_and_update() == self.member_id {
                 // Only the quorum's ack is missing. There is no notification for it, so poll.
-                tokio::time::sleep(self.timeouts().heartbeat.min(ACKNOWLEDGED)).await;
+                tokio::time::sleep(self.timeouts().heartbeat.min(MAX_ACK_POLL_INTERVAL)).await;
             } else if leader.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -146,7 +146,7 @@ impl Consensus {
 
     /// Whether the view's leader is live. openraft keeps reporting a partitioned leader, so the
     /// time since the last contact decides.
-    fn has_leader(&self, view: &View) -> bool {
+    fn has_leader(&self, view: &RaftView) -> bool {
         if view.leader == 0 {
             return false;
         }
@@ -161,7 +161,7 @@ impl Consensus {
 
     /// The leader according to openraft, to which proposals are sent; 0 if there is none.
     pub fn believed_leader(&self) -> u64 {
-        self.glance.leader.load(Ordering::Acquire)
+        self.leader_cache.leader.load(Ordering::Acquire)
     }
 
     /// The believed leader together with its term.
@@ -182,7 +182,7 @@ impl Consensus {
 
     /// Tracks openraft's server metrics, which change rarely. The channel closes when openraft
     /// stops.
-    pub async fn follow(self: Arc<Self>) {
+    pub async fn track_metrics(self: Arc<Self>) {
         let mut server = self.raft.server_metrics();
         loop {
             {
@@ -212,12 +212,12 @@ impl Consensus {
         self.failed.send_replace(Some(why));
     }
 
-    fn publish(&self, old: View, new: View) {
+    fn publish(&self, old: RaftView, new: RaftView) {
         if new == old {
             return;
         }
-        self.glance.take(&new);
-        self.standing.by_raft(new.learner);
+        self.leader_cache.update(&new);
+        self.learner_status.by_raft(new.learner);
         self.view.send_replace(new);
         if new.leader != old.leader {
             if new.leader != 0 {

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use rusd_storage::command::ApplyResult;
-use rusd_storage::raft::{Loss, Losses, ResultSink};
+use rusd_storage::raft::{ProposalLoss, ProposalLossSink, ResultSink};
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -14,7 +14,7 @@ const SHARDS: usize = 16;
 
 /// Why a proposal has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum ProposalFailure {
     /// This member is not the leader. Nothing was appended, so a retry is safe.
     NotLeader,
     /// Admission control rejected the proposal; nothing was appended.
@@ -25,7 +25,7 @@ pub enum Unanswered {
     Stopped,
 }
 
-type Outcome = Result<ApplyResult, Unanswered>;
+type Outcome = Result<ApplyResult, ProposalFailure>;
 
 /// Hashes sequence numbers. They are dense, so one multiplication spreads them well enough.
 #[derive(Default)]
@@ -54,14 +54,14 @@ pub struct Waiters {
     /// Applied index, 1-based as in etcd (openraft's + 1).
     applied: watch::Sender<u64>,
     applied_now: AtomicU64,
-    era: watch::Sender<Era>,
+    epoch: watch::Sender<ApplyEpoch>,
     /// The epoch's term, for subscribers that need nothing else.
     applied_term: watch::Sender<u64>,
 }
 
 /// A point in the sequence of applied entries, used to determine later whether a proposal was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Era {
+pub struct ApplyEpoch {
     /// Term of the last applied entry.
     pub term: u64,
     /// Number of snapshots installed. Entries in a snapshot are applied without notifying their
@@ -80,7 +80,7 @@ impl Waiters {
             count: AtomicUsize::new(0),
             applied: watch::Sender::new(0),
             applied_now: AtomicU64::new(0),
-            era: watch::Sender::default(),
+            epoch: watch::Sender::default(),
             applied_term: watch::Sender::new(0),
         })
     }
@@ -123,8 +123,8 @@ impl Waiters {
     }
 
     /// Returns the current epoch, for [`Self::lost`]. Must be read before proposing.
-    pub fn era(&self) -> Era {
-        *self.era.borrow()
+    pub fn epoch(&self) -> ApplyEpoch {
+        *self.epoch.borrow()
     }
 
     /// Returns a watch on the term of the last applied entry.
@@ -136,8 +136,8 @@ impl Waiters {
     /// is, once an entry of a later term is applied: no more entries of `term` follow, and every
     /// applied one has notified its waiter. Never resolves if a snapshot was installed since
     /// `epoch`, because the snapshot may contain the proposal.
-    pub async fn lost(&self, era: Era, term: u64) {
-        let mut now = self.era.subscribe();
+    pub async fn lost(&self, era: ApplyEpoch, term: u64) {
+        let mut now = self.epoch.subscribe();
         let later = now.wait_for(|now| now.term > term || now.installs != era.installs).await.map(|now| now.installs == era.installs);
         if !matches!(later, Ok(true)) {
             std::future::pending::<()>().await;
@@ -146,9 +146,9 @@ impl Waiters {
 
     /// Resolves once a snapshot is installed after `epoch`. Local waiters are never notified of the
     /// entries in it.
-    pub async fn installed_since(&self, era: Era) {
+    pub async fn installed_since(&self, era: ApplyEpoch) {
         // Cannot fail: `self` owns the sender.
-        let _ = self.era.subscribe().wait_for(|now| now.installs != era.installs).await;
+        let _ = self.epoch.subscribe().wait_for(|now| now.installs != era.installs).await;
     }
 
     /// Registers a request. Dropping the waiter deregisters it.
@@ -178,7 +178,7 @@ impl Waiters {
     }
 
     /// Notifies the waiter that its proposal has failed.
-    pub fn fail(&self, sequence: u64, failure: Unanswered) {
+    pub fn fail(&self, sequence: u64, failure: ProposalFailure) {
         self.complete(sequence, Err(failure));
     }
 }
@@ -194,27 +194,27 @@ impl ResultSink for Waiters {
         self.applied_now.fetch_max(applied.index + 1, Ordering::Release);
         // Without subscribers this costs one lock and no wake-up.
         self.applied.send_modify(|index| *index = (*index).max(applied.index + 1));
-        if self.era.borrow().term < applied.term {
-            self.era.send_modify(|era| era.term = applied.term);
+        if self.epoch.borrow().term < applied.term {
+            self.epoch.send_modify(|era| era.term = applied.term);
             self.applied_term.send_replace(applied.term);
         }
     }
 
     fn installed(&self, applied: LogPosition) {
         // Must come first, so that no waiter mistakes the new term for proof of a loss.
-        self.era.send_modify(|era| era.installs += 1);
+        self.epoch.send_modify(|era| era.installs += 1);
         self.advanced(applied);
     }
 }
 
-impl Losses for Waiters {
-    fn lost(&self, token: u64, loss: Loss) {
+impl ProposalLossSink for Waiters {
+    fn lost(&self, token: u64, loss: ProposalLoss) {
         match loss {
-            Loss::NotLeader => self.fail(token, Unanswered::NotLeader),
+            ProposalLoss::NotLeader => self.fail(token, ProposalFailure::NotLeader),
             // Another leader truncated the entry from this log, but it may survive in other logs.
             // Only later entries settle that, so the waiter keeps waiting.
-            Loss::Discarded => {}
-            Loss::Stopped => self.fail(token, Unanswered::Stopped),
+            ProposalLoss::Discarded => {}
+            ProposalLoss::Stopped => self.fail(token, ProposalFailure::Stopped),
         }
     }
 }
@@ -228,7 +228,7 @@ pub struct Waiter {
 
 impl Waiter {
     /// Returns the outcome if it is already available.
-    pub fn outcome_by_now(&mut self) -> Option<Result<ApplyResult, Unanswered>> {
+    pub fn try_outcome(&mut self) -> Option<Result<ApplyResult, ProposalFailure>> {
         self.receiver.try_recv().ok()
     }
 
@@ -240,7 +240,7 @@ impl Waiter {
     /// Waits for the result. Cancel-safe. After it has returned, call [`Self::rearm`] before
     /// calling it again.
     pub async fn outcome(&mut self) -> Outcome {
-        (&mut self.receiver).await.unwrap_or(Err(Unanswered::Stopped))
+        (&mut self.receiver).await.unwrap_or(Err(ProposalFailure::Stopped))
     }
 
     /// Must be called after a rejection, before retrying the proposal.
@@ -272,8 +272,8 @@ mod tests {
         waiters.applied(8, one.sequence(), at(1), Ok(Response::Empty { revision: 1 }));
         waiters.applied(7, two.sequence(), at(2), Ok(Response::Empty { revision: 2 }));
         assert_eq!(two.outcome().await, Ok(Ok(Response::Empty { revision: 2 })));
-        waiters.fail(one.sequence(), Unanswered::NotLeader);
-        assert_eq!(one.outcome().await, Err(Unanswered::NotLeader));
+        waiters.fail(one.sequence(), ProposalFailure::NotLeader);
+        assert_eq!(one.outcome().await, Err(ProposalFailure::NotLeader));
         one.rearm();
         waiters.applied(7, one.sequence(), at(3), Ok(Response::Empty { revision: 3 }));
         assert_eq!(one.outcome().await, Ok(Ok(Response::Empty { revision: 3 })));
@@ -294,20 +294,20 @@ mod tests {
     async fn a_later_term_proves_a_loss_unless_a_snapshot_hid_it() {
         let waiters = Waiters::new(7);
         let term = |term| LogPosition { term, index: 9 };
-        let era = waiters.era();
+        let era = waiters.epoch();
         let lost = waiters.lost(era, 3);
         tokio::pin!(lost);
         waiters.advanced(term(3));
         assert!(futures::poll!(&mut lost).is_pending(), "still the same term");
         waiters.advanced(term(4));
         lost.await;
-        let lost = waiters.lost(waiters.era(), 4);
+        let lost = waiters.lost(waiters.epoch(), 4);
         tokio::pin!(lost);
         waiters.installed(term(6));
         assert!(futures::poll!(&mut lost).is_pending());
         waiters.advanced(term(7));
         assert!(futures::poll!(&mut lost).is_pending(), "it may be in the snapshot");
-        waiters.lost(waiters.era(), 6).await;
+        waiters.lost(waiters.epoch(), 6).await;
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@
 //! The next backup is scheduled from the newest one in the directory, so restarts and leader
 //! changes cause no extra backups.
 
-use crate::backup::shelf::{Kept, Shelf, ShelfError};
+use crate::backup::shelf::{BackupFile, BackupDir, BackupDirError};
 use crate::server::{Error, Server};
 use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
@@ -13,20 +13,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay after a failed backup, capped at the backup interval.
-const RETRY: Duration = Duration::from_secs(5 * 60);
+const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
 /// Backup metrics of this member.
 #[derive(Debug, Default)]
-pub struct Backups {
+pub struct BackupMetrics {
     /// The newest backup.
-    newest: Mutex<Option<Kept>>,
+    newest: Mutex<Option<BackupFile>>,
     /// Backups written since startup.
     pub made: Counter,
     /// Backups failed since startup.
     pub failed: Counter,
 }
 
-impl Backups {
+impl BackupMetrics {
     /// Start time and size of the newest backup.
     pub fn newest(&self) -> Option<(DateTime<Utc>, u64)> {
         self.newest.lock().as_ref().map(|kept| (kept.time, kept.bytes))
@@ -36,7 +36,7 @@ impl Backups {
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
     #[error(transparent)]
-    Shelf(#[from] ShelfError),
+    Shelf(#[from] BackupDirError),
     #[error(transparent)]
     Server(#[from] Error),
     #[error("the backup thread exited")]
@@ -47,7 +47,7 @@ enum BackupError {
 pub async fn run(server: &Arc<Server>) {
     let config = &server.config.backups;
     let Some(directory) = config.directory.clone() else { return };
-    let shelf = Arc::new(Shelf {
+    let shelf = Arc::new(BackupDir {
         directory,
         data_dir: server.config.data_dir.clone(),
         cluster_id: server.identity.cluster_id,
@@ -57,10 +57,10 @@ pub async fn run(server: &Arc<Server>) {
     });
     loop {
         if config.only_leader {
-            server.consensus.until_it_leads().await;
+            server.consensus.wait_until_leader().await;
         }
         let newest = newest(&shelf).await;
-        let due = newest.as_ref().map_or(Duration::ZERO, |kept| left(kept.time, config.interval));
+        let due = newest.as_ref().map_or(Duration::ZERO, |kept| time_until_due(kept.time, config.interval));
         *server.backups.newest.lock() = newest;
         if !due.is_zero() {
             // The leader may have changed by then.
@@ -76,25 +76,25 @@ pub async fn run(server: &Arc<Server>) {
             Err(error) => {
                 server.backups.failed.inc();
                 tracing::error!(%error, "backup failed");
-                tokio::time::sleep(RETRY.min(config.interval)).await;
+                tokio::time::sleep(RETRY_DELAY.min(config.interval)).await;
             }
         }
     }
 }
 
 /// The newest backup, if the directory is readable.
-async fn newest(shelf: &Arc<Shelf>) -> Option<Kept> {
+async fn newest(shelf: &Arc<BackupDir>) -> Option<BackupFile> {
     let shelf = shelf.clone();
     tokio::task::spawn_blocking(move || shelf.all().ok()?.pop()).await.ok()?
 }
 
 /// Time until a backup is older than `interval`. A backup dated in the future counts as overdue.
-fn left(time: DateTime<Utc>, interval: Duration) -> Duration {
+fn time_until_due(time: DateTime<Utc>, interval: Duration) -> Duration {
     (Utc::now() - time).to_std().map_or(Duration::ZERO, |age| interval.saturating_sub(age))
 }
 
-async fn back_up(server: &Arc<Server>, shelf: &Arc<Shelf>) -> Result<Kept, BackupError> {
-    let moment = server.consensus.moment().await?;
+async fn back_up(server: &Arc<Server>, shelf: &Arc<BackupDir>) -> Result<BackupFile, BackupError> {
+    let moment = server.consensus.pinned_state().await?;
     let (shelf, runtime) = (shelf.clone(), tokio::runtime::Handle::current());
     tokio::task::spawn_blocking(move || Ok(shelf.add(moment, Utc::now(), &runtime)?)).await.map_err(|_| BackupError::Gone)?
 }

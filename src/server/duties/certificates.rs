@@ -4,7 +4,7 @@
 //! A warning is logged 30 days, 7 days and 1 day before expiry, and an error at expiry and daily
 //! after it.
 
-use rusd_transport::tls::{Acceptor, Connector, InUse};
+use rusd_transport::tls::{Acceptor, Connector, CertificateInUse};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,18 +12,18 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between checks, unless a certificate expires sooner. There is no notification for a
 /// replaced file or a clock change, and a check takes microseconds.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const DAY: i64 = 24 * 60 * 60;
 /// Seconds before expiry at which a warning is logged.
-const EARLY: [i64; 3] = [30 * DAY, 7 * DAY, DAY];
+const WARNING_THRESHOLDS: [i64; 3] = [30 * DAY, 7 * DAY, DAY];
 
 /// The certificates that this member's connections depend on.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates {
     /// The listeners' certificates, each with its side: `client` or `peer`.
-    pub shown: Vec<(&'static str, Arc<Acceptor>)>,
+    pub serving: Vec<(&'static str, Arc<Acceptor>)>,
     /// The certificates for outgoing peer connections.
-    pub calling: Option<Arc<Connector>>,
+    pub dialing: Option<Arc<Connector>>,
 }
 
 impl Certificates {
@@ -31,8 +31,8 @@ impl Certificates {
     /// files take effect immediately.
     pub fn left_secs(&self) -> impl Iterator<Item = (&'static str, i64)> {
         let now = SystemTime::now();
-        self.shown.iter().filter_map(move |(side, acceptor)| {
-            let ends = acceptor.certificate_ends()?;
+        self.serving.iter().filter_map(move |(side, acceptor)| {
+            let ends = acceptor.certificate_expiry()?;
             let secs = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
             Some((*side, ends.duration_since(now).map_or_else(|late| -secs(late.duration()), secs)))
         })
@@ -40,11 +40,11 @@ impl Certificates {
 
     /// Logs warnings at startup and whenever they are due, until `stop`.
     pub async fn watch(self, stop: CancellationToken) {
-        let mut warned = Warned::default();
+        let mut warned = NoticeCounts::default();
         loop {
             let (certificates, now_secs) = (self.in_use(), now_secs());
-            warned.due_notices(&certificates, now_secs).iter().for_each(Notice::log);
-            let pause = pause(certificates.keys().map(|certificate| certificate.ends.0 - now_secs));
+            warned.due_notices(&certificates, now_secs).iter().for_each(ExpiryNotice::log);
+            let pause = next_check_in(certificates.keys().map(|certificate| certificate.expiry.0 - now_secs));
             if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
             }
@@ -52,10 +52,10 @@ impl Certificates {
     }
 
     /// Returns each certificate once, with the sides that use it.
-    fn in_use(&self) -> BTreeMap<InUse, &'static str> {
+    fn in_use(&self) -> BTreeMap<CertificateInUse, &'static str> {
         let called =
-            self.shown.iter().flat_map(|(side, acceptor)| acceptor.in_use().into_iter().map(move |certificate| (certificate, *side)));
-        let calling = self.calling.iter().flat_map(|connector| connector.in_use()).map(|certificate| (certificate, "peer"));
+            self.serving.iter().flat_map(|(side, acceptor)| acceptor.in_use().into_iter().map(move |certificate| (certificate, *side)));
+        let calling = self.dialing.iter().flat_map(|connector| connector.in_use()).map(|certificate| (certificate, "peer"));
         let mut certificates = BTreeMap::new();
         for (certificate, side) in called.chain(calling) {
             let sides = certificates.entry(certificate).or_insert(side);
@@ -70,47 +70,47 @@ fn now_secs() -> i64 {
 }
 
 /// Returns the delay until the next check, shortened so that an expiry is logged when it happens.
-fn pause(left_secs: impl Iterator<Item = i64>) -> Duration {
+fn next_check_in(left_secs: impl Iterator<Item = i64>) -> Duration {
     let next_end = left_secs.filter_map(|left| u64::try_from(left).ok()).min();
-    next_end.map_or(LOOK, |left| LOOK.min(Duration::from_secs(left + 1)))
+    next_end.map_or(POLL_INTERVAL, |left| POLL_INTERVAL.min(Duration::from_secs(left + 1)))
 }
 
 /// Returns how many notices are due in total for a certificate with this much validity left.
-fn times(left_secs: i64) -> i64 {
+fn notice_count(left_secs: i64) -> i64 {
     match left_secs {
-        0.. => EARLY.iter().map(|early| i64::from(left_secs <= *early)).sum(),
-        _ => EARLY.len() as i64 + 1 + (-left_secs - 1) / DAY,
+        0.. => WARNING_THRESHOLDS.iter().map(|early| i64::from(left_secs <= *early)).sum(),
+        _ => WARNING_THRESHOLDS.len() as i64 + 1 + (-left_secs - 1) / DAY,
     }
 }
 
 /// Number of notices logged per certificate.
 #[derive(Default)]
-struct Warned(BTreeMap<InUse, i64>);
+struct NoticeCounts(BTreeMap<CertificateInUse, i64>);
 
 /// A notice to log.
 #[derive(Debug, PartialEq, Eq)]
-struct Notice {
-    certificate: InUse,
+struct ExpiryNotice {
+    certificate: CertificateInUse,
     sides: &'static str,
     left_secs: i64,
 }
 
-impl Warned {
-    fn due_notices(&mut self, certificates: &BTreeMap<InUse, &'static str>, now_secs: i64) -> Vec<Notice> {
+impl NoticeCounts {
+    fn due_notices(&mut self, certificates: &BTreeMap<CertificateInUse, &'static str>, now_secs: i64) -> Vec<ExpiryNotice> {
         let before = std::mem::take(&mut self.0);
         let mut notices = Vec::new();
         for (certificate, &sides) in certificates {
-            let left_secs = certificate.ends.0 - now_secs;
-            let is_same_file = |other: &InUse| other.file == certificate.file && other.vouches == certificate.vouches;
+            let left_secs = certificate.expiry.0 - now_secs;
+            let is_same_file = |other: &CertificateInUse| other.file == certificate.file && other.is_trusted_ca == certificate.is_trusted_ca;
             // A rotated CA stays in the file until everything it signed is renewed; its expiry is
             // then harmless.
-            let has_successor = certificate.vouches && certificates.keys().any(|other| is_same_file(other) && other.ends.0 >= now_secs);
-            let times = if has_successor { times(left_secs).min(EARLY.len() as i64 + 1) } else { times(left_secs) };
+            let has_successor = certificate.is_trusted_ca && certificates.keys().any(|other| is_same_file(other) && other.expiry.0 >= now_secs);
+            let times = if has_successor { notice_count(left_secs).min(WARNING_THRESHOLDS.len() as i64 + 1) } else { notice_count(left_secs) };
             let known = before.get(certificate).copied();
             // After a warning, also log that the certificate was renewed or the clock corrected.
             let warned = || before.iter().any(|(old, times)| *times > 0 && is_same_file(old) && !certificates.contains_key(old));
             if times > known.unwrap_or(0) || times == 0 && (known.is_some_and(|known| known > 0) || known.is_none() && warned()) {
-                notices.push(Notice { certificate: certificate.clone(), sides, left_secs });
+                notices.push(ExpiryNotice { certificate: certificate.clone(), sides, left_secs });
             }
             self.0.insert(certificate.clone(), times);
         }
@@ -118,9 +118,9 @@ impl Warned {
     }
 }
 
-impl Notice {
+impl ExpiryNotice {
     fn log(&self) {
-        let Self { certificate: InUse { file, vouches, subject, ends: (_, ends) }, sides: side, left_secs } = self;
+        let Self { certificate: CertificateInUse { file, is_trusted_ca: vouches, subject, expiry: (_, ends) }, sides: side, left_secs } = self;
         let (file, days, left) = (file.display(), left_secs.div_euclid(DAY), rounded(*left_secs));
         match (*left_secs, *vouches) {
             (..0, false) => tracing::error!(
@@ -131,7 +131,7 @@ impl Notice {
                 side, %file, subject, ends,
                 "a CA certificate has expired: certificates that depend on it are rejected; drop it from the file once none do"
             ),
-            _ if times(*left_secs) == 0 => tracing::info!(side, %file, subject, ends, days, "a valid certificate is in use"),
+            _ if notice_count(*left_secs) == 0 => tracing::info!(side, %file, subject, ends, days, "a valid certificate is in use"),
             (_, false) => tracing::warn!(
                 side, %file, subject, ends, days,
                 "this member's certificate ends soon: it expires in {left}; replace its files, no restart is needed"
@@ -161,26 +161,26 @@ mod tests {
     const NOTHING: [i64; 0] = [];
 
     /// A certificate in the given file.
-    fn certificate(file: &str, vouches: bool, ends_secs: i64) -> (InUse, &'static str) {
-        (InUse { file: file.into(), vouches, subject: "CN=a".into(), ends: (ends_secs, String::new()) }, "peer")
+    fn certificate(file: &str, vouches: bool, ends_secs: i64) -> (CertificateInUse, &'static str) {
+        (CertificateInUse { file: file.into(), is_trusted_ca: vouches, subject: "CN=a".into(), expiry: (ends_secs, String::new()) }, "peer")
     }
 
     /// Checks every 10 s from `before` expiry until `after` it. Returns the remaining validity at
     /// each notice.
-    fn notices(certificates: &BTreeMap<InUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
-        let (mut warned, end) = (Warned::default(), certificates.keys().map(|one| one.ends.0).min().expect("there is one"));
+    fn notices(certificates: &BTreeMap<CertificateInUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
+        let (mut warned, end) = (NoticeCounts::default(), certificates.keys().map(|one| one.expiry.0).min().expect("there is one"));
         let looks = (end - before..=end + after).step_by(10);
         looks.flat_map(|now| warned.due_notices(certificates, now)).map(|notice| notice.left_secs).collect()
     }
 
     #[test]
-    fn the_end_of_a_certificate_is_seen_at_once() {
-        assert_eq!(pause([-5, 1_000_000].into_iter()), LOOK);
-        assert_eq!(pause([-5, 100, 7].into_iter()), Duration::from_secs(8));
+    fn expiry_is_detected_immediately() {
+        assert_eq!(next_check_in([-5, 1_000_000].into_iter()), POLL_INTERVAL);
+        assert_eq!(next_check_in([-5, 100, 7].into_iter()), Duration::from_secs(8));
     }
 
     #[test]
-    fn each_warning_comes_once_and_the_end_is_told_daily() {
+    fn each_warning_is_logged_once_and_expiry_daily() {
         let end = 2_000_000_000;
         let own = BTreeMap::from([certificate("a", false, end)]);
         assert_eq!(notices(&own, 40 * DAY, DAY + 100), [30 * DAY, 7 * DAY, DAY, -10, -DAY - 10]);
@@ -191,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_certificate_and_a_clock_that_was_set_are_told() {
-        let (mut warned, now) = (Warned::default(), 2_000_000_000);
+    fn renewal_and_clock_jumps_are_logged() {
+        let (mut warned, now) = (NoticeCounts::default(), 2_000_000_000);
         let set = |ends: i64| BTreeMap::from([certificate("a", false, ends)]);
         let mut look = |ends: i64, now: i64| warned.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
         assert_eq!(look(now + 100 * DAY, now), NOTHING);

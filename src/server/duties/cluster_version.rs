@@ -14,40 +14,40 @@
 
 use crate::names::{ETCD_VERSION, major_minor};
 use crate::server::Server;
-use crate::server::requests::downgrade::{self, MajorMinor, is_right_before, under_way};
+use crate::server::requests::downgrade::{self, MajorMinor, is_previous_minor, current_target};
 use crate::server::requests::principal::Principal;
-use rusd_network::Presence;
+use rusd_network::Liveness;
 use rusd_storage::command::{self, proposal};
 use std::time::Duration;
 
 /// Interval between checks while no version is set.
-const UNDECIDED: Duration = Duration::from_millis(20);
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between checks once a version is set (etcd's monitorVersionInterval).
-const DECIDED: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Updates the version while this member is the leader. Never returns.
-pub async fn decide(server: &Server, presence: &Presence) {
+pub async fn decide(server: &Server, presence: &Liveness) {
     loop {
-        server.consensus.until_it_leads().await;
+        server.consensus.wait_until_leader().await;
         let now = server.state.cluster_version();
-        if let Some(version) = next(&now, under_way(&server.state), &versions(server, presence)) {
+        if let Some(version) = next(&now, current_target(&server.state), &versions(server, presence)) {
             let command = proposal::Command::SetClusterVersion(command::SetClusterVersion { version });
             if let Err(error) = server.propose.submit(command, &Principal::member()).await {
                 tracing::debug!(%error, "failed to set the cluster version");
             }
         }
-        tokio::time::sleep(if server.state.cluster_version().is_empty() { UNDECIDED } else { DECIDED }).await;
+        tokio::time::sleep(if server.state.cluster_version().is_empty() { INITIAL_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
 /// Checks every `--downgrade-check-time` whether a downgrade is complete, and ends it. Returns only
 /// if that interval is zero.
-pub async fn end_downgrades(server: &Server, presence: &Presence) {
+pub async fn finish_downgrades(server: &Server, presence: &Liveness) {
     let pause = server.config.downgrade_check_time;
     while !pause.is_zero() {
         tokio::time::sleep(pause).await;
-        server.consensus.until_it_leads().await;
-        let target = under_way(&server.state);
+        server.consensus.wait_until_leader().await;
+        let target = current_target(&server.state);
         let Some((major, minor)) = target else { continue };
         if versions(server, presence).into_iter().all(|version| version == target) {
             tracing::info!(cluster_version = format!("{major}.{minor}.0"), "the cluster has been downgraded");
@@ -59,12 +59,12 @@ pub async fn end_downgrades(server: &Server, presence: &Presence) {
 }
 
 /// Logs changes of the cluster version and downgrade state. Runs until the state is dropped.
-pub async fn tell(server: &Server) {
+pub async fn log_changes(server: &Server) {
     let mut changed = server.state.members_changed();
     let (mut known, mut downgrade) = (server.state.cluster_version(), None);
     loop {
         changed.borrow_and_update();
-        let (now, target) = (server.state.cluster_version(), under_way(&server.state));
+        let (now, target) = (server.state.cluster_version(), current_target(&server.state));
         if target != downgrade {
             downgrade = target;
             match target {
@@ -94,7 +94,7 @@ pub async fn tell(server: &Server) {
 }
 
 /// Returns the versions of all members, unordered; `None` for an unreachable member.
-fn versions(server: &Server, presence: &Presence) -> Vec<Option<MajorMinor>> {
+fn versions(server: &Server, presence: &Liveness) -> Vec<Option<MajorMinor>> {
     let own = major_minor(ETCD_VERSION);
     let of = |id| if id == server.identity.member_id { own } else { presence.seen(id).map(|seen| seen.etcd_version) };
     server.state.members().into_iter().map(|member| of(member.id)).collect()
@@ -106,7 +106,7 @@ fn next(now: &str, target: Option<MajorMinor>, members: &[Option<MajorMinor>]) -
     let all = members.iter().all(Option::is_some);
     let next = match (major_minor(now), target) {
         (None, _) => Some(lowest),
-        (Some(now), Some(target)) => (all && is_right_before(target, now) && is_right_before(target, lowest)).then_some(target),
+        (Some(now), Some(target)) => (all && is_previous_minor(target, now) && is_previous_minor(target, lowest)).then_some(target),
         (Some(now), None) => (all && lowest > now).then_some(lowest),
     };
     next.map(|(major, minor)| format!("{major}.{minor}.0"))

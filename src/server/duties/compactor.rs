@@ -22,7 +22,7 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Interval between checks for compacted records.
-const SWEEP_LOOK: Duration = Duration::from_millis(100);
+const GC_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Compacts while this member is the leader; followers only sample revisions.
 pub struct Compactor {
@@ -95,7 +95,7 @@ impl Compactor {
     /// Compacts. Returns whether this revision needs no further attempt.
     async fn compact(&self, revision: i64) -> bool {
         // Not the leader: retry at the next sample.
-        let Some(term) = self.leadership.leads() else { return false };
+        let Some(term) = self.leadership.leader_term() else { return false };
         match self.leadership.submit_in_term(proposal::Command::Compact(Compact { revision }), term).await {
             Ok(_) => {
                 info!(revision, "auto compaction");
@@ -111,9 +111,9 @@ impl Compactor {
 }
 
 /// Garbage-collects compacted records, in batches small enough not to delay puts.
-pub async fn sweep(server: Arc<Server>, stop: CancellationToken) {
+pub async fn collect_garbage(server: Arc<Server>, stop: CancellationToken) {
     let (batch, pause) = (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
-    while stop.run_until_cancelled(tokio::time::sleep(SWEEP_LOOK)).await.is_some() {
+    while stop.run_until_cancelled(tokio::time::sleep(GC_POLL_INTERVAL)).await.is_some() {
         loop {
             let store = server.state.store();
             match tokio::task::spawn_blocking(move || store.compact_some(batch)).await {

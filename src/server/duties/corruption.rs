@@ -21,7 +21,7 @@
 use crate::server::Server;
 use crate::server::requests::principal::Principal;
 use futures::future::join_all;
-use rusd_network::{Client, Purpose, pb};
+use rusd_network::{Client, TrafficClass, pb};
 use rusd_storage::apply::State;
 use rusd_storage::command::{self, AlarmType, alarm::Action, proposal};
 use std::sync::Arc;
@@ -29,45 +29,45 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Interval at which the task polls for due checks.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval between full checks when no flag sets one.
-const OWN_PACE_MIN: Duration = Duration::from_secs(300);
+const MIN_DEFAULT_INTERVAL: Duration = Duration::from_secs(300);
 /// The default interval is also at least this multiple of the last check's duration. With
 /// [`STEP_SLEEP_FACTOR`] that gives 0.1% of a core.
-const OWN_PACE: u32 = 200;
+const DEFAULT_INTERVAL_FACTOR: u32 = 200;
 /// A paced hash sleeps this many times as long as it works.
-const STEP_REST: u32 = 4;
+const STEP_SLEEP_FACTOR: u32 = 4;
 /// Time a member has to reach the requested revision.
-const REACH: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the hash RPC. A paced hash of a full store is deliberately slow.
-const ANSWER: Duration = Duration::from_secs(600);
+const RPC_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of the hash RPC in the startup check.
-const ANSWER_INITIAL: Duration = Duration::from_secs(60);
+const INITIAL_RPC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Version of the record hashing format. In format 0 the record left by `snapshot restore
 /// --bump-revision` had a value. Members must not report each other as corrupt during a rolling
 /// upgrade.
-const FORM: u32 = 1;
+const HASH_FORMAT: u32 = 1;
 
 /// This member's own verdict on a CORRUPT alarm that names it.
 #[derive(Debug, Default)]
-pub struct OwnHistory {
-    is_wrong: AtomicBool,
+pub struct LocalCorruption {
+    is_corrupt: AtomicBool,
 }
 
-impl OwnHistory {
+impl LocalCorruption {
     /// Whether this member has diverged from the majority.
-    pub fn is_wrong(&self) -> bool {
-        self.is_wrong.load(Ordering::Relaxed)
+    pub fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Ordering::Relaxed)
     }
 }
 
 /// One member's (hash, compact revision).
-type Hashed = (u32, i64);
+type KvHash = (u32, i64);
 
 /// Waits for the revision and returns the local hash at it; `None` on timeout or if the revision is
 /// compacted.
-pub async fn local_hash(state: &Arc<State>, question: pb::HashQuestion) -> Option<Hashed> {
+pub async fn local_hash(state: &Arc<State>, question: pb::HashQuestion) -> Option<KvHash> {
     let (revision, paced) = (question.revision, question.paced);
     if revision <= 0 {
         return None;
@@ -76,13 +76,13 @@ pub async fn local_hash(state: &Arc<State>, question: pb::HashQuestion) -> Optio
         return state.store().compaction_hash(revision);
     }
     let mut published = state.revision();
-    tokio::time::timeout(REACH, published.wait_for(|now| *now >= revision)).await.ok()?.ok()?;
+    tokio::time::timeout(CATCH_UP_TIMEOUT, published.wait_for(|now| *now >= revision)).await.ok()?.ok()?;
     let store = state.store();
     let hashed = tokio::task::spawn_blocking(move || {
         let mut began = Instant::now();
         store.hash_kv_in_steps(revision, &mut || {
             if paced {
-                std::thread::sleep(began.elapsed() * STEP_REST);
+                std::thread::sleep(began.elapsed() * STEP_SLEEP_FACTOR);
             }
             began = Instant::now();
         })
@@ -98,18 +98,18 @@ pub async fn local_hash(state: &Arc<State>, question: pb::HashQuestion) -> Optio
 
 /// Serves a peer's hash request.
 pub async fn serve_hash(state: &Arc<State>, question: pb::HashQuestion) -> pb::HashAnswer {
-    if question.form != FORM {
+    if question.form != HASH_FORMAT {
         return pb::HashAnswer::default();
     }
     match local_hash(state, question).await {
-        Some((hash, compact_revision)) => pb::HashAnswer { known: true, hash, compact_revision, form: FORM },
+        Some((hash, compact_revision)) => pb::HashAnswer { known: true, hash, compact_revision, form: HASH_FORMAT },
         None => pb::HashAnswer::default(),
     }
 }
 
 /// Result of comparing hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Found {
+enum Comparison {
     /// All comparable members have the same hash. `members` counts them, including this one;
     /// `waiting` is as in `Undecided`.
     Equal { members: usize, waiting: bool },
@@ -120,7 +120,7 @@ enum Found {
     Undecided { waiting: bool },
 }
 
-impl Found {
+impl Comparison {
     /// The members that differ, as logged.
     fn names(&self) -> String {
         match self {
@@ -133,29 +133,29 @@ impl Found {
 
 /// Compares `own` with the responses that have the same compact revision. As in etcd, a majority is
 /// counted over all members asked.
-fn compare(me: u64, own: Hashed, others: &[(u64, Option<Hashed>)]) -> Found {
+fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison {
     let comparable = others.iter().filter_map(|(id, answer)| Some((*id, answer.filter(|answer| answer.1 == own.1)?.0)));
     let all: Vec<(u64, u32)> = comparable.chain([(me, own.0)]).collect();
     let same = |hash: u32| all.iter().filter(|(_, other)| *other == hash).count();
     let members = others.len() + 1;
     let waiting = all.len() < members;
     if same(own.0) == all.len() {
-        return Found::Equal { members: all.len(), waiting };
+        return Comparison::Equal { members: all.len(), waiting };
     }
     match all.iter().find(|(_, hash)| same(*hash) * 2 > members) {
-        Some((_, right)) => Found::Different(all.iter().filter(|(_, hash)| hash != right).map(|(id, _)| *id).collect()),
-        None => Found::Undecided { waiting },
+        Some((_, right)) => Comparison::Different(all.iter().filter(|(_, hash)| hash != right).map(|(id, _)| *id).collect()),
+        None => Comparison::Undecided { waiting },
     }
 }
 
-async fn request_hash(server: &Server, id: u64, question: pb::HashQuestion, patience: Duration) -> Option<Hashed> {
-    let question = pb::HashQuestion { form: FORM, ..question };
+async fn request_hash(server: &Server, id: u64, question: pb::HashQuestion, patience: Duration) -> Option<KvHash> {
+    let question = pb::HashQuestion { form: HASH_FORMAT, ..question };
     let send = |mut client: Client, request| async move { client.hash(request).await };
-    let answer = server.consensus.links().call(id, Purpose::Forward, Some(patience), question, send).await.ok()?;
-    (answer.known && answer.form == FORM).then_some((answer.hash, answer.compact_revision))
+    let answer = server.consensus.links().call(id, TrafficClass::Forward, Some(patience), question, send).await.ok()?;
+    (answer.known && answer.form == HASH_FORMAT).then_some((answer.hash, answer.compact_revision))
 }
 
-async fn peer_hashes(server: &Server, question: pb::HashQuestion, patience: Duration) -> Vec<(u64, Option<Hashed>)> {
+async fn peer_hashes(server: &Server, question: pb::HashQuestion, patience: Duration) -> Vec<(u64, Option<KvHash>)> {
     let me = server.identity.member_id;
     // A member that has never started has no history.
     let came = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
@@ -164,18 +164,18 @@ async fn peer_hashes(server: &Server, question: pb::HashQuestion, patience: Dura
 }
 
 /// Requests and compares all members' hashes; `None` if there is no local hash.
-async fn round(server: &Server, question: pb::HashQuestion) -> Option<Found> {
-    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, ANSWER));
+async fn compare_members(server: &Server, question: pb::HashQuestion) -> Option<Comparison> {
+    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, RPC_TIMEOUT));
     Some(compare(server.identity.member_id, own?, &others))
 }
 
 /// Schedule of a periodic check.
-struct Due {
+struct Schedule {
     every: Duration,
     next: Instant,
 }
 
-impl Due {
+impl Schedule {
     fn new(every: Duration) -> Self {
         Self { every, next: Instant::now() + every }
     }
@@ -190,12 +190,12 @@ impl Due {
 /// Runs the due checks while this member is the leader. Never returns.
 pub async fn watch(server: &Server) {
     let by_flag = server.config.corrupt_check_time;
-    let mut full = Due::new(if by_flag.is_zero() { OWN_PACE_MIN } else { by_flag });
-    let mut compactions = Due::new(server.config.compact_hash_check_time);
+    let mut full = Schedule::new(if by_flag.is_zero() { MIN_DEFAULT_INTERVAL } else { by_flag });
+    let mut compactions = Schedule::new(server.config.compact_hash_check_time);
     loop {
-        server.consensus.until_it_leads().await;
+        server.consensus.wait_until_leader().await;
         if compactions.is_due() {
-            check(server, Kind::Compaction).await;
+            check(server, CheckKind::Compaction).await;
             if server.config.compact_hash_check {
                 tracing::info!(revision = server.state.store().newest_compaction_hash(), "finished compaction hash check");
             }
@@ -203,24 +203,24 @@ pub async fn watch(server: &Server) {
         }
         if full.is_due() {
             let began = Instant::now();
-            check(server, Kind::Full { paced: by_flag.is_zero() }).await;
+            check(server, CheckKind::Full { paced: by_flag.is_zero() }).await;
             if by_flag.is_zero() {
-                full.every = OWN_PACE_MIN.max(began.elapsed() * OWN_PACE);
+                full.every = MIN_DEFAULT_INTERVAL.max(began.elapsed() * DEFAULT_INTERVAL_FACTOR);
             }
             full.done();
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum CheckKind {
     Compaction,
     Full { paced: bool },
 }
 
-impl Kind {
-    fn question(self, state: &State) -> Option<pb::HashQuestion> {
+impl CheckKind {
+    fn hash_request(self, state: &State) -> Option<pb::HashQuestion> {
         let store = state.store();
         Some(match self {
             Self::Compaction => {
@@ -236,20 +236,20 @@ impl Kind {
 /// Runs one check, and a second to confirm a mismatch. Members apply a compaction at different
 /// times, so while a missing response may decide the result, the check is retried for up to
 /// [`CATCH_UP_TIMEOUT`]. After a mismatch, the hashes count as equal only if all members agree.
-async fn check(server: &Server, kind: Kind) {
-    let deadline = Instant::now() + REACH;
-    let Some(mut question) = kind.question(&server.state) else { return };
+async fn check(server: &Server, kind: CheckKind) {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let Some(mut question) = kind.hash_request(&server.state) else { return };
     let (mut before, mut differed) = (None, false);
     loop {
-        let Some(found) = round(server, question).await else { return };
+        let Some(found) = compare_members(server, question).await else { return };
         let revision = question.revision;
         let waits = match found {
-            Found::Equal { members, waiting } if !differed || !waiting => {
+            Comparison::Equal { members, waiting } if !differed || !waiting => {
                 tracing::debug!(?kind, members, revision, "corruption check passed: hashes match");
                 return;
             }
-            Found::Equal { waiting, .. } | Found::Undecided { waiting } => waiting && Instant::now() < deadline,
-            Found::Different(_) => false,
+            Comparison::Equal { waiting, .. } | Comparison::Undecided { waiting } => waiting && Instant::now() < deadline,
+            Comparison::Different(_) => false,
         };
         if !differed {
             tracing::warn!(?kind, whose = found.names(), revision, waits, "hash mismatch between members");
@@ -257,25 +257,25 @@ async fn check(server: &Server, kind: Kind) {
         }
         if waits {
             before = None;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         } else if before.replace(found).is_some() {
             break;
         }
         // A compaction's hash stays available until ten newer ones exist, so only a full check
         // needs a newer revision.
-        if let Kind::Full { .. } = kind {
-            let Some(newer) = kind.question(&server.state) else { return };
+        if let CheckKind::Full { .. } = kind {
+            let Some(newer) = kind.hash_request(&server.state) else { return };
             question = newer;
         }
     }
     match before {
-        Some(Found::Different(whose)) => {
+        Some(Comparison::Different(whose)) => {
             for id in whose {
                 raise(server, id).await;
             }
         }
-        Some(Found::Undecided { .. }) => raise(server, 0).await,
-        Some(Found::Equal { .. }) | None => tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond"),
+        Some(Comparison::Undecided { .. }) => raise(server, 0).await,
+        Some(Comparison::Equal { .. }) | None => tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond"),
     }
 }
 
@@ -295,22 +295,22 @@ async fn raise(server: &Server, id: u64) {
 }
 
 /// Verifies any CORRUPT alarm that names this member. Never returns.
-pub async fn examine(server: &Server) {
+pub async fn verify_alarm(server: &Server) {
     let me = server.identity.member_id;
     let is_accused = || server.state.is_alarmed(me, AlarmType::Corrupt);
     loop {
         if is_accused() {
             let is_wrong = differs(server, &is_accused).await;
-            server.own_history.is_wrong.store(is_wrong, Ordering::Relaxed);
+            server.local_corruption.is_corrupt.store(is_wrong, Ordering::Relaxed);
             if is_wrong {
                 tracing::error!("data corruption: this member's hash differs from the majority's; rejecting reads until the CORRUPT alarm is disarmed");
             }
             while is_accused() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            server.own_history.is_wrong.store(false, Ordering::Relaxed);
+            server.local_corruption.is_corrupt.store(false, Ordering::Relaxed);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -320,25 +320,25 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
     let mut before = None;
     while is_wanted() {
         let began = Instant::now();
-        let Some(question) = (Kind::Full { paced: false }).question(&server.state) else { return false };
-        let found = round(server, question).await;
+        let Some(question) = (CheckKind::Full { paced: false }).hash_request(&server.state) else { return false };
+        let found = compare_members(server, question).await;
         match &found {
-            Some(Found::Equal { waiting: false, .. } | Found::Undecided { waiting: false }) => return false,
-            Some(Found::Different(whose)) if before == found => return whose.contains(&server.identity.member_id),
+            Some(Comparison::Equal { waiting: false, .. } | Comparison::Undecided { waiting: false }) => return false,
+            Some(Comparison::Different(whose)) if before == found => return whose.contains(&server.identity.member_id),
             _ => {}
         }
         before = found;
         // Back off: peers may be down for a while, and a full hash is expensive.
-        tokio::time::sleep(LOOK.max(began.elapsed() * STEP_REST)).await;
+        tokio::time::sleep(POLL_INTERVAL.max(began.elapsed() * STEP_SLEEP_FACTOR)).await;
     }
     false
 }
 
 /// The startup check. Fails if more peers have a different hash than have the same one.
-pub async fn initial_is_fine(server: &Server) -> bool {
+pub async fn initial_check_passes(server: &Server) -> bool {
     let revision = server.state.store().revision();
     let question = pb::HashQuestion { revision, ..Default::default() };
-    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, ANSWER_INITIAL));
+    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, INITIAL_RPC_TIMEOUT));
     let Some(own) = own else { return true };
     let comparable = || others.iter().filter_map(|(id, answer)| Some((*id, answer.filter(|answer| answer.1 == own.1)?.0)));
     let different: Vec<String> = comparable().filter(|(_, hash)| *hash != own.0).map(|(id, _)| format!("{id:x}")).collect();
@@ -357,35 +357,35 @@ mod tests {
     use rusd_storage::{LogPosition, raft};
 
     #[test]
-    fn who_is_in_the_minority_differs() {
+    fn the_minority_is_reported_as_different() {
         let of = |own: u32, others: &[(u64, u32, i64)]| {
             let others: Vec<_> = others.iter().map(|(id, hash, compacted)| (*id, Some((*hash, *compacted)))).collect();
             compare(1, (own, 5), &others)
         };
-        assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5)]), Found::Equal { members: 3, waiting: false });
-        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5)]), Found::Different(vec![3]));
-        assert_eq!(of(8, &[(2, 7, 5), (3, 7, 5)]), Found::Different(vec![1]), "the leader itself");
-        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 4)]), Found::Equal { members: 2, waiting: true }, "a different compact revision is not comparable");
-        assert_eq!(of(7, &[(2, 8, 5)]), Found::Undecided { waiting: false });
-        assert_eq!(of(7, &[(2, 8, 5), (3, 9, 5)]), Found::Undecided { waiting: false });
-        assert_eq!(of(7, &[(2, 8, 5), (3, 7, 4)]), Found::Undecided { waiting: true }, "the third is about to compact");
-        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5), (4, 7, 4), (5, 8, 4)]), Found::Undecided { waiting: true }, "two of five");
-        assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5), (4, 9, 5), (5, 8, 5)]), Found::Different(vec![4, 5]));
-        assert_eq!(compare(1, (7, 5), &[(2, None), (3, None)]), Found::Equal { members: 1, waiting: true }, "no peer to compare with");
+        assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5)]), Comparison::Equal { members: 3, waiting: false });
+        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5)]), Comparison::Different(vec![3]));
+        assert_eq!(of(8, &[(2, 7, 5), (3, 7, 5)]), Comparison::Different(vec![1]), "the leader itself");
+        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 4)]), Comparison::Equal { members: 2, waiting: true }, "a different compact revision is not comparable");
+        assert_eq!(of(7, &[(2, 8, 5)]), Comparison::Undecided { waiting: false });
+        assert_eq!(of(7, &[(2, 8, 5), (3, 9, 5)]), Comparison::Undecided { waiting: false });
+        assert_eq!(of(7, &[(2, 8, 5), (3, 7, 4)]), Comparison::Undecided { waiting: true }, "the third is about to compact");
+        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5), (4, 7, 4), (5, 8, 4)]), Comparison::Undecided { waiting: true }, "two of five");
+        assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5), (4, 9, 5), (5, 8, 5)]), Comparison::Different(vec![4, 5]));
+        assert_eq!(compare(1, (7, 5), &[(2, None), (3, None)]), Comparison::Equal { members: 1, waiting: true }, "no peer to compare with");
     }
 
-    struct Nobody;
+    struct NullSink;
 
-    impl raft::ResultSink for Nobody {
+    impl raft::ResultSink for NullSink {
         fn applied(&self, _: u64, _: u64, _: LogPosition, _: command::ApplyResult) {}
         fn advanced(&self, _: LogPosition) {}
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn only_releases_that_hash_alike_are_compared() {
+    async fn only_equal_hash_formats_are_compared() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(Nobody)).expect("a store");
-        for (form, known) in [(0, false), (FORM, true), (FORM + 1, false)] {
+        let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(NullSink)).expect("a store");
+        for (form, known) in [(0, false), (HASH_FORMAT, true), (HASH_FORMAT + 1, false)] {
             let question = pb::HashQuestion { revision: 1, form, ..Default::default() };
             assert_eq!(serve_hash(&opened.state, question).await.known, known, "form {form}");
         }

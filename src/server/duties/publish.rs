@@ -2,7 +2,7 @@
 //! it serves clients only afterwards. The leader also publishes the names of initial members that
 //! have not started yet.
 
-use crate::identity::Founder;
+use crate::identity::InitialMember;
 use crate::server::requests::principal::Principal;
 use crate::server::{Error, Server};
 use rusd_storage::Rejection;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Delay between attempts. Each attempt itself waits for a leader.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time that initial members get to publish their own names.
-const NAME_AFTER: Duration = Duration::from_secs(1);
+const NAME_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// A permanent failure to publish.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), 
             None | Some(Err(Error::Stopped)) => return Err(PublishError::Stopped),
             Some(Err(error)) => tracing::warn!(%error, "failed to publish local member to cluster through raft"),
         }
-        if cancel.run_until_cancelled(tokio::time::sleep(RETRY)).await.is_none() {
+        if cancel.run_until_cancelled(tokio::time::sleep(RETRY_DELAY)).await.is_none() {
             return Err(PublishError::Stopped);
         }
     }
@@ -58,23 +58,23 @@ pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), 
 /// every name in `--initial-cluster`, even of members that never started. The first log entry,
 /// identical on all initial members, cannot carry names: it holds only the inputs of the cluster
 /// id.
-pub async fn name_founders(server: &Server, founders: &[Founder]) {
-    tokio::time::sleep(NAME_AFTER).await;
+pub async fn publish_initial_names(server: &Server, founders: &[InitialMember]) {
+    tokio::time::sleep(NAME_GRACE_PERIOD).await;
     loop {
-        server.consensus.until_it_leads().await;
+        server.consensus.wait_until_leader().await;
         let members = server.state.members();
         if members.is_empty() {
             // The first entry isn't applied yet.
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
-        let nameless = |founder: &&Founder| members.iter().any(|member| member.id == founder.id && member.name.is_empty());
+        let nameless = |founder: &&InitialMember| members.iter().any(|member| member.id == founder.id && member.name.is_empty());
         let Some(founder) = founders.iter().find(nameless) else { return };
         // This record has no data directory id, so it is rejected if the member publishes first.
         let record = command::PublishMember { id: founder.id, name: founder.name.clone(), ..command::PublishMember::default() };
         if let Err(error) = server.propose.submit(proposal::Command::PublishMember(record), &Principal::member()).await {
             tracing::debug!(%error, "failed to publish an initial member's name");
-            tokio::time::sleep(NAME_AFTER).await;
+            tokio::time::sleep(NAME_GRACE_PERIOD).await;
         }
     }
 }

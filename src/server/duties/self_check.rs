@@ -7,33 +7,33 @@
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
 use rusd_storage::engine::Engine;
-use rusd_storage::mvcc::Check;
+use rusd_storage::mvcc::CheckProgress;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 /// Rate limit of the scrub.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct ScrubPace {
     /// After each step, sleep this many times as long as the step took.
-    pub rest: u32,
+    pub sleep_factor: u32,
     /// Maximum sleep after a step. On a slow disk a step is mostly I/O wait, which costs no CPU.
-    pub rest_max: Duration,
+    pub max_sleep: Duration,
     /// Minimum time between the starts of two full passes.
-    pub pass: Duration,
+    pub min_pass_interval: Duration,
 }
 
-impl Default for Pace {
+impl Default for ScrubPace {
     fn default() -> Self {
-        Self { rest: 1000, rest_max: Duration::from_secs(2), pass: Duration::from_secs(60) }
+        Self { sleep_factor: 1000, max_sleep: Duration::from_secs(2), min_pass_interval: Duration::from_secs(60) }
     }
 }
 
 /// Runs until `stop`, or until the store fails for any reason.
-pub async fn run(engine: Engine, state: Arc<State>, pace: Pace, stop: CancellationToken) {
+pub async fn run(engine: Engine, state: Arc<State>, pace: ScrubPace, stop: CancellationToken) {
     let failure = engine.failure();
-    let mut check = Check::default();
-    let (mut delay, mut next_pass) = (pace.rest_max, Instant::now() + pace.pass);
+    let mut check = CheckProgress::default();
+    let (mut delay, mut next_pass) = (pace.max_sleep, Instant::now() + pace.min_pass_interval);
     while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() && failure.borrow().is_none() {
         // Fetch the store for each step, because a snapshot install replaces it.
         let store = state.store();
@@ -45,11 +45,11 @@ pub async fn run(engine: Engine, state: Arc<State>, pace: Pace, stop: Cancellati
         let done = match step.await {
             Ok((so_far, done, took)) => {
                 check = so_far;
-                delay = (took * pace.rest).min(pace.rest_max);
+                delay = (took * pace.sleep_factor).min(pace.max_sleep);
                 done
             }
             Err(error) if error.is_panic() => {
-                check = Check::default();
+                check = CheckProgress::default();
                 Err(StorageError::Contradiction("traversing the index panicked".into()))
             }
             Err(_) => return,
@@ -58,7 +58,7 @@ pub async fn run(engine: Engine, state: Arc<State>, pace: Pace, stop: Cancellati
             Ok(false) => {}
             Ok(true) => {
                 delay = delay.max(next_pass.saturating_duration_since(Instant::now()));
-                next_pass = Instant::now() + delay + pace.pass;
+                next_pass = Instant::now() + delay + pace.min_pass_interval;
             }
             Err(error) => {
                 engine.measures().checks.failures.inc();

@@ -12,13 +12,13 @@ use rusd_storage::engine::Engine;
 use std::time::{Duration, Instant};
 
 /// Interval between disk checks.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a leader transfer, successful or not.
-const REST: Duration = Duration::from_secs(30);
+const TRANSFER_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// Whether the disk is slow.
-pub fn is_sick(engine: &Engine, election_timeout: Duration) -> bool {
-    engine.metrics().is_sick(election_timeout, election_timeout * 5)
+pub fn is_slow(engine: &Engine, election_timeout: Duration) -> bool {
+    engine.metrics().is_slow(election_timeout, election_timeout * 5)
 }
 
 /// Transfers leadership whenever the disk is slow.
@@ -26,17 +26,17 @@ pub async fn watch(server: &Server) {
     let election_timeout = server.config.election_timeout;
     let mut rest_until = Instant::now();
     loop {
-        server.consensus.until_it_leads().await;
+        server.consensus.wait_until_leader().await;
         if Instant::now() >= rest_until
-            && is_sick(&server.engine, election_timeout)
-            && let Some(to) = server.members.hand_over().healthy_successor()
+            && is_slow(&server.engine, election_timeout)
+            && let Some(to) = server.members.leader_transfer().healthy_successor()
         {
-            rest_until = Instant::now() + REST;
+            rest_until = Instant::now() + TRANSFER_COOLDOWN;
             tracing::warn!(to = format!("{to:x}"), "slow fsync: this leader's disk is sick; transferring leadership");
-            if let Err(error) = server.members.hand_over().to(to, election_timeout, server.consensus.timeouts().stall).await {
+            if let Err(error) = server.members.leader_transfer().to(to, election_timeout, server.consensus.timeouts().stall).await {
                 tracing::warn!(%error, "leader transfer failed");
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,50 +1,50 @@
 //! Disk space management: low-space warnings, the NOSPACE alarm and online defragmentation.
 
-use crate::server::consensus::log_purging::ample_bytes;
+use crate::server::consensus::log_purging::retention_bytes;
 use crate::server::requests::quota;
 use crate::server::{Error, Server};
 use rusd_storage::StorageError;
 use rusd_storage::command::AlarmType;
-use rusd_storage::engine::{Engine, Space, Usage, megabytes};
+use rusd_storage::engine::{Engine, Space, Usage, format_mib};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Interval between disk checks.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A member that has been unreachable for less than this may be restarting.
-const GONE: Duration = Duration::from_secs(30);
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// Warn when free space falls below this multiple of the alarm threshold, and again each time it
 /// halves.
-const WARNING: u64 = 4;
+const DISK_WARNING_FACTOR: u64 = 4;
 
 /// Warn at this many tenths of the quota, and again at the next tenth.
-const QUOTA_WARNING: u64 = 8;
+const QUOTA_WARNING_TENTHS: u64 = 8;
 
 /// Interval between checks of the file size.
-const RECLAIM_LOOK: Duration = Duration::from_secs(2);
+const RECLAIM_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// After each defragmentation step, sleep this many times as long as it took. With longer sleeps,
 /// concurrent writes would make the new file as large as the old one.
-const REST: u32 = 2;
+const STEP_SLEEP_FACTOR: u32 = 2;
 /// After a defragmentation, wait this many times as long as it took; only once as long if writes or
 /// a compaction have severely fragmented the file again.
-const LONG_REST: u32 = 9;
+const COOLDOWN_FACTOR: u32 = 9;
 /// Above this many bytes written per poll the member is busy and needs its disk and CPU. The file
 /// may then grow to three times its live size plus [`BUSY_SPARE_BYTES`].
 const BUSY_BYTES: u64 = 2 << 20;
 const BUSY_SPARE_BYTES: u64 = 128 << 20;
 /// Number of purge attempts, and the delay between them.
-const PURGE_TURNS: usize = 50;
-const PURGE_TURN: Duration = Duration::from_millis(50);
-const TRIM_TURNS: usize = 10;
+const PURGE_ATTEMPTS: usize = 50;
+const PURGE_RETRY_DELAY: Duration = Duration::from_millis(50);
+const TRIM_ATTEMPTS: usize = 10;
 /// Cooldown after concurrent writes kept the file from shrinking much.
-const IN_VAIN: Duration = Duration::from_secs(30);
+const INEFFECTIVE_COOLDOWN: Duration = Duration::from_secs(30);
 /// Slack allowed above 1.5 times the file's live size; a quarter of it when disk space is low.
 const SPARE_BYTES: u64 = 32 << 20;
 
 /// Measures the store and its disk, warns, and raises the NOSPACE alarm when either is full. Polls,
 /// because other processes can also fill the disk.
 pub async fn watch(server: &Server) {
-    let (mut free_at_warning, mut fullness, mut need) = (u64::MAX, 0, Need::default());
+    let (mut free_at_warning, mut fullness, mut need) = (u64::MAX, 0, QuorumDependency::default());
     loop {
         let engine = server.engine.clone();
         // The disk may hang.
@@ -59,23 +59,23 @@ pub async fn watch(server: &Server) {
         if let Some(limit) = server.config.quota_bytes {
             fullness = warn_of_quota(server, limit, fullness);
         }
-        server.quota.set_needed(need.must_stop_writes(server));
-        if server.quota.is_disk_short(server) || (server.quota.is_exceeded(server) && !server.state.has_alarm(AlarmType::Nospace)) {
+        server.quota.set_quorum_needs_disk(need.must_stop_writes(server));
+        if server.quota.is_disk_full(server) || (server.quota.is_exceeded(server) && !server.state.has_alarm(AlarmType::Nospace)) {
             quota::raise(server).await;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Decides whether the quorum depends on this member's disk. If one disk of three is full, only
 /// that member falls behind, as in etcd.
 #[derive(Default)]
-struct Need {
+struct QuorumDependency {
     /// Since when too few other voters have been available.
     since: Option<Instant>,
 }
 
-impl Need {
+impl QuorumDependency {
     /// Whether low disk space here must stop all writes, because too many other voters are also low
     /// or have long been unreachable.
     fn must_stop_writes(&mut self, server: &Server) -> bool {
@@ -88,14 +88,14 @@ impl Need {
             self.since = None;
             return false;
         }
-        needs(low) || self.since.get_or_insert_with(Instant::now).elapsed() > GONE
+        needs(low) || self.since.get_or_insert_with(Instant::now).elapsed() > RESTART_GRACE_PERIOD
     }
 }
 
 /// Warns if free space has halved since the last warning. Returns the free space at the latest
 /// warning.
 fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
-    if space.free >= WARNING * space.low() {
+    if space.free >= DISK_WARNING_FACTOR * space.low() {
         return u64::MAX;
     }
     if space.free > free_at_warning / 2 || space.free >> 20 == free_at_warning >> 20 {
@@ -107,11 +107,11 @@ fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
         total = space.total,
         alarm,
         "low disk space: {} of {} free; writes are rejected below {}. Delete other files on the disk of {}, or run {}",
-        megabytes(space.free),
-        megabytes(space.total),
-        megabytes(alarm),
+        format_mib(space.free),
+        format_mib(space.total),
+        format_mib(alarm),
         server.config.data_dir.display(),
-        quota::less_history(server),
+        quota::compaction_commands(server),
     );
     space.free
 }
@@ -120,17 +120,17 @@ fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
 fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
     let size = server.state.held_bytes();
     let tenths = size.saturating_mul(10) / limit.max(1);
-    if tenths < QUOTA_WARNING || tenths <= tenths_at_warning {
-        return if tenths + 1 < QUOTA_WARNING { 0 } else { tenths_at_warning };
+    if tenths < QUOTA_WARNING_TENTHS || tenths <= tenths_at_warning {
+        return if tenths + 1 < QUOTA_WARNING_TENTHS { 0 } else { tenths_at_warning };
     }
     if tenths < 10 {
         tracing::warn!(
             current_size_bytes = size,
             quota_size_bytes = limit,
             "database is approaching its quota: {} of {} used (--quota-backend-bytes). Before writes are rejected, run {}, or raise the quota on all members",
-            megabytes(size),
-            megabytes(limit),
-            quota::less_history(server),
+            format_mib(size),
+            format_mib(limit),
+            quota::compaction_commands(server),
         );
     }
     tenths
@@ -140,20 +140,20 @@ fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
 /// requests.
 pub async fn reclaim(server: &Server) {
     let log_bytes = || server.engine.metrics().log_bytes.get();
-    let (mut written, mut last) = (log_bytes(), None::<Reclaimed>);
+    let (mut written, mut last) = (log_bytes(), None::<ReclaimOutcome>);
     loop {
-        tokio::time::sleep(RECLAIM_LOOK).await;
+        tokio::time::sleep(RECLAIM_POLL_INTERVAL).await;
         let before = server.engine.usage();
         let was_written = log_bytes() - std::mem::replace(&mut written, log_bytes());
         let is_busy = was_written > BUSY_BYTES && !server.engine.is_low();
-        let is_due = if is_busy { is_much_too_fat(before) } else { is_fat(before, server.engine.is_low()) };
-        if !is_due || last.as_ref().is_some_and(|last| last.at.elapsed() < last.rest(is_busy, before)) {
+        let is_due = if is_busy { is_severely_fragmented(before) } else { is_fragmented(before, server.engine.is_low()) };
+        if !is_due || last.as_ref().is_some_and(|last| last.at.elapsed() < last.delay(is_busy, before)) {
             continue;
         }
         let begun = Instant::now();
         let requests = Arc::clone(&server.requests);
         // Under heavy writes, the longer it takes the less it gains.
-        let factor = if is_busy { 0 } else { REST };
+        let factor = if is_busy { 0 } else { STEP_SLEEP_FACTOR };
         // Do not throttle while a Defragment RPC waits for this run.
         let rest = move |took: Duration| {
             if requests.defragmenting.get() == 0 {
@@ -175,39 +175,39 @@ pub async fn reclaim(server: &Server) {
         }
         let in_vain = gained <= before.file_bytes.saturating_sub(before.frame_bytes) / 4;
         // Only concurrent changes can leave a new file severely fragmented.
-        let was_busy = is_busy || (!fails && is_much_too_fat(after) && !server.engine.is_low());
-        last = Some(Reclaimed { at: Instant::now(), took: begun.elapsed(), failed: fails, in_vain, was_busy });
+        let was_busy = is_busy || (!fails && is_severely_fragmented(after) && !server.engine.is_low());
+        last = Some(ReclaimOutcome { at: Instant::now(), took: begun.elapsed(), failed: fails, ineffective: in_vain, was_busy });
     }
 }
 
 /// Outcome of the last background defragmentation.
-struct Reclaimed {
+struct ReclaimOutcome {
     at: Instant,
     took: Duration,
     failed: bool,
     /// The file barely shrank.
-    in_vain: bool,
+    ineffective: bool,
     /// There were heavy writes at some point during the run.
     was_busy: bool,
 }
 
-impl Reclaimed {
+impl ReclaimOutcome {
     /// Delay before the next run may start.
-    fn rest(&self, is_busy: bool, usage: Usage) -> Duration {
+    fn delay(&self, is_busy: bool, usage: Usage) -> Duration {
         // Concurrent writes spoiled the last run, and they have stopped.
         if self.was_busy && !is_busy {
             return Duration::ZERO;
         }
-        let rest = if is_much_too_fat(usage) && !self.failed { self.took } else { self.took * LONG_REST };
-        if self.in_vain { rest.max(IN_VAIN) } else { rest }
+        let rest = if is_severely_fragmented(usage) && !self.failed { self.took } else { self.took * COOLDOWN_FACTOR };
+        if self.ineffective { rest.max(INEFFECTIVE_COOLDOWN) } else { rest }
     }
 }
 
-fn is_much_too_fat(usage: Usage) -> bool {
+fn is_severely_fragmented(usage: Usage) -> bool {
     usage.file_bytes > 3 * usage.frame_bytes + BUSY_SPARE_BYTES
 }
 
-fn is_fat(usage: Usage, disk_is_low: bool) -> bool {
+fn is_fragmented(usage: Usage, disk_is_low: bool) -> bool {
     usage.file_bytes > usage.frame_bytes / 2 * 3 + if disk_is_low { SPARE_BYTES / 4 } else { SPARE_BYTES }
 }
 
@@ -223,30 +223,30 @@ async fn shrink(engine: &Engine, rest: impl Fn(Duration) + Send + 'static) -> Re
 /// that need that log get a snapshot.
 async fn purge_log(server: &Server) {
     // If purging the whole log is not enough, it would only force needless snapshots.
-    if server.engine.lacks_for_a_copy() > server.engine.log_bytes() / 4 * 5 {
+    if server.engine.missing_space_for_copy() > server.engine.log_bytes() / 4 * 5 {
         return;
     }
-    for _ in 0..PURGE_TURNS {
+    for _ in 0..PURGE_ATTEMPTS {
         let (engine, consensus) = (&server.engine, &server.consensus);
-        if engine.lacks_for_a_copy() == 0 || consensus.make_snapshot().await.is_err() || consensus.purge_log().await.is_err() {
+        if engine.missing_space_for_copy() == 0 || consensus.make_snapshot().await.is_err() || consensus.purge_log().await.is_err() {
             return;
         }
-        tokio::time::sleep(PURGE_TURN).await;
+        tokio::time::sleep(PURGE_RETRY_DELAY).await;
     }
 }
 
 /// Gives the log purger time to drop log beyond the retention size, so that it is not copied.
 async fn trim_log(server: &Server) {
     let (consensus, catchup) = (&server.consensus, server.config.snapshot_catchup_entries);
-    let is_needed = consensus.is_lacking(&server.state, server.members.presence(), consensus.applied_index().saturating_sub(catchup));
+    let is_needed = consensus.is_any_member_behind(&server.state, server.members.presence(), consensus.applied_index().saturating_sub(catchup));
     if is_needed || consensus.make_snapshot().await.is_err() {
         return;
     }
-    for _ in 0..TRIM_TURNS {
-        if server.engine.log_bytes() <= ample_bytes(&server.state) {
+    for _ in 0..TRIM_ATTEMPTS {
+        if server.engine.log_bytes() <= retention_bytes(&server.state) {
             return;
         }
-        tokio::time::sleep(PURGE_TURN).await;
+        tokio::time::sleep(PURGE_RETRY_DELAY).await;
     }
 }
 
@@ -274,26 +274,26 @@ mod tests {
     use super::*;
 
     const TOOK: Duration = Duration::from_secs(10);
-    const FAT: Usage = Usage { frame_bytes: 100 << 20, file_bytes: 200 << 20 };
-    const MUCH_TOO_FAT: Usage = Usage { frame_bytes: 100 << 20, file_bytes: 700 << 20 };
+    const FRAGMENTED: Usage = Usage { frame_bytes: 100 << 20, file_bytes: 200 << 20 };
+    const SEVERELY_FRAGMENTED: Usage = Usage { frame_bytes: 100 << 20, file_bytes: 700 << 20 };
 
-    fn calm() -> Reclaimed {
-        Reclaimed { at: Instant::now(), took: TOOK, failed: false, in_vain: false, was_busy: false }
+    fn calm() -> ReclaimOutcome {
+        ReclaimOutcome { at: Instant::now(), took: TOOK, failed: false, ineffective: false, was_busy: false }
     }
 
     #[test]
-    fn a_file_that_is_much_too_large_does_not_wait_for_the_long_rest() {
-        assert_eq!(calm().rest(false, FAT), TOOK * LONG_REST);
+    fn a_severely_fragmented_file_skips_the_long_cooldown() {
+        assert_eq!(calm().delay(false, FRAGMENTED), TOOK * COOLDOWN_FACTOR);
         for is_busy in [false, true] {
-            assert_eq!(calm().rest(is_busy, MUCH_TOO_FAT), TOOK);
-            assert_eq!(Reclaimed { in_vain: true, ..calm() }.rest(is_busy, MUCH_TOO_FAT), IN_VAIN);
-            assert_eq!(Reclaimed { failed: true, ..calm() }.rest(is_busy, MUCH_TOO_FAT), TOOK * LONG_REST);
+            assert_eq!(calm().delay(is_busy, SEVERELY_FRAGMENTED), TOOK);
+            assert_eq!(ReclaimOutcome { ineffective: true, ..calm() }.delay(is_busy, SEVERELY_FRAGMENTED), INEFFECTIVE_COOLDOWN);
+            assert_eq!(ReclaimOutcome { failed: true, ..calm() }.delay(is_busy, SEVERELY_FRAGMENTED), TOOK * COOLDOWN_FACTOR);
         }
     }
 
     #[test]
-    fn what_writes_have_spoiled_is_done_again_when_they_have_ended() {
-        let spoiled = Reclaimed { in_vain: true, was_busy: true, ..calm() };
-        assert_eq!((spoiled.rest(true, MUCH_TOO_FAT), spoiled.rest(false, FAT)), (IN_VAIN, Duration::ZERO));
+    fn a_run_spoiled_by_writes_is_repeated_once_they_stop() {
+        let spoiled = ReclaimOutcome { ineffective: true, was_busy: true, ..calm() };
+        assert_eq!((spoiled.delay(true, SEVERELY_FRAGMENTED), spoiled.delay(false, FRAGMENTED)), (INEFFECTIVE_COOLDOWN, Duration::ZERO));
     }
 }

@@ -9,24 +9,24 @@ use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// Interval between samples.
-const EVERY: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Takes 24 KiB.
-const NOTES_MAX: usize = 1024;
+const MAX_SAMPLES: usize = 1024;
 
 /// (time, revision) samples, oldest first. Times are from the monotonic clock.
 #[derive(Default)]
-pub struct Times(Mutex<Vec<(Instant, i64)>>);
+pub struct RevisionTimes(Mutex<Vec<(Instant, i64)>>);
 
-impl Times {
+impl RevisionTimes {
     /// Records `revision` as current at `at`.
     fn add(&self, at: Instant, revision: i64) {
         let mut notes = self.0.lock();
-        if notes.len() == NOTES_MAX {
+        if notes.len() == MAX_SAMPLES {
             let mut place = 0;
             // Keep the first sample: it marks when sampling started.
             notes.retain(|_| {
                 place += 1;
-                place > NOTES_MAX / 2 || place % 2 == 1
+                place > MAX_SAMPLES / 2 || place % 2 == 1
             });
         }
         notes.push((at, revision));
@@ -46,7 +46,7 @@ impl Times {
         let (note, next) = (notes.get(place)?, notes.get(place + 1));
         // Only new revisions are sampled, so nothing was written until one interval before the next
         // sample.
-        Some((note.1, age(note).min(next.map_or(Duration::ZERO, age) + EVERY)))
+        Some((note.1, age(note).min(next.map_or(Duration::ZERO, age) + SAMPLE_INTERVAL)))
     }
 
     /// Age and revision of each sample, oldest first.
@@ -57,21 +57,21 @@ impl Times {
 }
 
 /// Samples the revision whenever it has changed.
-pub async fn note(server: &Server) {
+pub async fn sample(server: &Server) {
     loop {
-        let is_new = server.times.newest() != Some(server.state.store().revision());
+        let is_new = server.revision_times.newest() != Some(server.state.store().revision());
         // A member that is catching up would record a stale revision as current.
         if is_new && server.read.linearizable().await.is_ok() {
             let revision = server.state.store().revision();
-            server.times.add(Instant::now(), revision);
+            server.revision_times.add(Instant::now(), revision);
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 
 #[test]
-fn what_was_written_lately_took_no_longer_than_between_two_notes() {
-    let (times, now) = (Times::default(), Instant::now());
+fn the_duration_of_recent_writes_is_bounded_by_the_sample_interval() {
+    let (times, now) = (RevisionTimes::default(), Instant::now());
     let secs = Duration::from_secs;
     assert_eq!(times.since(secs(5)), None);
     let near = |found: Option<(i64, Duration)>| found.map(|(revision, took)| (revision, took.as_secs()));
@@ -85,13 +85,13 @@ fn what_was_written_lately_took_no_longer_than_between_two_notes() {
 }
 
 #[test]
-fn notes_are_few_and_reach_back_to_the_first() {
-    let (times, start) = (Times::default(), Instant::now());
+fn samples_are_bounded_and_keep_the_first() {
+    let (times, start) = (RevisionTimes::default(), Instant::now());
     let count = 100_000;
-    (0..count).for_each(|number| times.add(start + EVERY * number, i64::from(number)));
+    (0..count).for_each(|number| times.add(start + SAMPLE_INTERVAL * number, i64::from(number)));
     let notes = times.0.lock();
-    assert!(notes.len() <= NOTES_MAX && notes.is_sorted());
+    assert!(notes.len() <= MAX_SAMPLES && notes.is_sorted());
     assert_eq!((notes[0].1, notes[notes.len() - 1].1), (0, i64::from(count) - 1));
-    let newest = &notes[notes.len() - NOTES_MAX / 4..];
+    let newest = &notes[notes.len() - MAX_SAMPLES / 4..];
     assert!(newest.windows(2).all(|pair| pair[1].1 == pair[0].1 + 1), "the newest samples are not thinned");
 }

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of unsettled revokes. This also caps the expiries per tick, at 1000 per second.
-const REVOKES_MAX: usize = 500;
+const MAX_PENDING_REVOKES: usize = 500;
 /// A revoke with an unknown outcome is retried this long after the expiry.
-const REVOKE_RETRY: Duration = Duration::from_secs(7);
+const UNKNOWN_REVOKE_RETRY_DELAY: Duration = Duration::from_secs(7);
 /// Delay before retrying a revoke that was certainly not appended.
-const REFUSED_RETRY: Duration = Duration::from_millis(500);
+const REJECTED_REVOKE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// An idle lease is checkpointed (its remaining TTL is written to the log) at least this often.
 const CHECKPOINT_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// Minimum interval between checkpoints of one lease.
@@ -29,16 +29,16 @@ const EXTENSION_MIN: Duration = Duration::from_secs(1);
 const CHECKPOINT_BATCH: usize = 1000;
 /// Maximum number of checkpoint entries written by a departing leader, which bounds its successor's
 /// wait.
-const PARTING_BATCHES: usize = 50;
+const MAX_FINAL_CHECKPOINT_BATCHES: usize = 50;
 /// A lease with a pending keep-alive does not expire for this long, while its checkpoint is
 /// cleared.
-const CLEARING: Duration = Duration::from_secs(2);
+const CLEAR_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// A new leader with at least this many leases spreads their expiries over time.
-const SPREAD_FROM: usize = 1000;
+const MIN_LEASES_TO_SPREAD: usize = 1000;
 /// Expiry rate when expiries are spread.
-const SPREAD_PER_SECOND: u32 = 750;
+const SPREAD_EXPIRIES_PER_SECOND: u32 = 750;
 
-pub(super) struct Clock {
+pub(super) struct LeaseClock {
     /// What a new leader adds to each TTL: one election timeout.
     extension: Duration,
     /// The latest term seen; deadlines are set only if this member is its leader.
@@ -46,12 +46,12 @@ pub(super) struct Clock {
     /// This clock's time at its last advance.
     now: Instant,
     /// The real time at the last advance.
-    looked: Instant,
+    real_now: Instant,
     /// Whether there was a quorum at the last advance.
-    heard: bool,
-    pub leases: HashMap<i64, Deadline>,
+    has_quorum: bool,
+    pub leases: HashMap<i64, LeaseDeadline>,
     /// Heap of (due, id) for each lease's next expiry step. Stale entries are skipped.
-    pub ends: BinaryHeap<Reverse<(Instant, i64)>>,
+    pub expiries: BinaryHeap<Reverse<(Instant, i64)>>,
     /// Heap of (due, id) for each lease's next checkpoint. Stale entries are skipped.
     checkpoints: BinaryHeap<Reverse<(Instant, i64)>>,
     /// Leases with a pending keep-alive whose checkpoint must be cleared first.
@@ -65,7 +65,7 @@ pub(super) struct Clock {
 
 /// Whether the log holds a checkpoint for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Checkpoint {
+pub(super) enum CheckpointState {
     /// There is no checkpoint.
     None,
     /// A checkpoint entry is in flight. There is at most one, so they cannot be reordered.
@@ -76,18 +76,18 @@ pub(super) enum Checkpoint {
 
 /// Expiry state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum ExpiryState {
     /// Not expired yet; the lease expires at its deadline.
     Open,
     /// Declared expired at this instant; a revoke is in flight.
     Revoking(Instant),
     /// Declared expired; the revoke is retried at this instant.
-    Again(Instant),
+    RetryAt(Instant),
 }
 
 /// Outcome of a revoke attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Attempt {
+pub(super) enum RevokeOutcome {
     /// The lease is gone.
     Gone,
     /// The revoke was not appended.
@@ -96,13 +96,13 @@ pub(super) enum Attempt {
     Unknown,
 }
 
-pub(super) struct Deadline {
+pub(super) struct LeaseDeadline {
     ttl_secs: i64,
     /// The log index of the grant; 0 if it isn't known.
     granted: u64,
     pub at: Instant,
-    end: End,
-    checkpoint: Checkpoint,
+    expiry: ExpiryState,
+    checkpoint: CheckpointState,
     /// When the next checkpoint is due, unless the lease is renewed first.
     checkpoint_at: Instant,
     /// The lease's key in [`LeaseClock::checkpoints`]. Renewals do not move it.
@@ -113,16 +113,16 @@ pub(super) struct Deadline {
 
 /// Time without a keep-alive before a lease is first checkpointed. Clients renew after a third of
 /// the TTL, so healthy leases cause no writes.
-fn silence(ttl: Duration) -> Duration {
+fn first_checkpoint_delay(ttl: Duration) -> Duration {
     (ttl * 3 / 5 + TICK).min(CHECKPOINT_INTERVAL_MAX)
 }
 
 /// Interval between further checkpoints of an idle lease.
-fn interval(ttl: Duration) -> Duration {
+fn checkpoint_interval(ttl: Duration) -> Duration {
     (ttl / 5).clamp(CHECKPOINT_INTERVAL_MIN, CHECKPOINT_INTERVAL_MAX)
 }
 
-impl Deadline {
+impl LeaseDeadline {
     fn settled(&mut self) -> CancellationToken {
         self.settled.get_or_insert_default().clone()
     }
@@ -138,16 +138,16 @@ impl Deadline {
         let left = self.at.saturating_duration_since(now);
         let told = left.saturating_sub(extension.min(EXTENSION_MIN));
         let secs = (told.as_secs() + u64::from(told.subsec_nanos() > 0)).max(1) as i64;
-        let tells_something = self.end == End::Open && self.checkpoint != Checkpoint::Proposing && !left.is_zero() && secs < self.ttl_secs;
+        let tells_something = self.expiry == ExpiryState::Open && self.checkpoint != CheckpointState::Proposing && !left.is_zero() && secs < self.ttl_secs;
         tells_something.then_some(secs)
     }
 
     /// When the next expiry step of this lease is due.
     fn due(&self) -> Option<Instant> {
-        match self.end {
-            End::Open => Some(self.at),
-            End::Revoking(_) => None,
-            End::Again(at) => Some(at),
+        match self.expiry {
+            ExpiryState::Open => Some(self.at),
+            ExpiryState::Revoking(_) => None,
+            ExpiryState::RetryAt(at) => Some(at),
         }
     }
 }
@@ -156,22 +156,22 @@ pub(super) enum Renewal {
     Renewed(i64),
     Gone,
     /// The lease has expired; its revoke is not applied yet.
-    Ends(CancellationToken),
+    Expiring(CancellationToken),
     /// A checkpoint entry must settle first, which is quick.
-    Soon(CancellationToken),
+    AwaitingCheckpoint(CancellationToken),
 }
 
-impl Clock {
+impl LeaseClock {
     pub fn new(extension: Duration) -> Self {
         let now = Instant::now();
         Self {
             extension,
             term: Term::default(),
             now,
-            looked: now,
-            heard: true,
+            real_now: now,
+            has_quorum: true,
             leases: HashMap::new(),
-            ends: BinaryHeap::new(),
+            expiries: BinaryHeap::new(),
             checkpoints: BinaryHeap::new(),
             clears: Vec::new(),
             clearing: false,
@@ -182,7 +182,7 @@ impl Clock {
 
     /// Switches to a newer term and discards the old one's state. Returns true if deadlines must be
     /// set for the new term. A call with a stale `term`, from a racing caller, is ignored.
-    pub fn turn_to(&mut self, term: Term) -> bool {
+    pub fn enter_term(&mut self, term: Term) -> bool {
         let newer = term.number > self.term.number || (term.number == self.term.number && term.ours && !self.term.ours);
         if newer {
             *self = Self { term, ..Self::new(self.extension) };
@@ -199,10 +199,10 @@ impl Clock {
     /// passes between a call without a quorum and the next call with one, because clients could not
     /// renew meanwhile.
     pub fn advance(&mut self, now: Instant, heard: bool) {
-        if self.heard {
-            self.now += now.saturating_duration_since(self.looked);
+        if self.has_quorum {
+            self.now += now.saturating_duration_since(self.real_now);
         }
-        (self.looked, self.heard) = (now, heard);
+        (self.real_now, self.has_quorum) = (now, heard);
     }
 
     /// This clock's time at its last advance.
@@ -212,31 +212,31 @@ impl Clock {
 
     /// Whether there was a quorum at the last advance. Without one, leases are neither expired nor
     /// renewed.
-    pub fn heard(&self) -> bool {
-        self.heard
+    pub fn has_quorum(&self) -> bool {
+        self.has_quorum
     }
 
     /// Starts the deadline of a newly granted lease. The id may be reused from an earlier lease.
     pub fn start(&mut self, lease: &state::Lease) {
         let ttl = secs(lease.ttl_secs);
-        self.start_with(lease, ttl, silence(ttl));
+        self.start_with(lease, ttl, first_checkpoint_delay(ttl));
     }
 
     fn start_with(&mut self, lease: &state::Lease, left: Duration, pause: Duration) {
         let at = self.now + left;
-        let checkpoint = if lease.remaining_ttl_secs > 0 { Checkpoint::Set } else { Checkpoint::None };
-        let (ttl_secs, granted, end) = (lease.ttl_secs, lease.granted, End::Open);
-        let deadline = Deadline { ttl_secs, granted, at, end, checkpoint, checkpoint_at: at, queued: None, settled: None };
+        let checkpoint = if lease.remaining_ttl_secs > 0 { CheckpointState::Set } else { CheckpointState::None };
+        let (ttl_secs, granted, end) = (lease.ttl_secs, lease.granted, ExpiryState::Open);
+        let deadline = LeaseDeadline { ttl_secs, granted, at, expiry: end, checkpoint, checkpoint_at: at, queued: None, settled: None };
         if let Some(mut earlier) = self.leases.insert(lease.id, deadline) {
             earlier.settle();
         }
-        self.ends.push(Reverse((at, lease.id)));
+        self.expiries.push(Reverse((at, lease.id)));
         self.schedule_checkpoint(lease.id, pause);
     }
 
     /// Returns the deadline of an existing lease. If its grant was not observed, the deadline
     /// starts now.
-    pub fn know(&mut self, lease: &state::Lease) -> &mut Deadline {
+    pub fn get_or_start(&mut self, lease: &state::Lease) -> &mut LeaseDeadline {
         if self.leases.get(&lease.id).is_none_or(|deadline| deadline.granted != lease.granted) {
             self.start(lease);
         }
@@ -264,13 +264,13 @@ impl Clock {
         };
         let mut ends: Vec<(Duration, &state::Lease)> = leases.iter().map(|lease| (left(lease), lease)).collect();
         ends.sort_unstable_by_key(|(left, lease)| (*left, lease.id));
-        let spread = ends.len() >= SPREAD_FROM;
+        let spread = ends.len() >= MIN_LEASES_TO_SPREAD;
         // Earliest time for the next expiry, keeping expiries 1/750 s apart.
         let mut free = Duration::ZERO;
         for (left, lease) in ends {
             let left = if spread { left.max(free) } else { left };
-            free = left + Duration::from_secs(1) / SPREAD_PER_SECOND;
-            self.start_with(lease, left, interval(secs(lease.ttl_secs)));
+            free = left + Duration::from_secs(1) / SPREAD_EXPIRIES_PER_SECOND;
+            self.start_with(lease, left, checkpoint_interval(secs(lease.ttl_secs)));
         }
     }
 
@@ -278,11 +278,11 @@ impl Clock {
     /// parent module explains why.
     pub fn take_expired(&mut self) -> Vec<i64> {
         let mut expired = Vec::new();
-        while self.revokes < REVOKES_MAX {
-            let Some(Reverse((at, id))) = self.ends.peek().copied().filter(|Reverse((at, _))| *at <= self.now) else { break };
-            self.ends.pop();
+        while self.revokes < MAX_PENDING_REVOKES {
+            let Some(Reverse((at, id))) = self.expiries.peek().copied().filter(|Reverse((at, _))| *at <= self.now) else { break };
+            self.expiries.pop();
             let Some(deadline) = self.leases.get_mut(&id).filter(|deadline| deadline.due() == Some(at)) else { continue };
-            deadline.end = End::Revoking(self.now);
+            deadline.expiry = ExpiryState::Revoking(self.now);
             self.revokes += 1;
             expired.push(id);
         }
@@ -292,25 +292,25 @@ impl Clock {
     /// Returns the grant to revoke, if the attempt is still needed. While it was queued, a client
     /// may have revoked the lease and reused its id.
     pub fn revoking(&self, id: i64) -> Option<u64> {
-        self.leases.get(&id).filter(|deadline| matches!(deadline.end, End::Revoking(_))).map(|deadline| deadline.granted)
+        self.leases.get(&id).filter(|deadline| matches!(deadline.expiry, ExpiryState::Revoking(_))).map(|deadline| deadline.granted)
     }
 
     /// Records the outcome of a revoke requested by `take_expired`.
-    pub fn revoke_ended(&mut self, id: i64, attempt: Attempt) {
+    pub fn revoke_ended(&mut self, id: i64, attempt: RevokeOutcome) {
         self.revokes -= 1;
         let Some(deadline) = self.leases.get_mut(&id) else { return };
-        let End::Revoking(since) = deadline.end else { return };
+        let ExpiryState::Revoking(since) = deadline.expiry else { return };
         deadline.settle();
         let again = match attempt {
-            Attempt::Gone => {
+            RevokeOutcome::Gone => {
                 self.leases.remove(&id);
                 return;
             }
-            Attempt::Refused => self.now + REFUSED_RETRY,
-            Attempt::Unknown => (since + REVOKE_RETRY).max(self.now),
+            RevokeOutcome::Refused => self.now + REJECTED_REVOKE_RETRY_DELAY,
+            RevokeOutcome::Unknown => (since + UNKNOWN_REVOKE_RETRY_DELAY).max(self.now),
         };
-        deadline.end = End::Again(again);
-        self.ends.push(Reverse((again, id)));
+        deadline.expiry = ExpiryState::RetryAt(again);
+        self.expiries.push(Reverse((again, id)));
     }
 
     /// Returns the checkpoints that are due, which are those of idle leases.
@@ -323,9 +323,9 @@ impl Clock {
             deadline.queued = None;
             let mut pause = deadline.checkpoint_at.saturating_duration_since(self.now);
             if pause.is_zero() {
-                pause = interval(secs(deadline.ttl_secs));
+                pause = checkpoint_interval(secs(deadline.ttl_secs));
                 if let Some(remaining_ttl_secs) = deadline.remaining_ttl_secs(self.now, self.extension) {
-                    deadline.checkpoint = Checkpoint::Proposing;
+                    deadline.checkpoint = CheckpointState::Proposing;
                     items.push(lease_checkpoint::Item { id, remaining_ttl_secs, granted: deadline.granted });
                 }
             }
@@ -337,13 +337,13 @@ impl Clock {
     /// Returns checkpoints of all leases for a successor, in batches of one entry each. If there
     /// are too many, leases with the smallest fraction of their TTL left take priority.
     pub fn take_remaining(&mut self) -> Vec<Vec<lease_checkpoint::Item>> {
-        let left = |deadline: &Deadline| deadline.remaining_ttl_secs(self.now, self.extension);
+        let left = |deadline: &LeaseDeadline| deadline.remaining_ttl_secs(self.now, self.extension);
         let told = self.leases.iter().filter_map(|(id, deadline)| Some((left(deadline)?, deadline.ttl_secs, *id)));
         let mut told: Vec<(i64, i64, i64)> = told.collect();
         told.sort_unstable_by_key(|(left, ttl, id)| (left.saturating_mul(1000) / ttl, *id));
-        told.truncate(PARTING_BATCHES * CHECKPOINT_BATCH);
+        told.truncate(MAX_FINAL_CHECKPOINT_BATCHES * CHECKPOINT_BATCH);
         for (_, _, id) in &told {
-            self.leases.entry(*id).and_modify(|deadline| deadline.checkpoint = Checkpoint::Proposing);
+            self.leases.entry(*id).and_modify(|deadline| deadline.checkpoint = CheckpointState::Proposing);
         }
         let item = |&(remaining_ttl_secs, _, id): &(i64, i64, i64)| lease_checkpoint::Item {
             id,
@@ -371,10 +371,10 @@ impl Clock {
 
     /// Must be called when an entry from [`Self::take_clears`] has settled, or its outcome is
     /// unknown.
-    pub fn clear_ended(&mut self, ids: &[i64], left: Checkpoint) {
+    pub fn clear_ended(&mut self, ids: &[i64], left: CheckpointState) {
         self.clearing = false;
         for id in ids {
-            if let Some(deadline) = self.leases.get_mut(id).filter(|deadline| deadline.checkpoint == Checkpoint::Proposing) {
+            if let Some(deadline) = self.leases.get_mut(id).filter(|deadline| deadline.checkpoint == CheckpointState::Proposing) {
                 deadline.checkpoint = left;
                 deadline.settle();
             }
@@ -385,13 +385,13 @@ impl Clock {
     /// before a renewal is acknowledged, because the next leader would resume from it.
     pub fn checkpoint_ended(&mut self, id: i64) {
         let Some(deadline) = self.leases.get_mut(&id) else { return };
-        if deadline.checkpoint == Checkpoint::Proposing {
-            deadline.checkpoint = Checkpoint::Set;
+        if deadline.checkpoint == CheckpointState::Proposing {
+            deadline.checkpoint = CheckpointState::Set;
             deadline.settle();
         } else {
             // The id was reused meanwhile. The checkpoint is for the earlier lease, but members on
             // older releases have stored it with this one.
-            deadline.checkpoint = Checkpoint::Proposing;
+            deadline.checkpoint = CheckpointState::Proposing;
             self.clears.push(id);
         }
     }
@@ -402,30 +402,30 @@ impl Clock {
             return Renewal::Gone;
         };
         let now = self.now;
-        let deadline = self.know(&lease);
+        let deadline = self.get_or_start(&lease);
         // The lease may be overdue before a tick has declared it expired. etcd also makes the
         // keep-alive wait for the revoke then.
-        if deadline.end != End::Open || deadline.at <= now {
-            return Renewal::Ends(deadline.settled());
+        if deadline.expiry != ExpiryState::Open || deadline.at <= now {
+            return Renewal::Expiring(deadline.settled());
         }
-        if deadline.checkpoint == Checkpoint::Proposing {
-            return Renewal::Soon(deadline.settled());
+        if deadline.checkpoint == CheckpointState::Proposing {
+            return Renewal::AwaitingCheckpoint(deadline.settled());
         }
-        if deadline.checkpoint == Checkpoint::Set || lease.remaining_ttl_secs > 0 {
-            deadline.checkpoint = Checkpoint::Proposing;
-            let (settled, at) = (deadline.settled(), deadline.at.max(now + CLEARING));
+        if deadline.checkpoint == CheckpointState::Set || lease.remaining_ttl_secs > 0 {
+            deadline.checkpoint = CheckpointState::Proposing;
+            let (settled, at) = (deadline.settled(), deadline.at.max(now + CLEAR_GRACE_PERIOD));
             if at > deadline.at {
                 deadline.at = at;
-                self.ends.push(Reverse((at, id)));
+                self.expiries.push(Reverse((at, id)));
             }
             self.clears.push(id);
-            return Renewal::Soon(settled);
+            return Renewal::AwaitingCheckpoint(settled);
         }
         let ttl = secs(deadline.ttl_secs);
         deadline.at = now + ttl;
         let (at, ttl_secs) = (deadline.at, deadline.ttl_secs);
-        self.ends.push(Reverse((at, id)));
-        self.schedule_checkpoint(id, silence(ttl));
+        self.expiries.push(Reverse((at, id)));
+        self.schedule_checkpoint(id, first_checkpoint_delay(ttl));
         self.shrink();
         Renewal::Renewed(ttl_secs)
     }
@@ -440,11 +440,11 @@ impl Clock {
     /// Rebuilds the heaps when most of their entries are stale, so that their size is bounded by
     /// the number of leases. Each keep-alive leaves a stale entry behind.
     pub(super) fn shrink(&mut self) {
-        if self.ends.len() > 64 + 4 * self.leases.len() {
-            self.ends = self.leases.iter().filter_map(|(id, deadline)| Some(Reverse((deadline.due()?, *id)))).collect();
+        if self.expiries.len() > 64 + 4 * self.leases.len() {
+            self.expiries = self.leases.iter().filter_map(|(id, deadline)| Some(Reverse((deadline.due()?, *id)))).collect();
         }
         if self.checkpoints.len() > 64 + 4 * self.leases.len() {
-            let due = |(id, deadline): (&i64, &Deadline)| deadline.queued.map(|due| Reverse((due, *id)));
+            let due = |(id, deadline): (&i64, &LeaseDeadline)| deadline.queued.map(|due| Reverse((due, *id)));
             self.checkpoints = self.leases.iter().filter_map(due).collect();
         }
     }

@@ -1,6 +1,6 @@
 //! Log entries proposed by the lease clock: revokes and checkpoints.
 
-use super::clock::{Attempt, Checkpoint};
+use super::clock::{RevokeOutcome, CheckpointState};
 use super::{Error, Leases};
 use rusd_storage::Rejection;
 use rusd_storage::command::{LeaseCheckpoint, LeaseExpire, LeaseRevoke, lease_checkpoint, proposal};
@@ -9,13 +9,13 @@ use std::time::Duration;
 use tracing::{debug, warn};
 
 /// Delay after a failed entry, before its waiters trigger another.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Smaller ids were chosen by clients, which may reuse them. Server-chosen ids are random and
 /// almost always larger; their leases use only commands that older releases know, so a downgrade
 /// stays possible.
-const CHOSEN_BY_CLIENTS: i64 = 1 << 32;
+const MIN_SERVER_CHOSEN_ID: i64 = 1 << 32;
 /// Time a departing leader spends checkpointing its leases.
-const PARTING: Duration = Duration::from_millis(500);
+const FINAL_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Leases {
     /// Makes one attempt to revoke an expired lease.
@@ -28,23 +28,23 @@ impl Leases {
         }
     }
 
-    async fn try_revoke(&self, id: i64, term: u64) -> Attempt {
+    async fn try_revoke(&self, id: i64, term: u64) -> RevokeOutcome {
         let granted = {
             let clock = self.clock.lock();
             match clock.revoking(id).filter(|_| clock.term() == Some(term)) {
                 Some(granted) => granted,
-                None => return Attempt::Refused,
+                None => return RevokeOutcome::Refused,
             }
         };
         // Consensus also rejects proposals without a quorum, but notices the loss later.
-        if !self.leadership.is_followed(term) {
-            return Attempt::Refused;
+        if !self.leadership.has_quorum(term) {
+            return RevokeOutcome::Refused;
         }
-        let names_grant = id < CHOSEN_BY_CLIENTS && granted != 0 && self.leadership.all_know_grants();
+        let names_grant = id < MIN_SERVER_CHOSEN_ID && granted != 0 && self.leadership.all_support_grant_index();
         // The state may hold a newer grant that the clock has not observed yet. Check this last,
         // after the members' protocol versions.
         if self.state.lease(id, false).is_some_and(|(lease, _)| lease.granted != granted) {
-            return Attempt::Refused;
+            return RevokeOutcome::Refused;
         }
         let command = match names_grant {
             true => proposal::Command::LeaseExpire(LeaseExpire { id, granted }),
@@ -53,13 +53,13 @@ impl Leases {
         match self.leadership.submit_in_term(command, term).await {
             Ok(_) => {
                 self.expired.inc();
-                Attempt::Gone
+                RevokeOutcome::Gone
             }
-            Err(Error::Rejected(Rejection::LeaseNotFound)) => Attempt::Gone,
-            Err(Error::NotLeader | Error::TooManyRequests) => Attempt::Refused,
+            Err(Error::Rejected(Rejection::LeaseNotFound)) => RevokeOutcome::Gone,
+            Err(Error::NotLeader | Error::TooManyRequests) => RevokeOutcome::Refused,
             Err(error) => {
                 debug!(%error, lease = id, "failed to revoke an expired lease");
-                Attempt::Unknown
+                RevokeOutcome::Unknown
             }
         }
     }
@@ -77,7 +77,7 @@ impl Leases {
         if clock.term() == Some(term) {
             ids.iter().for_each(|id| clock.checkpoint_ended(*id));
         }
-        self.hurry_clears(&clock);
+        self.notify_clears(&clock);
     }
 
     /// Drops the items of revoked leases, which the clock notices only later. The others carry
@@ -95,18 +95,18 @@ impl Leases {
     pub(super) async fn clear(self: Arc<Self>, ids: Vec<i64>, term: u64) {
         let items = ids.iter().map(|id| lease_checkpoint::Item { id: *id, remaining_ttl_secs: 0, granted: 0 }).collect();
         let left = match self.write(items, term).await {
-            Ok(()) => Checkpoint::None,
+            Ok(()) => CheckpointState::None,
             Err(error) => {
                 debug!(%error, "failed to clear lease checkpoints");
-                tokio::time::sleep(AGAIN).await;
-                Checkpoint::Set
+                tokio::time::sleep(RETRY_DELAY).await;
+                CheckpointState::Set
             }
         };
         let mut clock = self.clock.lock();
         if clock.term() == Some(term) {
             clock.clear_ended(&ids, left);
         }
-        self.hurry_clears(&clock);
+        self.notify_clears(&clock);
     }
 
     async fn write(&self, items: Vec<lease_checkpoint::Item>, term: u64) -> Result<(), Error> {
@@ -115,7 +115,7 @@ impl Leases {
 
     /// Checkpoints all leases for the next leader. Called last before shutdown or a leader
     /// transfer. A no-op on followers; takes at most `FINAL_CHECKPOINT_TIMEOUT`.
-    pub async fn part(self: &Arc<Self>) {
+    pub async fn checkpoint_all(self: &Arc<Self>) {
         let (parts, term) = {
             let Ok(mut clock) = self.leading_clock() else { return };
             (clock.take_remaining(), clock.term())
@@ -124,6 +124,6 @@ impl Leases {
         // Spawn tasks, because an in-flight entry must be tracked to completion even after the
         // timeout.
         let written: Vec<_> = parts.into_iter().map(|items| tokio::spawn(self.clone().checkpoint(items, term))).collect();
-        let _ = tokio::time::timeout(PARTING, futures::future::join_all(written)).await;
+        let _ = tokio::time::timeout(FINAL_CHECKPOINT_TIMEOUT, futures::future::join_all(written)).await;
     }
 }

@@ -19,12 +19,12 @@ impl RaftLeadership {
     /// Creates an instance bound to `server`.
     pub fn of(server: &Arc<Server>) -> Self {
         let leadership = Self::default();
-        leadership.know(server);
+        leadership.set_server(server);
         leadership
     }
 
     /// Binds the server. Only the first call has an effect.
-    pub fn know(&self, server: &Arc<Server>) {
+    pub fn set_server(&self, server: &Arc<Server>) {
         let _ = self.0.set(Arc::downgrade(server));
     }
 
@@ -43,41 +43,41 @@ impl Leadership for RaftLeadership {
         Term { number, ours }
     }
 
-    fn is_followed(&self, term: u64) -> bool {
+    fn has_quorum(&self, term: u64) -> bool {
         self.server().is_some_and(|server| {
             let status = server.consensus.status();
             status.leader == server.identity.member_id && status.term == term
         })
     }
 
-    fn leads_alone(&self) -> Option<u64> {
+    fn single_member_term(&self) -> Option<u64> {
         let server = self.server()?;
         let consensus = &server.consensus;
         let (leader, term) = consensus.believed_leadership();
-        consensus.sole_term().filter(|applied| *applied == term && leader == consensus.member_id())
+        consensus.single_member_term().filter(|applied| *applied == term && leader == consensus.member_id())
     }
 
     /// A ReadIndex batch proves leadership by quorum, and is shared by many callers.
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let server = self.server().ok_or(Error::Stopped)?;
-            if self.leads().is_none() {
+            if self.leader_term().is_none() {
                 return Err(Error::NotLeader);
             }
             server.read.confirmed().await?;
             // ReadIndex also succeeds on a follower, so check that this member is still the leader.
-            self.leads().map(|_| ()).ok_or(Error::NotLeader)
+            self.leader_term().map(|_| ()).ok_or(Error::NotLeader)
         })
     }
 
     fn catch_up(&self, apply_timeout: Option<Duration>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let server = self.server().ok_or(Error::Stopped)?;
-            if self.leads().is_none() {
+            if self.leader_term().is_none() {
                 return Err(Error::NotLeader);
             }
             server.read.linearizable_within(apply_timeout).await?;
-            self.leads().map(|_| ()).ok_or(Error::NotLeader)
+            self.leader_term().map(|_| ()).ok_or(Error::NotLeader)
         })
     }
 
@@ -90,7 +90,7 @@ impl Leadership for RaftLeadership {
 
     /// Checks both the published and the live protocol versions. The published one shows that a
     /// member has tracked grants since then; the live one, that it has not been downgraded.
-    fn all_know_grants(&self) -> bool {
+    fn all_support_grant_index(&self) -> bool {
         self.server().is_some_and(|server| {
             let now = |member: &MemberRecord| server.members.presence().seen(member.id).map_or(LEASE_GRANTS_SINCE, |seen| seen.protocol);
             server.state.members().iter().all(|member| member.protocol_version.min(now(member)) >= LEASE_GRANTS_SINCE)

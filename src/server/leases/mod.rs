@@ -48,7 +48,7 @@ pub mod leadership;
 pub mod routing;
 
 use crate::server::Error;
-use clock::{Clock, Renewal};
+use clock::{LeaseClock, Renewal};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use rusd_storage::command::{ApplyResult, Response, proposal, state};
@@ -66,14 +66,14 @@ const TICK: Duration = Duration::from_millis(500);
 /// Maximum number of revokes proposed but not yet applied.
 const REVOKES_IN_FLIGHT: usize = 16;
 /// Interval between full scans for leases whose grant was not observed.
-const RECONCILE: Duration = Duration::from_secs(5);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a keep-alive waits for this member to apply all committed entries.
-const APPLIED: Duration = Duration::from_millis(300);
+const APPLY_TIMEOUT: Duration = Duration::from_millis(300);
 /// In a batch, some leases may have to wait. The others are renewed again if their renewals have
 /// become older than this.
-pub const FRESH: Duration = Duration::from_millis(100);
+pub const MAX_RENEWAL_AGE: Duration = Duration::from_millis(100);
 /// How long [`RenewWait::Soon`] waits for checkpoint entries.
-const SOON: Duration = Duration::from_millis(300);
+const CHECKPOINT_WAIT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The clock's view of the replicated state.
 pub trait LeaseState: Send + Sync + 'static {
@@ -113,15 +113,15 @@ pub trait Leadership: Send + Sync + 'static {
     fn term(&self) -> Term;
     /// Whether a quorum has acknowledged this member as leader of `term` within the last election
     /// timeout. Does not wait.
-    fn is_followed(&self, term: u64) -> bool;
+    fn has_quorum(&self, term: u64) -> bool;
     /// The current term, if this member is its leader, has a quorum and has applied its first
     /// entry.
-    fn leads(&self) -> Option<u64> {
+    fn leader_term(&self) -> Option<u64> {
         let term = self.term();
-        (term.ours && self.is_followed(term.number)).then_some(term.number)
+        (term.ours && self.has_quorum(term.number)).then_some(term.number)
     }
     /// Like [`Self::leader_term`], for a single-member cluster, which needs no quorum confirmation.
-    fn leads_alone(&self) -> Option<u64> {
+    fn single_member_term(&self) -> Option<u64> {
         None
     }
     /// Confirms leadership with a quorum.
@@ -135,7 +135,7 @@ pub trait Leadership: Send + Sync + 'static {
     /// Proposes only if this member is still the leader of `term`; never forwards.
     fn submit_in_term(&self, command: proposal::Command, term: u64) -> BoxFuture<'_, Result<Response, Error>>;
     /// Whether all members support revokes that carry a grant index.
-    fn all_know_grants(&self) -> bool {
+    fn all_support_grant_index(&self) -> bool {
         true
     }
 }
@@ -154,7 +154,7 @@ pub struct TimeToLive {
 /// Which leases of a batch a renewal waits for. An expired lease has no result until it is revoked,
 /// which may take seconds and should not block the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum RenewWait {
     /// Does not wait for expired leases.
     Soon,
     /// Waits for at least the first lease.
@@ -163,7 +163,7 @@ pub enum Until {
     All,
 }
 
-impl Until {
+impl RenewWait {
     /// Whether these results suffice.
     fn is_met(self, answers: &[Option<i64>]) -> bool {
         match self {
@@ -178,9 +178,9 @@ impl Until {
 pub trait LeaderLeases: Send + Sync + 'static {
     /// Renews leases. Returns each id's TTL in order: 0 if the lease is gone, `None` if its revoke
     /// is pending.
-    fn renew(&self, ids: Vec<i64>, until: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>>;
+    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>>;
     /// Renews one lease if that needs no waiting; otherwise returns `None`.
-    fn renew_at_once(&self, _id: i64) -> Option<i64> {
+    fn try_renew_now(&self, _id: i64) -> Option<i64> {
         None
     }
     /// Returns a lease's remaining TTL; `None` if there is no such lease.
@@ -192,7 +192,7 @@ pub struct Leases {
     state: Arc<dyn LeaseState>,
     leadership: Arc<dyn Leadership>,
     request_timeout: Duration,
-    clock: Mutex<Clock>,
+    clock: Mutex<LeaseClock>,
     /// Signals that keep-alives are waiting for checkpoints to be cleared.
     clears: Notify,
     in_flight: Arc<Semaphore>,
@@ -204,7 +204,7 @@ pub struct Leases {
 
 /// What the leases that could not be renewed yet are waiting for.
 #[derive(Default)]
-struct Waiting {
+struct PendingRenewals {
     /// Fires when the first of them can be retried. A client or another leader may also revoke it,
     /// so it must be polled as well.
     first: Option<CancellationToken>,
@@ -224,7 +224,7 @@ impl Leases {
             state,
             leadership,
             request_timeout,
-            clock: Mutex::new(Clock::new(election_timeout)),
+            clock: Mutex::new(LeaseClock::new(election_timeout)),
             clears: Notify::new(),
             in_flight: Arc::new(Semaphore::new(REVOKES_IN_FLIGHT)),
             renewed: Counter::default(),
@@ -275,29 +275,29 @@ impl Leases {
 
     /// Returns the clock if this member is the leader of the current term, with or without a
     /// quorum. In a new term, sets the deadlines first.
-    fn own_clock(&self) -> Option<MutexGuard<'_, Clock>> {
+    fn own_clock(&self) -> Option<MutexGuard<'_, LeaseClock>> {
         // Read the term before locking, because reading it may wait for apply.
         let term = self.leadership.term();
         let mut clock = self.clock.lock();
-        if clock.turn_to(term) {
+        if clock.enter_term(term) {
             clock.promote(&self.state.leases());
         }
         let term = clock.term()?;
         // Read the time before checking the quorum. If the process is paused in between, no renewal
         // counts from a time when there may have been another leader.
         let now = Instant::now();
-        clock.advance(now, self.leadership.is_followed(term));
+        clock.advance(now, self.leadership.has_quorum(term));
         Some(clock)
     }
 
     /// Like [`Self::own_clock`], but requires a quorum, as expiring and renewing do.
-    fn leading_clock(&self) -> Result<MutexGuard<'_, Clock>, Error> {
-        self.own_clock().filter(|clock| clock.heard()).ok_or(Error::NotLeader)
+    fn leading_clock(&self) -> Result<MutexGuard<'_, LeaseClock>, Error> {
+        self.own_clock().filter(|clock| clock.has_quorum()).ok_or(Error::NotLeader)
     }
 
     fn tick(self: &Arc<Self>) {
         let Ok(clock) = self.leading_clock() else { return };
-        let due = clock.now() >= clock.reconciled + RECONCILE;
+        let due = clock.now() >= clock.reconciled + RECONCILE_INTERVAL;
         drop(clock);
         if due {
             self.reconcile();
@@ -320,7 +320,7 @@ impl Leases {
         let Some(mut clock) = self.own_clock() else { return };
         clock.reconciled = clock.now();
         for lease in &leases {
-            clock.know(lease);
+            clock.get_or_start(lease);
         }
         if clock.leases.len() > leases.len() {
             // A lease may have been granted since the listing, so check the state again.
@@ -331,7 +331,7 @@ impl Leases {
     }
 
     /// Wakes the task that clears checkpoints, if any keep-alive waits for that.
-    fn hurry_clears(&self, clock: &Clock) {
+    fn notify_clears(&self, clock: &LeaseClock) {
         if clock.wants_clears() {
             self.clears.notify_one();
         }
@@ -349,9 +349,9 @@ impl Leases {
 
     /// Renews what can be renewed from memory, and returns what the rest wait for. A lease is
     /// reported as gone only if the state has `caught_up` since the request arrived.
-    fn try_renew(&self, ids: &[i64], answers: &mut [Option<i64>], caught_up: bool) -> Result<Waiting, Error> {
+    fn try_renew(&self, ids: &[i64], answers: &mut [Option<i64>], caught_up: bool) -> Result<PendingRenewals, Error> {
         let mut clock = self.leading_clock()?;
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingRenewals::default();
         for (id, answer) in ids.iter().zip(answers.iter_mut()).filter(|(_, answer)| answer.is_none()) {
             let settled = match clock.renew(*id, self.state.as_ref()) {
                 Renewal::Renewed(ttl_secs) => {
@@ -364,34 +364,34 @@ impl Leases {
                 }
                 // Its grant may be unapplied; there is no notification for that.
                 Renewal::Gone => CancellationToken::new(),
-                Renewal::Ends(settled) => settled,
-                Renewal::Soon(settled) => waiting.soon.get_or_insert(settled).clone(),
+                Renewal::Expiring(settled) => settled,
+                Renewal::AwaitingCheckpoint(settled) => waiting.soon.get_or_insert(settled).clone(),
             };
             waiting.first.get_or_insert(settled);
         }
-        self.hurry_clears(&clock);
+        self.notify_clears(&clock);
         Ok(waiting)
     }
 
-    async fn renew_here(&self, ids: Vec<i64>, until: Until) -> Result<Vec<Option<i64>>, Error> {
+    async fn renew_locally(&self, ids: Vec<i64>, until: RenewWait) -> Result<Vec<Option<i64>>, Error> {
         let mut answers: Vec<Option<i64>> = vec![None; ids.len()];
         let (begun, mut oldest) = (Instant::now(), None);
         loop {
             // A hung disk stalls apply here, while the other members and lease time move on. Renew
             // the leases known here anyway, or their owners would lose them because of this disk.
-            let caught_up = match self.leadership.catch_up(Some(APPLIED)).await {
+            let caught_up = match self.leadership.catch_up(Some(APPLY_TIMEOUT)).await {
                 Err(Error::TimeoutApplied) => self.leadership.confirm().await.map(|()| false)?,
                 caught_up => caught_up.map(|()| true)?,
             };
-            if oldest.is_some_and(|oldest: Instant| oldest.elapsed() > FRESH) {
+            if oldest.is_some_and(|oldest: Instant| oldest.elapsed() > MAX_RENEWAL_AGE) {
                 // A client counts the TTL from when it receives the response.
                 answers.iter_mut().filter(|answer| answer.is_some_and(|ttl_secs| ttl_secs > 0)).for_each(|answer| *answer = None);
                 oldest = None;
             }
             oldest = oldest.or_else(|| Some(Instant::now()));
-            let Waiting { first, soon } = self.try_renew(&ids, &mut answers, caught_up)?;
+            let PendingRenewals { first, soon } = self.try_renew(&ids, &mut answers, caught_up)?;
             let settled = match until {
-                Until::Soon => soon.filter(|_| begun.elapsed() < SOON),
+                RenewWait::Soon => soon.filter(|_| begun.elapsed() < CHECKPOINT_WAIT_TIMEOUT),
                 _ => first.filter(|_| !until.is_met(&answers)),
             };
             let Some(settled) = settled else { break };
@@ -401,13 +401,13 @@ impl Leases {
         Ok(answers)
     }
 
-    async fn ask_here(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
+    async fn time_to_live_locally(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
         self.leadership.catch_up(None).await?;
         drop(self.leading_clock()?);
         let Some((lease, keys)) = self.state.lease(id, keys) else { return Ok(None) };
         let mut clock = self.leading_clock()?;
         let now = clock.now();
-        let at = clock.know(&lease).at;
+        let at = clock.get_or_start(&lease).at;
         let ttl_secs = match at.checked_duration_since(now) {
             Some(left) => left.as_secs() as i64,
             None => -(now.duration_since(at).as_secs() as i64),
@@ -417,19 +417,19 @@ impl Leases {
 }
 
 impl LeaderLeases for Leases {
-    fn renew(&self, ids: Vec<i64>, until: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(async move {
-            match tokio::time::timeout(self.request_timeout, self.renew_here(ids, until)).await {
+            match tokio::time::timeout(self.request_timeout, self.renew_locally(ids, until)).await {
                 Ok(answer) => answer,
                 Err(_) => Err(Error::Timeout),
             }
         })
     }
 
-    fn renew_at_once(&self, id: i64) -> Option<i64> {
+    fn try_renew_now(&self, id: i64) -> Option<i64> {
         let mut clock = self.clock.lock();
         let now = Instant::now();
-        let term = self.leadership.leads_alone()?;
+        let term = self.leadership.single_member_term()?;
         // The new term's deadlines are not set yet.
         if clock.term() != Some(term) {
             return None;
@@ -441,16 +441,16 @@ impl LeaderLeases for Leases {
                 Some(ttl_secs)
             }
             Renewal::Gone => Some(0),
-            Renewal::Ends(_) => None,
-            Renewal::Soon(_) => {
-                self.hurry_clears(&clock);
+            Renewal::Expiring(_) => None,
+            Renewal::AwaitingCheckpoint(_) => {
+                self.notify_clears(&clock);
                 None
             }
         }
     }
 
     fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
-        Box::pin(self.ask_here(id, keys))
+        Box::pin(self.time_to_live_locally(id, keys))
     }
 }
 

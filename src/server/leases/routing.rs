@@ -6,8 +6,8 @@
 //! lease is revoked. Requests never wait for a deposed leader.
 
 use crate::server::Error;
-use crate::server::leases::{LeaderLeases, TimeToLive, Until};
-use crate::server::turnover::{Known, Turnover};
+use crate::server::leases::{LeaderLeases, TimeToLive, RenewWait};
+use crate::server::turnover::{LeaderView, LeaderChange};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -17,32 +17,32 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Number of ids at which a batch is full. Its last request may exceed this.
-const BATCH_MAX: usize = 4096;
+const MAX_BATCH_IDS: usize = 4096;
 /// A further RPC is started only if the last one is slow: a leader on an older release blocks a
 /// whole batch on its expiring leases.
-const CALLS_MAX: usize = 8;
+const MAX_RPCS_IN_FLIGHT: usize = 8;
 /// An RPC that takes longer counts as slow.
-const SLOW: Duration = Duration::from_millis(50);
+const SLOW_RPC_THRESHOLD: Duration = Duration::from_millis(50);
 /// Maximum number of queued keep-alives; more are rejected.
-const WAITING_MAX: usize = 65_536;
+const MAX_QUEUED_IDS: usize = 65_536;
 /// Initial retry delay. It doubles while a lease waits for its revoke.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum retry delay. Thousands of expired leases may wait for a second or more.
-const RETRY_MAX: Duration = Duration::from_millis(400);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(400);
 
 /// Routes to the leader: `local` returns [`Error::NotLeader`] unless this member is the leader, and
 /// `remote` forwards to it.
-pub struct LeaseRouting {
-    here: Arc<dyn LeaderLeases>,
-    there: Arc<dyn LeaderLeases>,
-    turnover: Turnover,
+pub struct LeaseRouter {
+    local: Arc<dyn LeaderLeases>,
+    remote: Arc<dyn LeaderLeases>,
+    leader_change: LeaderChange,
     request_timeout: Duration,
-    gathered: Mutex<Gathered>,
+    queue: Mutex<RenewQueue>,
 }
 
 #[derive(Default)]
-struct Gathered {
-    waiting: VecDeque<Question>,
+struct RenewQueue {
+    waiting: VecDeque<RenewRequest>,
     /// Total number of lease ids in the queued requests.
     ids: usize,
     calls: usize,
@@ -50,25 +50,25 @@ struct Gathered {
 }
 
 /// Each lease's new TTL; `None` for those that must be retried.
-type Renewed = Result<Vec<Option<i64>>, NoRenewal>;
+type Renewed = Result<Vec<Option<i64>>, RenewFailure>;
 
 /// Leases to renew, and the channel for the result.
-struct Question {
+struct RenewRequest {
     ids: Vec<i64>,
-    asker: oneshot::Sender<Renewed>,
+    reply: oneshot::Sender<Renewed>,
 }
 
 /// Why an RPC renewed nothing. A retry may succeed.
 #[derive(Clone, Copy)]
-enum NoRenewal {
+enum RenewFailure {
     NoLeader,
     Timeout,
 }
 
-impl LeaseRouting {
+impl LeaseRouter {
     /// See the type's documentation for `local` and `remote`.
-    pub fn new(here: Arc<dyn LeaderLeases>, there: Arc<dyn LeaderLeases>, turnover: Turnover, request_timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { here, there, turnover, request_timeout, gathered: Mutex::default() })
+    pub fn new(here: Arc<dyn LeaderLeases>, there: Arc<dyn LeaderLeases>, turnover: LeaderChange, request_timeout: Duration) -> Arc<Self> {
+        Arc::new(Self { local: here, remote: there, leader_change: turnover, request_timeout, queue: Mutex::default() })
     }
 
     /// Returns the handle for callers. Its RPCs keep `self` alive, because they outlive the caller
@@ -78,63 +78,63 @@ impl LeaseRouting {
     }
 
     /// Waits for a local or remote leader's response, unless the leader changes first.
-    async fn unless_leader_changes<T>(&self, known: Known, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        self.turnover.unless_replaced(known, asked).await.unwrap_or(Err(Error::NotLeader))
+    async fn unless_leader_changes<T>(&self, known: LeaderView, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.leader_change.unless_replaced(known, asked).await.unwrap_or(Err(Error::NotLeader))
     }
 
-    async fn renew(self: &Arc<Self>, ids: Vec<i64>, until: Until) -> Result<Vec<Option<i64>>, Error> {
+    async fn renew(self: &Arc<Self>, ids: Vec<i64>, until: RenewWait) -> Result<Vec<Option<i64>>, Error> {
         let deadline = Instant::now() + self.request_timeout;
-        let (mut pause, mut failure) = (RETRY, NoRenewal::NoLeader);
+        let (mut pause, mut failure) = (RETRY_DELAY, RenewFailure::NoLeader);
         loop {
-            let known = self.turnover.known();
-            match self.unless_leader_changes(known, self.here.renew(ids.clone(), until)).await {
+            let known = self.leader_change.view();
+            match self.unless_leader_changes(known, self.local.renew(ids.clone(), until)).await {
                 Err(Error::NotLeader) => {}
                 answer => return answer,
             }
-            match tokio::time::timeout_at(deadline, self.gather(ids.clone())?).await {
+            match tokio::time::timeout_at(deadline, self.enqueue(ids.clone())?).await {
                 Ok(Ok(Ok(answers))) if until.is_met(&answers) => return Ok(answers),
-                Ok(Ok(Ok(_))) => (pause, failure) = ((2 * pause).min(RETRY_MAX), NoRenewal::Timeout),
-                Ok(Ok(Err(reason))) => (pause, failure) = (RETRY, reason),
+                Ok(Ok(Ok(_))) => (pause, failure) = ((2 * pause).min(MAX_RETRY_DELAY), RenewFailure::Timeout),
+                Ok(Ok(Err(reason))) => (pause, failure) = (RETRY_DELAY, reason),
                 Ok(Err(_)) | Err(_) => {}
             }
             if Instant::now() + pause >= deadline {
                 return Err(match failure {
-                    NoRenewal::NoLeader => Error::NoLeader,
-                    NoRenewal::Timeout => Error::Timeout,
+                    RenewFailure::NoLeader => Error::NoLeader,
+                    RenewFailure::Timeout => Error::Timeout,
                 });
             }
-            self.turnover.pause(known, pause).await;
+            self.leader_change.backoff(known, pause).await;
         }
     }
 
-    fn gather(self: &Arc<Self>, ids: Vec<i64>) -> Result<oneshot::Receiver<Renewed>, Error> {
+    fn enqueue(self: &Arc<Self>, ids: Vec<i64>) -> Result<oneshot::Receiver<Renewed>, Error> {
         let (asker, receiver) = oneshot::channel();
-        let mut gathered = self.gathered.lock();
-        if gathered.ids >= WAITING_MAX {
+        let mut gathered = self.queue.lock();
+        if gathered.ids >= MAX_QUEUED_IDS {
             return Err(Error::TooManyRequests);
         }
         gathered.ids += ids.len();
-        gathered.waiting.push_back(Question { ids, asker });
-        let slow = gathered.last_call.is_some_and(|last| last.elapsed() >= SLOW);
-        if gathered.calls == 0 || (slow && gathered.calls < CALLS_MAX) {
+        gathered.waiting.push_back(RenewRequest { ids, reply: asker });
+        let slow = gathered.last_call.is_some_and(|last| last.elapsed() >= SLOW_RPC_THRESHOLD);
+        if gathered.calls == 0 || (slow && gathered.calls < MAX_RPCS_IN_FLIGHT) {
             gathered.calls += 1;
-            tokio::spawn(self.clone().call());
+            tokio::spawn(self.clone().forward_batches());
         }
         Ok(receiver)
     }
 
     /// Forwards batches to the leader until the queue is empty.
-    async fn call(self: Arc<Self>) {
-        while let Some(questions) = self.next_call() {
+    async fn forward_batches(self: Arc<Self>) {
+        while let Some(questions) = self.next_batch() {
             let ids: Vec<i64> = questions.iter().flat_map(|question| question.ids.iter().copied()).collect();
             let count = ids.len();
-            let renewed = self.unless_leader_changes(self.turnover.known(), self.there.renew(ids, Until::Soon));
+            let renewed = self.unless_leader_changes(self.leader_change.view(), self.remote.renew(ids, RenewWait::Soon));
             let mut result = match tokio::time::timeout(self.request_timeout, renewed).await {
                 Ok(Ok(answers)) if answers.len() == count => Ok(answers.into_iter()),
-                Ok(Err(Error::Timeout)) | Err(_) => Err(NoRenewal::Timeout),
-                Ok(_) => Err(NoRenewal::NoLeader),
+                Ok(Err(Error::Timeout)) | Err(_) => Err(RenewFailure::Timeout),
+                Ok(_) => Err(RenewFailure::NoLeader),
             };
-            for Question { ids, asker } in questions {
+            for RenewRequest { ids, reply: asker } in questions {
                 let answers = result.as_mut().map(|answers| answers.take(ids.len()).collect()).map_err(|failure| *failure);
                 // An error means that the caller is gone.
                 let _ = asker.send(answers);
@@ -143,10 +143,10 @@ impl LeaseRouting {
     }
 
     /// Takes the next batch; on `None` the forwarding task must exit.
-    fn next_call(&self) -> Option<Vec<Question>> {
-        let mut gathered = self.gathered.lock();
+    fn next_batch(&self) -> Option<Vec<RenewRequest>> {
+        let mut gathered = self.queue.lock();
         let (mut questions, mut ids) = (Vec::new(), 0);
-        while ids < BATCH_MAX
+        while ids < MAX_BATCH_IDS
             && let Some(question) = gathered.waiting.pop_front()
         {
             ids += question.ids.len();
@@ -161,16 +161,16 @@ impl LeaseRouting {
         Some(questions)
     }
 
-    async fn ask(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
+    async fn lookup_ttl(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
         let attempts = async {
             loop {
-                let known = self.turnover.known();
-                match self.unless_leader_changes(known, self.here.time_to_live(id, keys)).await {
+                let known = self.leader_change.view();
+                match self.unless_leader_changes(known, self.local.time_to_live(id, keys)).await {
                     Err(Error::NotLeader) => {}
                     answer => return answer,
                 }
-                match self.unless_leader_changes(known, self.there.time_to_live(id, keys)).await {
-                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.turnover.pause(known, RETRY).await,
+                match self.unless_leader_changes(known, self.remote.time_to_live(id, keys)).await {
+                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.leader_change.backoff(known, RETRY_DELAY).await,
                     answer => return answer,
                 }
             }
@@ -179,25 +179,25 @@ impl LeaseRouting {
     }
 }
 
-struct Routed(Arc<LeaseRouting>);
+struct Routed(Arc<LeaseRouter>);
 
 impl LeaderLeases for Routed {
-    fn renew(&self, ids: Vec<i64>, until: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(self.0.renew(ids, until))
     }
-    fn renew_at_once(&self, id: i64) -> Option<i64> {
-        self.0.here.renew_at_once(id)
+    fn try_renew_now(&self, id: i64) -> Option<i64> {
+        self.0.local.try_renew_now(id)
     }
     fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
-        Box::pin(self.0.ask(id, keys))
+        Box::pin(self.0.lookup_ttl(id, keys))
     }
 }
 
 /// An unreachable leader: every request fails with [`Error::NoLeader`].
-pub struct NoLink;
+pub struct UnreachableLeader;
 
-impl LeaderLeases for NoLink {
-    fn renew(&self, _: Vec<i64>, _: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+impl LeaderLeases for UnreachableLeader {
+    fn renew(&self, _: Vec<i64>, _: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(async { Err(Error::NoLeader) })
     }
     fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
@@ -219,8 +219,8 @@ mod tests {
     }
 
     impl LeaderLeases for Leader {
-        fn renew(&self, ids: Vec<i64>, until: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
-            assert_eq!(until, Until::Soon, "a batch never waits for expired leases");
+        fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+            assert_eq!(until, RenewWait::Soon, "a batch never waits for expired leases");
             let number = {
                 let mut calls = self.calls.lock();
                 calls.push(ids.len());
@@ -240,7 +240,7 @@ mod tests {
     struct Follower;
 
     impl LeaderLeases for Follower {
-        fn renew(&self, _: Vec<i64>, _: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+        fn renew(&self, _: Vec<i64>, _: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
             Box::pin(async { Err(Error::NotLeader) })
         }
         fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
@@ -253,8 +253,8 @@ mod tests {
     }
 
     fn following(there: Arc<dyn LeaderLeases>, leader: &watch::Sender<u64>, term: &watch::Sender<u64>) -> Arc<dyn LeaderLeases> {
-        let turnover = Turnover::new(leader.subscribe(), term.subscribe());
-        LeaseRouting::new(Arc::new(Follower), there, turnover, Duration::from_secs(7)).leader_leases()
+        let turnover = LeaderChange::new(leader.subscribe(), term.subscribe());
+        LeaseRouter::new(Arc::new(Follower), there, turnover, Duration::from_secs(7)).leader_leases()
     }
 
     /// Member 1 hangs. Member 2 rejects requests until its first entry, of term 2, is applied.
@@ -264,7 +264,7 @@ mod tests {
     }
 
     impl Successor {
-        async fn answer<T>(&self, answer: T) -> Result<T, Error> {
+        async fn response<T>(&self, answer: T) -> Result<T, Error> {
             if *self.leader.borrow() == 1 {
                 std::future::pending::<()>().await;
             }
@@ -273,19 +273,19 @@ mod tests {
     }
 
     impl LeaderLeases for Successor {
-        fn renew(&self, ids: Vec<i64>, _: Until) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
-            Box::pin(self.answer(vec![Some(5); ids.len()]))
+        fn renew(&self, ids: Vec<i64>, _: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+            Box::pin(self.response(vec![Some(5); ids.len()]))
         }
         fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
-            Box::pin(self.answer(Some(TimeToLive::default())))
+            Box::pin(self.response(Some(TimeToLive::default())))
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn questions_are_answered_as_soon_as_the_successor_of_a_hanging_leader_can() {
+    async fn requests_complete_as_soon_as_a_hung_leader_is_replaced() {
         let there = Arc::new(Successor { leader: watch::Sender::new(1), term: watch::Sender::new(1) });
         let routed = following(there.clone(), &there.leader, &there.term);
-        let (begun, step) = (Instant::now(), RETRY / 10);
+        let (begun, step) = (Instant::now(), RETRY_DELAY / 10);
         let election = async {
             for moment in [&there.leader, &there.term] {
                 tokio::time::sleep(step).await;
@@ -299,14 +299,14 @@ mod tests {
     }
 
     async fn renew(routed: &Arc<dyn LeaderLeases>, id: i64) -> Result<Option<i64>, Error> {
-        Ok(routed.renew(vec![id], Until::First).await?[0])
+        Ok(routed.renew(vec![id], RenewWait::First).await?[0])
     }
 
     #[tokio::test(start_paused = true)]
-    async fn keep_alives_travel_together() {
+    async fn keep_alives_are_batched() {
         let leader = Arc::new(Leader::default());
         let routed = routing(leader.clone());
-        let all = (0..1000).map(|n| n + 100).map(|id| routed.renew(vec![id, -id], Until::All));
+        let all = (0..1000).map(|n| n + 100).map(|id| routed.renew(vec![id, -id], RenewWait::All));
         let answers = futures::future::join_all(all).await;
         for (n, answer) in answers.into_iter().enumerate() {
             let twice = 2 * (n as i64 + 100);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_that_come_too_late_do_not_hold_up_the_others() {
+    async fn expired_leases_do_not_block_the_others() {
         let routed = routing(Arc::new(Leader::default()));
         let late = futures::future::join_all((0..6000).map(|_| renew(&routed, 13)));
         let healthy = async {
@@ -327,18 +327,18 @@ mod tests {
                 assert_eq!(renew(&routed, 1).await.expect("the leader responds"), Some(2));
                 assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
             }
-            assert_eq!(routed.renew(vec![1, 13, 2], Until::First).await.expect("the leader responds"), [Some(2), None, Some(4)]);
+            assert_eq!(routed.renew(vec![1, 13, 2], RenewWait::First).await.expect("the leader responds"), [Some(2), None, Some(4)]);
         };
         let (late, ()) = futures::join!(late, healthy);
         assert!(late.iter().all(|answer| matches!(answer, Err(Error::Timeout))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lost_leader_is_sought_until_time_is_up() {
+    async fn a_lost_leader_is_retried_until_the_timeout() {
         let routed = routing(Arc::new(Leader { fail: 20, ..Leader::default() }));
         assert_eq!(renew(&routed, 1).await.expect("found at last"), Some(2));
         let start = Instant::now();
-        assert!(matches!(renew(&routing(Arc::new(NoLink)), 1).await, Err(Error::NoLeader)));
+        assert!(matches!(renew(&routing(Arc::new(UnreachableLeader)), 1).await, Err(Error::NoLeader)));
         assert!(start.elapsed() <= Duration::from_secs(7));
     }
 }

@@ -18,7 +18,7 @@ struct Cluster {
     grants: AtomicU64,
     term: Mutex<Term>,
     /// No quorum: new proposals are rejected, and earlier ones are applied later.
-    unheard: AtomicBool,
+    no_quorum: AtomicBool,
     /// (term, command) as proposed.
     log: Mutex<Vec<(u64, proposal::Command)>>,
     /// Proposals time out; they are in the log but not applied.
@@ -51,8 +51,8 @@ impl Cluster {
         let mut term = self.term.lock();
         *term = Term { number: term.number + 1, ours: false };
     }
-    fn hear(&self, quorum: bool) {
-        self.unheard.store(!quorum, Ordering::SeqCst);
+    fn set_quorum(&self, quorum: bool) {
+        self.no_quorum.store(!quorum, Ordering::SeqCst);
     }
     fn alive(&self, id: i64) -> bool {
         self.leases.lock().contains_key(&id)
@@ -97,15 +97,15 @@ impl Leadership for Cluster {
     fn term(&self) -> Term {
         *self.term.lock()
     }
-    fn is_followed(&self, term: u64) -> bool {
-        self.term() == Term { number: term, ours: true } && !self.unheard.load(Ordering::SeqCst)
+    fn has_quorum(&self, term: u64) -> bool {
+        self.term() == Term { number: term, ours: true } && !self.no_quorum.load(Ordering::SeqCst)
     }
-    fn leads_alone(&self) -> Option<u64> {
-        self.leads().filter(|_| self.alone.load(Ordering::SeqCst))
+    fn single_member_term(&self) -> Option<u64> {
+        self.leader_term().filter(|_| self.alone.load(Ordering::SeqCst))
     }
     fn confirm(&self) -> BoxFuture<'_, Result<(), Error>> {
         self.confirmed.fetch_add(1, Ordering::SeqCst);
-        Box::pin(async { self.leads().map(|_| ()).ok_or(Error::NotLeader) })
+        Box::pin(async { self.leader_term().map(|_| ()).ok_or(Error::NotLeader) })
     }
     fn catch_up(&self, apply_timeout: Option<Duration>) -> BoxFuture<'_, Result<(), Error>> {
         if !self.behind.load(Ordering::SeqCst) {
@@ -116,13 +116,13 @@ impl Leadership for Cluster {
             Err(Error::TimeoutApplied)
         })
     }
-    fn all_know_grants(&self) -> bool {
+    fn all_support_grant_index(&self) -> bool {
         !self.old_member.load(Ordering::SeqCst)
     }
     fn submit_in_term(&self, command: proposal::Command, term: u64) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(async move {
             self.log.lock().push((term, command.clone()));
-            if self.leads() != Some(term) {
+            if self.leader_term() != Some(term) {
                 return Err(Error::NotLeader);
             }
             if self.busy.load(Ordering::SeqCst) {
@@ -132,7 +132,7 @@ impl Leadership for Cluster {
             self.in_flight_max.fetch_max(now, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_millis(10)).await;
             self.in_flight.fetch_sub(1, Ordering::SeqCst);
-            while self.unheard.load(Ordering::SeqCst) {
+            while self.no_quorum.load(Ordering::SeqCst) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             if self.stuck.load(Ordering::SeqCst) {
@@ -144,19 +144,19 @@ impl Leadership for Cluster {
     }
 }
 
-struct Scene {
+struct Fixture {
     cluster: Arc<Cluster>,
     leases: Arc<Leases>,
     cancel: CancellationToken,
 }
 
-impl Drop for Scene {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.cancel.cancel();
     }
 }
 
-impl Scene {
+impl Fixture {
     fn new(cluster: Arc<Cluster>) -> Self {
         Self::with_election_timeout(cluster, ELECTION)
     }
@@ -178,7 +178,7 @@ impl Scene {
         Ok(self.renew_all(vec![id]).await?[0])
     }
     async fn renew_all(&self, ids: Vec<i64>) -> Result<Vec<i64>, Error> {
-        Ok(self.leases.renew(ids, Until::All).await?.into_iter().map(|ttl| ttl.expect("every lease has a result")).collect())
+        Ok(self.leases.renew(ids, RenewWait::All).await?.into_iter().map(|ttl| ttl.expect("every lease has a result")).collect())
     }
     async fn left(&self, id: i64) -> i64 {
         self.leases.time_to_live(id, false).await.expect("leads").expect("exists").ttl_secs
@@ -190,8 +190,8 @@ async fn after(seconds: f64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_ends_when_its_time_is_over_and_not_before() {
-    let scene = Scene::leading();
+async fn a_lease_expires_at_its_deadline_and_not_before() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     after(4.9).await;
@@ -204,7 +204,7 @@ async fn a_lease_ends_when_its_time_is_over_and_not_before() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_grant_of_a_term_is_not_extended() {
-    let scene = Scene::new(Arc::new(Cluster::default()));
+    let scene = Fixture::new(Arc::new(Cluster::default()));
     after(0.1).await;
     scene.cluster.lead(1);
     scene.grant(7, 2);
@@ -213,8 +213,8 @@ async fn the_first_grant_of_a_term_is_not_extended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_list_holds_what_there_is_soonest_end_first() {
-    let scene = Scene::leading();
+async fn leases_are_listed_by_deadline() {
+    let scene = Fixture::leading();
     after(0.1).await;
     for (id, ttl_secs) in [(1, 30), (2, 10), (3, 20)] {
         scene.grant(id, ttl_secs);
@@ -226,7 +226,7 @@ async fn the_list_holds_what_there_is_soonest_end_first() {
 
 #[tokio::test(start_paused = true)]
 async fn keep_alives_never_touch_the_log() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     for _ in 0..200 {
@@ -237,36 +237,36 @@ async fn keep_alives_never_touch_the_log() {
     after(1.5).await;
     let asked = scene.leases.time_to_live(7, false).await.expect("leads").expect("exists");
     assert_eq!((asked.ttl_secs, asked.granted_ttl_secs), (3, 5));
-    assert!(scene.leases.clock.lock().ends.len() < 100, "stale heap entries are dropped");
+    assert!(scene.leases.clock.lock().expiries.len() < 100, "stale heap entries are dropped");
 }
 
 #[tokio::test(start_paused = true)]
-async fn alone_it_renews_at_once_what_waits_for_nothing() {
-    let scene = Scene::leading();
+async fn a_single_member_renews_without_waiting() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
-    assert_eq!(scene.leases.renew_at_once(7), None, "there may be a newer leader");
+    assert_eq!(scene.leases.try_renew_now(7), None, "there may be a newer leader");
     scene.cluster.alone.store(true, Ordering::SeqCst);
     for _ in 0..10 {
         after(3.0).await;
-        assert_eq!(scene.leases.renew_at_once(7), Some(5));
+        assert_eq!(scene.leases.try_renew_now(7), Some(5));
     }
-    assert_eq!(scene.leases.renew_at_once(8), Some(0), "no such lease");
+    assert_eq!(scene.leases.try_renew_now(8), Some(0), "no such lease");
     assert_eq!(scene.cluster.confirmed.load(Ordering::SeqCst), 0);
     scene.grant(9, 1000);
     scene.cluster.leases.lock().get_mut(&9).expect("granted").remaining_ttl_secs = 700;
     scene.cluster.lead(2);
-    assert_eq!(scene.leases.renew_at_once(9), None, "the clock isn't set for this term");
+    assert_eq!(scene.leases.try_renew_now(9), None, "the clock isn't set for this term");
     after(1.0).await;
-    assert_eq!(scene.leases.renew_at_once(9), None, "it has a checkpoint");
+    assert_eq!(scene.leases.try_renew_now(9), None, "it has a checkpoint");
     scene.cluster.stuck.store(true, Ordering::SeqCst);
     after(8.0).await;
-    assert_eq!(scene.leases.renew_at_once(7), None, "it has expired");
+    assert_eq!(scene.leases.try_renew_now(7), None, "it has expired");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_lead_neither_expires_nor_answers() {
-    let scene = Scene::new(Arc::new(Cluster::default()));
+async fn a_follower_neither_expires_nor_renews() {
+    let scene = Fixture::new(Arc::new(Cluster::default()));
     scene.grant(7, 2);
     after(100.0).await;
     assert!(scene.cluster.alive(7));
@@ -275,8 +275,8 @@ async fn who_does_not_lead_neither_expires_nor_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_decided_end_makes_keep_alives_wait_and_is_tried_again() {
-    let scene = Scene::leading();
+async fn an_expired_lease_blocks_keep_alives_and_its_revoke_is_retried() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     scene.cluster.stuck.store(true, Ordering::SeqCst);
@@ -293,7 +293,7 @@ async fn a_decided_end_makes_keep_alives_wait_and_is_tried_again() {
 
 #[tokio::test(start_paused = true)]
 async fn mass_expiry_is_paced() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     for id in 1..=3000 {
         scene.grant(id, 5);
@@ -308,11 +308,11 @@ async fn mass_expiry_is_paced() {
 
 #[tokio::test(start_paused = true)]
 async fn checkpoints_bound_what_leader_changes_add() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 1000);
     after(301.0).await;
-    let remaining = |scene: &Scene| scene.cluster.leases.lock()[&7].remaining_ttl_secs;
+    let remaining = |scene: &Fixture| scene.cluster.leases.lock()[&7].remaining_ttl_secs;
     assert_eq!(remaining(&scene), 699, "a leader adds a second");
     // The next leader resumes from the checkpoint.
     scene.cluster.lead(2);
@@ -329,7 +329,7 @@ async fn checkpoints_bound_what_leader_changes_add() {
 
 #[tokio::test(start_paused = true)]
 async fn unannounced_grants_and_foreign_revokes_are_noticed() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     let _ = scene.cluster.grant(7, 5);
     scene.grant(8, 500);
@@ -341,8 +341,8 @@ async fn unannounced_grants_and_foreign_revokes_are_noticed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_ids_are_answered_in_order() {
-    let scene = Scene::leading();
+async fn batch_results_are_in_request_order() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(1, 10);
     scene.grant(2, 20);
@@ -354,15 +354,15 @@ async fn many_ids_are_answered_in_order() {
 /// Many leases expire just before quorum is lost: some revokes are in the log by then, others are
 /// queued.
 #[tokio::test(start_paused = true)]
-async fn no_answered_keep_alive_is_followed_by_an_early_end() {
+async fn no_acknowledged_keep_alive_is_followed_by_early_expiry() {
     for silence in [0.1, 0.4, 0.6, 1.3] {
-        let scene = Scene::leading();
+        let scene = Fixture::leading();
         after(0.1).await;
         (0..100).for_each(|id| scene.grant(id + 1, 2));
         after(2.405).await;
-        scene.cluster.hear(false);
+        scene.cluster.set_quorum(false);
         after(silence).await;
-        scene.cluster.hear(true);
+        scene.cluster.set_quorum(true);
         let (mut promised, mut asked) = (0, futures::stream::FuturesUnordered::new());
         for id in 1..=100 {
             let (scene, begun) = (&scene, Instant::now());
@@ -381,7 +381,7 @@ async fn no_answered_keep_alive_is_followed_by_an_early_end() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_revoke_is_proposed_again_soon() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     scene.cluster.busy.store(true, Ordering::SeqCst);
@@ -396,8 +396,8 @@ async fn a_refused_revoke_is_proposed_again_soon() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_has_the_id_of_an_ended_one_lives_on() {
-    let scene = Scene::leading();
+async fn a_lease_that_reuses_an_expired_id_survives() {
+    let scene = Fixture::leading();
     after(0.1).await;
     (0..200).for_each(|id| scene.grant(id + 1, 2));
     after(2.405).await;
@@ -417,8 +417,8 @@ async fn a_lease_that_has_the_id_of_an_ended_one_lives_on() {
 /// Followers forward keep-alives in batches. While one lease waits for its revoke, the other's
 /// renewal must not go stale.
 #[tokio::test(start_paused = true)]
-async fn what_is_answered_late_is_renewed_late() {
-    let scene = Scene::leading();
+async fn a_delayed_batch_is_renewed_again() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 2);
     after(1.8).await;
@@ -437,28 +437,28 @@ async fn what_is_answered_late_is_renewed_late() {
 /// No head-of-line blocking: neither within one batch, nor for a healthy lease while thousands
 /// expire.
 #[tokio::test(start_paused = true)]
-async fn those_that_end_do_not_hold_up_the_others() {
-    let scene = Scene::leading();
+async fn expired_leases_do_not_block_the_others() {
+    let scene = Fixture::leading();
     after(0.1).await;
     (0..3000).for_each(|id| scene.grant(id + 10, 2));
     scene.grant(7, 60);
     after(2.3).await;
     let late: Vec<i64> = (0..3000).map(|id| id + 10).collect();
-    let soon = scene.leases.renew([vec![7], late.clone()].concat(), Until::Soon).await.expect("leads");
+    let soon = scene.leases.renew([vec![7], late.clone()].concat(), RenewWait::Soon).await.expect("leads");
     assert_eq!((soon[0], soon[1], soon[3000]), (Some(60), None, None));
     let begun = Instant::now();
-    assert_eq!(scene.leases.renew(vec![7, 10], Until::First).await.expect("leads"), [Some(60), None]);
+    assert_eq!(scene.leases.renew(vec![7, 10], RenewWait::First).await.expect("leads"), [Some(60), None]);
     assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
-    let first = scene.leases.renew(vec![10, 7], Until::First).await.expect("leads");
+    let first = scene.leases.renew(vec![10, 7], RenewWait::First).await.expect("leads");
     assert_eq!(first, [Some(0), Some(60)]);
     assert!(scene.renew_all(late).await.expect("leads").iter().all(|ttl| *ttl == 0));
 }
 
 /// While a member runs an older release, a revoke applies to whichever lease has the id.
 #[tokio::test(start_paused = true)]
-async fn a_grant_is_named_only_if_all_members_know_what_that_means() {
+async fn a_revoke_carries_its_grant_only_if_all_members_support_it() {
     for old in [false, true] {
-        let scene = Scene::leading();
+        let scene = Fixture::leading();
         scene.cluster.old_member.store(old, Ordering::SeqCst);
         after(0.1).await;
         scene.grant(7, 2);

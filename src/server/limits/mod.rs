@@ -12,15 +12,15 @@
 
 mod rate;
 
-use crate::callers::Exceeded;
+use crate::callers::LimitExceeded;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use rate::{Rate, Writes};
+use rate::{TokenBucket, Writes};
 use rusd_storage::apply::State;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{Operation, Txn, operation};
-use rusd_storage::limits::Prefixes;
+use rusd_storage::limits::PrefixMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,41 +36,41 @@ pub struct Limiter {
 #[derive(Default)]
 struct Meters {
     edition: u64,
-    all: BTreeMap<Exceeded, Arc<Meter>>,
+    all: BTreeMap<LimitExceeded, Arc<Meter>>,
     /// The write-rate meters again, indexed by key prefix.
-    writes: Prefixes<Arc<Meter>>,
+    writes: PrefixMap<Arc<Meter>>,
 }
 
 /// Usage of one limit.
 struct Meter {
-    most: AtomicU64,
+    max: AtomicU64,
     in_flight: AtomicU64,
-    writes: Mutex<Rate>,
+    writes: Mutex<TokenBucket>,
 }
 
 impl Meter {
     fn new(most: u64) -> Self {
-        Self { most: AtomicU64::new(most), in_flight: AtomicU64::new(0), writes: Mutex::new(Rate::new(Instant::now())) }
+        Self { max: AtomicU64::new(most), in_flight: AtomicU64::new(0), writes: Mutex::new(TokenBucket::new(Instant::now())) }
     }
 }
 
 /// A limit and its current usage.
-pub struct Used {
+pub struct LimitUsage {
     /// Which limit.
-    pub limit: Exceeded,
+    pub limit: LimitExceeded,
     /// The configured maximum.
-    pub most: u64,
+    pub max: u64,
     /// Bytes, writes in the last second, or requests in flight.
     pub used: u64,
 }
 
 /// Counts one request as in flight until dropped.
-pub struct InFlight(Arc<Meter>);
+pub struct InFlightPermit(Arc<Meter>);
 
 /// A request's permits for its client's and its user's limit.
-pub type Places = [Option<InFlight>; 2];
+pub type InFlightPermits = [Option<InFlightPermit>; 2];
 
-impl Drop for InFlight {
+impl Drop for InFlightPermit {
     fn drop(&mut self) {
         self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
@@ -84,18 +84,18 @@ impl Limiter {
 
     /// Whether there are any limits.
     fn has_any(&self) -> bool {
-        self.state.limits().edition() != 0
+        self.state.limits().generation() != 0
     }
 
     /// Whether there are limits of a kind.
     pub fn has(&self, kind: Kind) -> bool {
-        let first = Exceeded { kind, name: Bytes::new() };
+        let first = LimitExceeded { kind, name: Bytes::new() };
         self.has_any() && self.meters().all.range(first..).next().is_some_and(|(limit, _)| limit.kind == kind)
     }
 
     /// Returns the meters of the current limits. Limits that already existed keep their meters.
     fn meters(&self) -> Arc<Meters> {
-        let edition = self.state.limits().edition();
+        let edition = self.state.limits().generation();
         let known = self.meters.read().clone();
         if known.edition == edition {
             return known;
@@ -105,9 +105,9 @@ impl Limiter {
         let mut meters = Meters { edition, ..Meters::default() };
         for kind in [Kind::Size, Kind::Writes, Kind::User, Kind::Client] {
             for (name, most) in view.of(kind) {
-                let limit = Exceeded { kind, name: name.clone() };
+                let limit = LimitExceeded { kind, name: name.clone() };
                 let meter = current.all.get(&limit).cloned().unwrap_or_else(|| Arc::new(Meter::new(most)));
-                meter.most.store(most, Ordering::Relaxed);
+                meter.max.store(most, Ordering::Relaxed);
                 meters.all.insert(limit, meter);
             }
         }
@@ -121,7 +121,7 @@ impl Limiter {
     ///
     /// # Errors
     /// The limit that is exceeded.
-    pub fn admit(&self, command: &Command) -> Result<(), Exceeded> {
+    pub fn admit(&self, command: &Command) -> Result<(), LimitExceeded> {
         if !self.has_any() {
             return Ok(());
         }
@@ -129,9 +129,9 @@ impl Limiter {
         let mut passed = Vec::new();
         for (place, wanted) in writes(&meters.writes, command) {
             let (prefix, meter) = meters.writes.at(place);
-            let Some(taken) = meter.writes.lock().take(meter.most.load(Ordering::Relaxed), wanted, now) else {
-                passed.into_iter().for_each(|(before, taken)| meters.writes.at(before).1.writes.lock().put_back(taken));
-                return Err(Exceeded { kind: Kind::Writes, name: prefix.clone() });
+            let Some(taken) = meter.writes.lock().take(meter.max.load(Ordering::Relaxed), wanted, now) else {
+                passed.into_iter().for_each(|(before, taken)| meters.writes.at(before).1.writes.lock().refund(taken));
+                return Err(LimitExceeded { kind: Kind::Writes, name: prefix.clone() });
             };
             passed.push((place, taken));
         }
@@ -142,24 +142,24 @@ impl Limiter {
     ///
     /// # Errors
     /// Too many requests are in flight.
-    pub fn begin(&self, kind: Kind, name: &str) -> Result<Option<InFlight>, Exceeded> {
-        let limit = Exceeded { kind, name: Bytes::copy_from_slice(name.as_bytes()) };
+    pub fn begin(&self, kind: Kind, name: &str) -> Result<Option<InFlightPermit>, LimitExceeded> {
+        let limit = LimitExceeded { kind, name: Bytes::copy_from_slice(name.as_bytes()) };
         let Some(meter) = self.meters().all.get(&limit).cloned() else { return Ok(None) };
         let before = meter.in_flight.fetch_add(1, Ordering::Relaxed);
         // Dropped immediately if the request is rejected.
-        let call = InFlight(meter);
-        if before < call.0.most.load(Ordering::Relaxed) { Ok(Some(call)) } else { Err(limit) }
+        let call = InFlightPermit(meter);
+        if before < call.0.max.load(Ordering::Relaxed) { Ok(Some(call)) } else { Err(limit) }
     }
 
     /// All limits and their usage.
-    pub fn used(&self) -> Vec<Used> {
+    pub fn used(&self) -> Vec<LimitUsage> {
         let (meters, store, now) = (self.meters(), self.state.store(), Instant::now());
-        let used = |(limit, meter): (&Exceeded, &Arc<Meter>)| Used {
+        let used = |(limit, meter): (&LimitExceeded, &Arc<Meter>)| LimitUsage {
             limit: limit.clone(),
-            most: meter.most.load(Ordering::Relaxed),
+            max: meter.max.load(Ordering::Relaxed),
             used: match limit.kind {
-                Kind::Size => store.whole(&limit.name).sum.bytes,
-                Kind::Writes => meter.writes.lock().lately(now),
+                Kind::Size => store.prefix_total(&limit.name).sum.bytes,
+                Kind::Writes => meter.writes.lock().last_second(now),
                 _ => meter.in_flight.load(Ordering::Relaxed),
             },
         };
@@ -169,12 +169,12 @@ impl Limiter {
 
 /// Counts a command's writes under each prefix. It is not known yet which branch of a transaction
 /// will run, so the one with more writes counts.
-fn writes<T>(prefixes: &Prefixes<T>, command: &Command) -> BTreeMap<usize, Writes> {
+fn writes<T>(prefixes: &PrefixMap<T>, command: &Command) -> BTreeMap<usize, Writes> {
     let mut writes = BTreeMap::new();
     if !prefixes.is_empty() {
         match command {
             Command::Put(put) => add(&mut writes, prefixes.of(&put.key), true),
-            Command::DeleteRange(delete) => add(&mut writes, prefixes.meeting(&delete.key, &delete.range_end), false),
+            Command::DeleteRange(delete) => add(&mut writes, prefixes.overlapping(&delete.key, &delete.range_end), false),
             Command::Txn(txn) => writes = of_txn(prefixes, txn),
             _ => {}
         }
@@ -189,7 +189,7 @@ fn add(writes: &mut BTreeMap<usize, Writes>, places: impl Iterator<Item = usize>
     }
 }
 
-fn of_txn<T>(prefixes: &Prefixes<T>, txn: &Txn) -> BTreeMap<usize, Writes> {
+fn of_txn<T>(prefixes: &PrefixMap<T>, txn: &Txn) -> BTreeMap<usize, Writes> {
     let mut writes = of_branch(prefixes, &txn.success);
     for (place, more) in of_branch(prefixes, &txn.failure) {
         let its = writes.entry(place).or_default();
@@ -198,13 +198,13 @@ fn of_txn<T>(prefixes: &Prefixes<T>, txn: &Txn) -> BTreeMap<usize, Writes> {
     writes
 }
 
-fn of_branch<T>(prefixes: &Prefixes<T>, operations: &[Operation]) -> BTreeMap<usize, Writes> {
+fn of_branch<T>(prefixes: &PrefixMap<T>, operations: &[Operation]) -> BTreeMap<usize, Writes> {
     let mut writes = BTreeMap::new();
     for operation in operations {
         match &operation.operation {
             Some(operation::Operation::Put(put)) => add(&mut writes, prefixes.of(&put.key), true),
             Some(operation::Operation::DeleteRange(delete)) => {
-                add(&mut writes, prefixes.meeting(&delete.key, &delete.range_end), false);
+                add(&mut writes, prefixes.overlapping(&delete.key, &delete.range_end), false);
             }
             Some(operation::Operation::Txn(nested)) => {
                 for (place, more) in of_txn(prefixes, &nested.0) {
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_txn_counts_by_the_branch_that_writes_more() {
-        let prefixes: Prefixes<()> = ["/a/", "/a/b/", "/c/"].map(|name| (Bytes::from(name), ())).into_iter().collect();
+        let prefixes: PrefixMap<()> = ["/a/", "/a/b/", "/c/"].map(|name| (Bytes::from(name), ())).into_iter().collect();
         let nested = Txn { success: vec![put("/a/b/1"), put("/a/1")], ..Txn::default() };
         let nested = Operation { operation: Some(operation::Operation::Txn(Nested(nested))) };
         let txn = Txn { success: vec![put("/a/b/2"), nested], failure: vec![put("/c/1"), put("/x")], ..Txn::default() };

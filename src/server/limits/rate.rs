@@ -17,9 +17,9 @@ pub struct Writes {
 /// if the bucket is full, and leaves a debt that delays later writes. Deletions are always
 /// admitted, and take whatever tokens there are.
 #[derive(Debug)]
-pub struct Rate {
+pub struct TokenBucket {
     /// Negative after a large transaction.
-    left: f64,
+    tokens: f64,
     at: Instant,
     /// Writes in the second that started at `began`, and in the previous second.
     now: u64,
@@ -29,47 +29,47 @@ pub struct Rate {
 
 /// The cost of admitted writes.
 #[derive(Debug)]
-pub struct Taken {
+pub struct TakenTokens {
     count: u64,
     /// Tokens taken, which for deletions may be less than `count`.
-    part: f64,
+    spent: f64,
 }
 
-impl Rate {
+impl TokenBucket {
     /// A full bucket.
     pub fn new(now: Instant) -> Self {
-        Self { left: f64::INFINITY, at: now, now: 0, before: 0, began: now }
+        Self { tokens: f64::INFINITY, at: now, now: 0, before: 0, began: now }
     }
 
     /// Takes tokens for these writes if they are admitted at a rate of `per_second`.
-    pub fn take(&mut self, most: u64, Writes { count, has_puts }: Writes, now: Instant) -> Option<Taken> {
+    pub fn take(&mut self, most: u64, Writes { count, has_puts }: Writes, now: Instant) -> Option<TakenTokens> {
         let (most, wanted) = (most as f64, count as f64);
-        self.left = (self.left + now.saturating_duration_since(self.at).as_secs_f64() * most).min(most);
+        self.tokens = (self.tokens + now.saturating_duration_since(self.at).as_secs_f64() * most).min(most);
         self.at = now;
         let part = match has_puts {
-            true if most > 0.0 && self.left >= wanted.min(most) => wanted,
+            true if most > 0.0 && self.tokens >= wanted.min(most) => wanted,
             true => return None,
-            false => self.left.clamp(0.0, wanted),
+            false => self.tokens.clamp(0.0, wanted),
         };
-        self.left -= part;
-        self.turn(now);
+        self.tokens -= part;
+        self.roll_window(now);
         self.now += count;
-        Some(Taken { count, part })
+        Some(TakenTokens { count, spent: part })
     }
 
     /// Returns the tokens of writes that another limit rejected.
-    pub fn put_back(&mut self, taken: Taken) {
-        self.left += taken.part;
+    pub fn refund(&mut self, taken: TakenTokens) {
+        self.tokens += taken.spent;
         self.now = self.now.saturating_sub(taken.count);
     }
 
     /// Number of writes in the last full second.
-    pub fn lately(&mut self, now: Instant) -> u64 {
-        self.turn(now);
+    pub fn last_second(&mut self, now: Instant) -> u64 {
+        self.roll_window(now);
         self.before
     }
 
-    fn turn(&mut self, now: Instant) {
+    fn roll_window(&mut self, now: Instant) {
         let since = now.saturating_duration_since(self.began);
         if since >= SECOND {
             self.before = if since < 2 * SECOND { self.now } else { 0 };
@@ -86,25 +86,25 @@ mod tests {
         Writes { count, has_puts: true }
     }
 
-    fn passes(rate: &mut Rate, most: u64, writes: Writes, now: Instant) -> bool {
+    fn passes(rate: &mut TokenBucket, most: u64, writes: Writes, now: Instant) -> bool {
         rate.take(most, writes, now).is_some()
     }
 
     #[test]
     fn deletions_leave_neither_debt_nor_credit() {
         let begin = Instant::now();
-        let (mut rate, deletions) = (Rate::new(begin), Writes { count: 128, has_puts: false });
+        let (mut rate, deletions) = (TokenBucket::new(begin), Writes { count: 128, has_puts: false });
         assert!(passes(&mut rate, 2, deletions, begin));
         let taken = rate.take(2, deletions, begin).expect("deletions pass");
-        rate.put_back(taken);
+        rate.refund(taken);
         assert!(!passes(&mut rate, 2, puts(1), begin), "nothing was taken, so nothing comes back");
         assert!(passes(&mut rate, 2, puts(2), begin + SECOND));
     }
 
     #[test]
-    fn no_more_pass_than_there_may_be() {
+    fn the_rate_is_enforced() {
         let begin = Instant::now();
-        let mut rate = Rate::new(begin);
+        let mut rate = TokenBucket::new(begin);
         let mut passed = |from: u64, to: u64| {
             (from..to).filter(|millis| passes(&mut rate, 200, puts(1), begin + Duration::from_millis(*millis))).count()
         };
@@ -118,14 +118,14 @@ mod tests {
     fn a_large_transaction_passes_and_is_paid_for_later() {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
-        let mut rate = Rate::new(begin);
+        let mut rate = TokenBucket::new(begin);
         assert!(passes(&mut rate, 100, puts(300), at(0)));
         assert!(!passes(&mut rate, 100, puts(1), at(1900)) && passes(&mut rate, 100, puts(1), at(2100)));
         assert!(!passes(&mut rate, 100, puts(300), at(2500)), "it waits until the bucket is full");
         let taken = rate.take(100, puts(300), at(4000)).expect("the bucket is full");
-        rate.put_back(taken);
+        rate.refund(taken);
         assert!(passes(&mut rate, 100, puts(100), at(4000)));
-        assert_eq!((rate.lately(at(5000)), rate.lately(at(9000))), (100, 0));
+        assert_eq!((rate.last_second(at(5000)), rate.last_second(at(9000))), (100, 0));
         assert!(!passes(&mut rate, 0, puts(1), at(9000)), "a limit of 0 admits no puts");
     }
 
@@ -133,7 +133,7 @@ mod tests {
     fn deletions_always_pass_and_count() {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
-        let (mut rate, deletion) = (Rate::new(begin), Writes { count: 1, has_puts: false });
+        let (mut rate, deletion) = (TokenBucket::new(begin), Writes { count: 1, has_puts: false });
         assert!((0..250).all(|_| passes(&mut rate, 100, deletion, at(0))));
         assert!(!passes(&mut rate, 100, puts(1), at(0)), "they took all");
         assert!(passes(&mut rate, 100, puts(1), at(20)), "deletions leave no debt");

@@ -2,7 +2,7 @@
 //! in `rusd_network::membership`; this gathers the facts for them, and measures the time.
 
 use crate::server::consensus::Consensus;
-use rusd_network::membership::{Facts, Leaderless};
+use rusd_network::membership::{LocalView, Leaderless};
 use rusd_storage::apply::State;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
             _ => Leaderless::No,
         };
         let (members, voters) = (state.members(), consensus.voters());
-        let fenced = rejections.fence(&Facts {
+        let fenced = rejections.fence(&LocalView {
             me: links.me(),
             voters: &voters,
             applied: state.applied(),
@@ -40,7 +40,7 @@ pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
             leaderless,
         });
         if let Some(why) = fenced {
-            return links.expelled.set(why);
+            return links.fenced.set(why);
         }
         // A peer that is not pinged cannot withdraw its rejection, so drop it. The peer's next RPC
         // repeats it.

@@ -9,16 +9,16 @@
 
 use super::Members;
 use crate::server::Error;
-use crate::server::consensus::membership::{AppendFailure, Effective, Next};
+use crate::server::consensus::membership::{AppendFailure, EffectiveMembership, MembershipChange};
 use rusd_network::membership::is_voter;
 use rusd_network::pb;
 use rusd_storage::Rejection;
 use rusd_storage::command::change_member::Change;
-use rusd_storage::command::{Carries, ChangeMember, Encoded, MemberRecord, proposal};
+use rusd_storage::command::{EntryPayloadKind, ChangeMember, EncodedProposal, MemberRecord, proposal};
 use std::time::Duration;
 
 /// Polling interval while waiting for an earlier change.
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum total size of all members' peer URLs.
 const PEER_URLS_BYTES_MAX: usize = 1 << 20;
 
@@ -45,10 +45,10 @@ impl From<AppendFailure> for ChangeFailure {
 
 impl Members {
     /// Executes a change forwarded by another member.
-    pub async fn change_for(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse {
+    pub async fn serve_change(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse {
         use pb::ChangeRefusal as R;
         let refuse = |refusal: R| pb::ChangeMemberResponse { refusal: refusal as i32, members: Vec::new() };
-        let (encoded, change) = match Encoded::received(request.proposal, Carries::Members) {
+        let (encoded, change) = match EncodedProposal::received(request.proposal, EntryPayloadKind::Members) {
             Ok((encoded, proposal)) => match proposal.command {
                 Some(proposal::Command::ChangeMember(change)) => (encoded, change),
                 _ => return refuse(R::ChangeMemberNotFound),
@@ -58,7 +58,7 @@ impl Members {
                 return refuse(R::ChangeMemberNotFound);
             }
         };
-        match tokio::time::timeout(self.request_timeout, self.make(&change, encoded, request.again)).await {
+        match tokio::time::timeout(self.request_timeout, self.execute_change(&change, encoded, request.again)).await {
             Ok(Ok(members)) => pb::ChangeMemberResponse { refusal: R::ChangeMade as i32, members },
             Ok(Err(ChangeFailure::Append(AppendFailure::NotLeader))) => refuse(R::ChangeNotLeader),
             Ok(Err(ChangeFailure::Append(AppendFailure::Busy))) => refuse(R::ChangeBusy),
@@ -68,16 +68,16 @@ impl Members {
     }
 
     /// Executes the change and returns the resulting members once it is applied locally.
-    pub(super) async fn make(&self, change: &ChangeMember, proposal: Encoded, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
+    pub(super) async fn execute_change(&self, change: &ChangeMember, proposal: EncodedProposal, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
         if let Some(Change::Remove(id)) = &change.change
             && *id == self.me
         {
-            return self.leave_the_lead(change, again).await;
+            return self.transfer_before_removal(change, again).await;
         }
         let _one_at_a_time = self.changing.lock().await;
         loop {
-            let (term, effective) = self.settled().await?;
-            if again && self.is_made(change) {
+            let (term, effective) = self.settled_membership().await?;
+            if again && self.is_in_effect(change) {
                 return Ok(self.state.members());
             }
             if self.promote_before(change).await? {
@@ -98,7 +98,7 @@ impl Members {
                     let _ = self.promote_due(&|_| false, None).await;
                     return Ok(self.state.members());
                 }
-                Err(AppendFailure::Busy) => tokio::time::sleep(POLL).await,
+                Err(AppendFailure::Busy) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(failure) => return Err(failure.into()),
             }
         }
@@ -108,21 +108,21 @@ impl Members {
     async fn promote_before(&self, change: &ChangeMember) -> Result<bool, ChangeFailure> {
         let Some(Change::Remove(id)) = &change.change else { return Ok(false) };
         if self.strict {
-            self.judge(&|id| self.linked_for(id).is_some(), |view| view.may_remove(*id, self.me)).map_err(Error::from)?;
+            self.evaluate(&|id| self.connected_for(id).is_some(), |view| view.may_remove(*id, self.me)).map_err(Error::from)?;
         }
         Ok(self.promote_due(&|_| false, Some(*id)).await?)
     }
 
     /// Returns the change to append: a new voter skips the pending state if that leaves the quorum
     /// size unchanged.
-    fn without_pending(&self, change: &ChangeMember, encoded: &Encoded) -> Result<(ChangeMember, Encoded), Error> {
+    fn without_pending(&self, change: &ChangeMember, encoded: &EncodedProposal) -> Result<(ChangeMember, EncodedProposal), Error> {
         match &change.change {
-            Some(Change::Add(record)) if record.pending_voter && self.judge(&|_| true, |view| view.vote_is_free()) => {
+            Some(Change::Add(record)) if record.pending_voter && self.evaluate(&|_| true, |view| view.vote_is_free()) => {
                 let change =
                     ChangeMember { change: Some(Change::Add(MemberRecord { is_learner: false, pending_voter: false, ..record.clone() })) };
-                let (_, mut proposal) = Encoded::received(encoded.bytes().clone(), Carries::Members)?;
+                let (_, mut proposal) = EncodedProposal::received(encoded.bytes().clone(), EntryPayloadKind::Members)?;
                 proposal.command = Some(proposal::Command::ChangeMember(change.clone()));
-                Ok((change, Encoded::of(&proposal, Carries::Members)?))
+                Ok((change, EncodedProposal::of(&proposal, EntryPayloadKind::Members)?))
             }
             _ => Ok((change.clone(), encoded.clone())),
         }
@@ -130,7 +130,7 @@ impl Members {
 
     /// Returns this leader's term and the effective membership, once that membership is applied
     /// locally.
-    pub(super) async fn settled(&self) -> Result<(u64, Effective), AppendFailure> {
+    pub(super) async fn settled_membership(&self) -> Result<(u64, EffectiveMembership), AppendFailure> {
         loop {
             let status = self.consensus.status();
             if status.leader != self.me {
@@ -141,12 +141,12 @@ impl Members {
             if leads && self.state.membership_position() == effective.at {
                 return Ok((status.term, effective));
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Whether the state already reflects the change.
-    pub(super) fn is_made(&self, change: &ChangeMember) -> bool {
+    pub(super) fn is_in_effect(&self, change: &ChangeMember) -> bool {
         let members = self.state.members();
         let record = |id: u64| members.iter().find(|record| record.id == id);
         match &change.change {
@@ -161,14 +161,14 @@ impl Members {
     /// Runs etcd's checks in etcd's order. The receiving member has run the strict checks against
     /// its own connections; they are repeated here because its view may be stale.
     async fn check(&self, change: &ChangeMember, members: &[MemberRecord]) -> Result<(), Error> {
-        let linked = |id| self.linked_for(id).is_some();
+        let linked = |id| self.connected_for(id).is_some();
         match &change.change {
             Some(Change::Add(record)) => {
                 let learner = !record.pending_voter;
                 if self.strict {
-                    self.judge(&linked, |view| view.may_add(learner))?;
+                    self.evaluate(&linked, |view| view.may_add(learner))?;
                 }
-                self.state.would_change(change)?;
+                self.state.validate_member_change(change)?;
                 let learners = members.iter().filter(|record| !is_voter(record)).count();
                 if learner && learners >= self.learners_max {
                     return Err(Rejection::TooManyLearners.into());
@@ -177,14 +177,14 @@ impl Members {
             }
             Some(Change::Remove(id)) => {
                 if self.strict {
-                    self.judge(&linked, |view| view.may_remove(*id, self.me))?;
+                    self.evaluate(&linked, |view| view.may_remove(*id, self.me))?;
                 }
-                self.state.would_change(change)?;
+                self.state.validate_member_change(change)?;
                 let left = members.iter().any(|record| !record.is_learner && record.id != *id);
                 if left { Ok(()) } else { Err(Error::NotEnoughStarted) }
             }
             Some(Change::Promote(id)) => self.check_promotion(*id, members, change).await,
-            Some(Change::Update(_)) => Ok(self.state.would_change(change)?),
+            Some(Change::Update(_)) => Ok(self.state.validate_member_change(change)?),
             // Never proposed: a surviving member writes it to its own log (`--force-new-cluster`).
             Some(Change::KeepOnly(_)) | None => Err(Rejection::MemberNotFound.into()),
         }
@@ -210,28 +210,28 @@ impl Members {
             return Err(Error::LearnerNotReady);
         }
         if self.strict {
-            let linked = |id| self.linked_for(id).is_some();
-            self.judge(&linked, |view| view.may_promote())?;
+            let linked = |id| self.connected_for(id).is_some();
+            self.evaluate(&linked, |view| view.may_promote())?;
         }
         if is_voter(record) {
             return Err(Rejection::MemberNotLearner.into());
         }
-        Ok(self.state.would_change(change)?)
+        Ok(self.state.validate_member_change(change)?)
     }
 
     /// Transfers leadership before this member is removed, to avoid an availability gap. The caller
     /// retries on the next leader, which performs the removal.
-    async fn leave_the_lead(&self, change: &ChangeMember, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
+    async fn transfer_before_removal(&self, change: &ChangeMember, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
         {
             let _one_at_a_time = self.changing.lock().await;
-            self.settled().await?;
-            if again && self.is_made(change) {
+            self.settled_membership().await?;
+            if again && self.is_in_effect(change) {
                 return Ok(self.state.members());
             }
             while self.promote_before(change).await? {}
             self.check(change, &self.state.members()).await?;
         }
-        let to = match self.hand_over.to_best(self.consensus.timeouts().round_trip).await {
+        let to = match self.leader_transfer.to_best(self.consensus.timeouts().round_trip).await {
             // The transfer may be in progress, in which case this member is not the leader. Either
             // way nothing changed, so the caller retries.
             Err(Error::TimeoutLeaderTransfer | Error::NotLeader) => return Err(AppendFailure::NotLeader.into()),
@@ -244,7 +244,7 @@ impl Members {
 
 /// Computes the new membership. It is replicated as a whole and heads every snapshot, so it must
 /// fit in one message.
-fn next(change: &ChangeMember, mut effective: Effective) -> Result<Next, Error> {
+fn next(change: &ChangeMember, mut effective: EffectiveMembership) -> Result<MembershipChange, Error> {
     if let Some(Change::Add(record) | Change::Update(record)) = &change.change {
         let others = effective.peer_urls.iter().filter(|(id, _)| **id != record.id).flat_map(|(_, urls)| urls);
         let bytes: usize = others.chain(&record.peer_urls).map(String::len).sum();
@@ -266,10 +266,10 @@ fn next(change: &ChangeMember, mut effective: Effective) -> Result<Next, Error> 
         Some(Change::Promote(id)) => {
             effective.voters.insert(*id);
         }
-        Some(Change::Update(record)) => return Ok(Next::Moved(record.id, record.peer_urls.clone())),
+        Some(Change::Update(record)) => return Ok(MembershipChange::Moved(record.id, record.peer_urls.clone())),
         Some(Change::KeepOnly(_)) | None => return Err(Rejection::MemberNotFound.into()),
     }
-    Ok(Next::Members(effective))
+    Ok(MembershipChange::Members(effective))
 }
 
 fn describe(change: &ChangeMember) -> String {
@@ -313,7 +313,7 @@ mod tests {
     fn a_membership_fits_into_a_message() {
         let url = |bytes: usize| vec![format!("http://{}", "a".repeat(bytes - 7))];
         let effective =
-            |bytes| Effective { at: None, voters: BTreeSet::from([1]), peer_urls: BTreeMap::from([(1, url(bytes)), (2, url(100))]) };
+            |bytes| EffectiveMembership { at: None, voters: BTreeSet::from([1]), peer_urls: BTreeMap::from([(1, url(bytes)), (2, url(100))]) };
         let record = |id, bytes| MemberRecord { id, peer_urls: url(bytes), ..MemberRecord::default() };
         let add = |bytes| ChangeMember { change: Some(Change::Add(record(3, bytes))) };
         assert!(next(&add(1000), effective(PEER_URLS_BYTES_MAX - 1100)).is_ok());

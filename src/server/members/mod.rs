@@ -21,17 +21,17 @@ use crate::config::{Config, urls};
 use crate::identity;
 use crate::server::Error;
 use crate::server::consensus::Consensus;
-use crate::server::consensus::hand_over::HandOver;
+use crate::server::consensus::hand_over::LeaderTransfer;
 use crate::server::consensus::membership::AppendFailure;
-use crate::server::consensus::waiters::{Unanswered, Waiter, Waiters};
+use crate::server::consensus::waiters::{ProposalFailure, Waiter, Waiters};
 use crate::server::leases::Leases;
-use crate::server::requests::propose::Propose;
-use rusd_network::membership::{Unsafe, Voters};
-use rusd_network::{Client, Presence, Purpose, pb};
+use crate::server::requests::propose::Proposer;
+use rusd_network::membership::{UnsafeChange, Voters};
+use rusd_network::{Client, Liveness, TrafficClass, pb};
 use rusd_storage::Rejection;
 use rusd_storage::apply::State;
 use rusd_storage::command::change_member::Change;
-use rusd_storage::command::{ChangeMember, Encoded, MemberRecord, Response, proposal};
+use rusd_storage::command::{ChangeMember, EncodedProposal, MemberRecord, Response, proposal};
 use rusd_storage::measure::Counter;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -39,18 +39,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// A younger connection does not count as healthy (etcd's HealthInterval).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// Delay before retrying a change; a leader change cuts it short.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long the receiving member waits for its local apply after the leader has reported success.
-const APPLY_PATIENCE: Duration = Duration::from_secs(1);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Executes clients' membership changes.
 pub struct Members {
     state: Arc<State>,
     consensus: Arc<Consensus>,
-    propose: Propose,
+    propose: Proposer,
     waiters: Arc<Waiters>,
-    presence: Arc<Presence>,
-    hand_over: HandOver,
+    presence: Arc<Liveness>,
+    leader_transfer: LeaderTransfer,
     me: u64,
     strict: bool,
     learners_max: usize,
@@ -58,12 +58,12 @@ pub struct Members {
     /// Serializes changes on the leader.
     changing: tokio::sync::Mutex<()>,
     /// Outcomes of learner promotions handled as the leader.
-    pub promotions: Promotions,
+    pub promotions: PromotionMetrics,
 }
 
 /// Counts learner promotions by outcome.
 #[derive(Debug, Default)]
-pub struct Promotions {
+pub struct PromotionMetrics {
     /// The learner became a voter.
     pub made: Counter,
     /// There is no member with this id.
@@ -77,7 +77,7 @@ pub struct Promotions {
 }
 
 /// The outcome of sending a change to the leader.
-enum Answer {
+enum ChangeOutcome {
     /// The change is committed; these are the resulting members.
     Made(Vec<MemberRecord>),
     /// The change was definitely rejected.
@@ -94,12 +94,12 @@ impl Members {
         config: &Config,
         state: Arc<State>,
         consensus: Arc<Consensus>,
-        propose: Propose,
+        propose: Proposer,
         waiters: Arc<Waiters>,
-        presence: Arc<Presence>,
+        presence: Arc<Liveness>,
         leases: Arc<Leases>,
     ) -> Arc<Self> {
-        let hand_over = HandOver::new(consensus.clone(), state.clone(), presence.clone(), leases);
+        let hand_over = LeaderTransfer::new(consensus.clone(), state.clone(), presence.clone(), leases);
         Arc::new(Self {
             me: consensus.member_id(),
             state,
@@ -107,12 +107,12 @@ impl Members {
             propose,
             waiters,
             presence,
-            hand_over,
+            leader_transfer: hand_over,
             strict: config.strict_reconfig_check,
             learners_max: config.max_learners,
             request_timeout: config.request_timeout(),
             changing: tokio::sync::Mutex::new(()),
-            promotions: Promotions::default(),
+            promotions: PromotionMetrics::default(),
         })
     }
 
@@ -120,7 +120,7 @@ impl Members {
     /// stays so.
     pub async fn add(&self, peer_urls: &[String], learner: bool) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let peer_urls = parse(peer_urls)?;
-        self.strictly(|view| view.may_add(learner))?;
+        self.check_strict(|view| view.may_add(learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let id = identity::member_id(&peer_urls, "", Some(now));
         let record = MemberRecord { id, peer_urls, is_learner: true, pending_voter: !learner, ..MemberRecord::default() };
@@ -130,7 +130,7 @@ impl Members {
 
     /// Removes a member permanently.
     pub async fn remove(&self, id: u64) -> Result<Vec<MemberRecord>, Error> {
-        self.strictly(|view| view.may_remove(id, self.me))?;
+        self.check_strict(|view| view.may_remove(id, self.me))?;
         self.change(Change::Remove(id)).await
     }
 
@@ -146,30 +146,30 @@ impl Members {
     }
 
     /// Transfers leadership to other members.
-    pub fn hand_over(&self) -> &HandOver {
-        &self.hand_over
+    pub fn leader_transfer(&self) -> &LeaderTransfer {
+        &self.leader_transfer
     }
 
     /// Reports which members are reachable.
-    pub fn presence(&self) -> &Arc<Presence> {
+    pub fn presence(&self) -> &Arc<Liveness> {
         &self.presence
     }
 
-    fn strictly(&self, rule: impl Fn(Voters<'_>) -> Result<(), Unsafe>) -> Result<(), Error> {
+    fn check_strict(&self, rule: impl Fn(Voters<'_>) -> Result<(), UnsafeChange>) -> Result<(), Error> {
         if !self.strict {
             return Ok(());
         }
-        let healthy = |id| self.linked_for(id).is_some_and(|linked| linked >= HEALTHY_AFTER);
-        Ok(self.judge(&healthy, rule)?)
+        let healthy = |id| self.connected_for(id).is_some_and(|linked| linked >= HEALTHY_AFTER);
+        Ok(self.evaluate(&healthy, rule)?)
     }
 
-    fn judge<T>(&self, connected: &dyn Fn(u64) -> bool, rule: impl Fn(Voters<'_>) -> T) -> T {
-        let linked = |id| self.linked_for(id).is_some();
+    fn evaluate<T>(&self, connected: &dyn Fn(u64) -> bool, rule: impl Fn(Voters<'_>) -> T) -> T {
+        let linked = |id| self.connected_for(id).is_some();
         rule(Voters { members: &self.state.members(), connected, linked: &linked })
     }
 
     /// How long the connection to a member has been up; [`Duration::MAX`] for this member.
-    fn linked_for(&self, id: u64) -> Option<Duration> {
+    fn connected_for(&self, id: u64) -> Option<Duration> {
         if id == self.me { Some(Duration::MAX) } else { self.presence.seen(id).map(|seen| seen.since.elapsed()) }
     }
 
@@ -192,28 +192,28 @@ impl Members {
         &self,
         change: &ChangeMember,
         waiter: &mut Waiter,
-        encoded: Encoded,
+        encoded: EncodedProposal,
         handed_over: &mut bool,
     ) -> Result<Vec<MemberRecord>, Error> {
         let idempotent = !matches!(change.change, Some(Change::Update(_)));
         // If the change was in effect before the first attempt, it is a duplicate and even a retry
         // must be rejected.
-        let was_so = self.is_made(change);
+        let was_so = self.is_in_effect(change);
         loop {
-            let known = self.consensus.turnover().known();
+            let known = self.consensus.leader_change().view();
             let leader = known.leader;
             let answer = if *handed_over && !idempotent {
                 std::future::pending().await
             } else if leader == 0 {
-                Answer::TryAgain
+                ChangeOutcome::TryAgain
             } else {
                 let again = *handed_over;
                 *handed_over = true;
-                let asked = self.ask(leader, change, encoded.clone(), again && !was_so);
+                let asked = self.send_to_leader(leader, change, encoded.clone(), again && !was_so);
                 let asked = async {
                     // A hung leader never responds, so switch to its successor.
                     if idempotent && leader != self.me {
-                        self.consensus.turnover().unless_replaced(known, asked).await.unwrap_or(Answer::Unknown)
+                        self.consensus.leader_change().unless_replaced(known, asked).await.unwrap_or(ChangeOutcome::Unknown)
                     } else {
                         asked.await
                     }
@@ -223,57 +223,57 @@ impl Members {
                     outcome = waiter.outcome() => return applied(outcome),
                     answer = asked => answer,
                 };
-                *handed_over = again || matches!(answer, Answer::Unknown | Answer::Made(_));
+                *handed_over = again || matches!(answer, ChangeOutcome::Unknown | ChangeOutcome::Made(_));
                 answer
             };
             match answer {
-                Answer::Made(members) => return self.after(change, waiter, members).await,
-                Answer::Refused(error) => return Err(error),
-                Answer::TryAgain | Answer::Unknown => {}
+                ChangeOutcome::Made(members) => return self.wait_for_apply(change, waiter, members).await,
+                ChangeOutcome::Refused(error) => return Err(error),
+                ChangeOutcome::TryAgain | ChangeOutcome::Unknown => {}
             }
             tokio::select! {
                 outcome = waiter.outcome() => return applied(outcome),
-                () = self.consensus.turnover().pause(known, RETRY) => {}
+                () = self.consensus.leader_change().backoff(known, RETRY_DELAY) => {}
             }
         }
     }
 
-    async fn ask(&self, leader: u64, change: &ChangeMember, encoded: Encoded, again: bool) -> Answer {
+    async fn send_to_leader(&self, leader: u64, change: &ChangeMember, encoded: EncodedProposal, again: bool) -> ChangeOutcome {
         if leader == self.me {
-            return Answer::of(self.make(change, encoded, again).await);
+            return ChangeOutcome::of(self.execute_change(change, encoded, again).await);
         }
         let request = pb::ChangeMemberRequest { proposal: encoded.into_bytes(), again };
         let tell = |mut client: Client, request| async move { client.change_member(request).await };
-        match self.consensus.links().call(leader, Purpose::Forward, None, request, tell).await {
-            Ok(answer) => Answer::from_wire(answer),
-            Err(error) if error.had_no_effect() => Answer::TryAgain,
-            Err(_) => Answer::Unknown,
+        match self.consensus.links().call(leader, TrafficClass::Forward, None, request, tell).await {
+            Ok(answer) => ChangeOutcome::from_wire(answer),
+            Err(error) if error.had_no_effect() => ChangeOutcome::TryAgain,
+            Err(_) => ChangeOutcome::Unknown,
         }
     }
 
     /// Briefly waits for the local apply, so that the client can read its change. A removed member
     /// may never apply its own removal.
-    async fn after(&self, change: &ChangeMember, waiter: &mut Waiter, members: Vec<MemberRecord>) -> Result<Vec<MemberRecord>, Error> {
+    async fn wait_for_apply(&self, change: &ChangeMember, waiter: &mut Waiter, members: Vec<MemberRecord>) -> Result<Vec<MemberRecord>, Error> {
         if change.change == Some(Change::Remove(self.me)) {
             return Ok(members);
         }
-        match tokio::time::timeout(APPLY_PATIENCE, waiter.outcome()).await {
+        match tokio::time::timeout(APPLY_TIMEOUT, waiter.outcome()).await {
             Ok(Ok(result)) => applied(Ok(result)),
             _ => Ok(members),
         }
     }
 }
 
-impl From<Unsafe> for Error {
-    fn from(refusal: Unsafe) -> Self {
+impl From<UnsafeChange> for Error {
+    fn from(refusal: UnsafeChange) -> Self {
         match refusal {
-            Unsafe::NotEnoughStarted => Self::NotEnoughStarted,
-            Unsafe::Unhealthy => Self::Unhealthy,
+            UnsafeChange::NotEnoughStarted => Self::NotEnoughStarted,
+            UnsafeChange::Unhealthy => Self::Unhealthy,
         }
     }
 }
 
-impl Answer {
+impl ChangeOutcome {
     fn of(result: Result<Vec<MemberRecord>, leader::ChangeFailure>) -> Self {
         use leader::ChangeFailure;
         match result {
@@ -307,7 +307,7 @@ impl Answer {
     }
 }
 
-fn applied(outcome: Result<Result<Response, Rejection>, Unanswered>) -> Result<Vec<MemberRecord>, Error> {
+fn applied(outcome: Result<Result<Response, Rejection>, ProposalFailure>) -> Result<Vec<MemberRecord>, Error> {
     match outcome {
         Ok(Ok(Response::Members { members, .. })) => Ok(members),
         Ok(Ok(_)) => Ok(Vec::new()),

@@ -10,7 +10,7 @@
 //! in the Raft thesis) within the round-trip timeout. Its vote then does not stall commits.
 
 use super::Members;
-use crate::server::consensus::membership::{AppendFailure, Next, Progress};
+use crate::server::consensus::membership::{AppendFailure, MembershipChange, Progress};
 use futures::future::join_all;
 use rusd_network::membership::Voters;
 use rusd_storage::command::change_member::Change;
@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Interval between checks while there is a pending voter.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One catch-up round: `goal` is the leader's last index when the round started.
 #[derive(Clone, Copy)]
-struct Round {
+struct CatchUpRound {
     goal: u64,
     began: Instant,
 }
@@ -45,7 +45,7 @@ impl Members {
                 }
                 continue;
             }
-            match self.consensus.progress().filter(|_| self.consensus.leads()) {
+            match self.consensus.progress().filter(|_| self.consensus.is_leader()) {
                 Some(progress) => {
                     let published = pending.iter().filter(|record| record.data_dir_id != 0).map(|record| record.id);
                     let ready: Vec<u64> = published.filter(|id| caught_up(&mut rounds, &progress, *id, within)).collect();
@@ -56,7 +56,7 @@ impl Members {
                 }
                 None => rounds.clear(),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -64,14 +64,14 @@ impl Members {
     /// change lock. `removal` is the member it is about to remove.
     pub(super) async fn promote_due(&self, caught_up: &(dyn Fn(u64) -> bool + Sync), removal: Option<u64>) -> Result<bool, AppendFailure> {
         let mut has_promoted = false;
-        let is_linked = |id| self.linked_for(id).is_some();
-        while self.judge(&is_linked, |view| view.due_promotion(caught_up, removal)).is_some() {
-            let (term, mut effective) = self.settled().await?;
+        let is_linked = |id| self.connected_for(id).is_some();
+        while self.evaluate(&is_linked, |view| view.due_promotion(caught_up, removal)).is_some() {
+            let (term, mut effective) = self.settled_membership().await?;
             let members = self.state.members();
             let mut there: Vec<u64> = members.iter().map(|record| record.id).filter(|id| is_linked(*id)).collect();
-            if !self.judge(&is_linked, |view| view.vote_is_free()) {
+            if !self.evaluate(&is_linked, |view| view.vote_is_free()) {
                 // The quorum size grows, so do not count a member that has just died.
-                let pings = there.iter().map(|id| async move { (*id == self.me || self.is_there(*id).await).then_some(*id) });
+                let pings = there.iter().map(|id| async move { (*id == self.me || self.is_alive(*id).await).then_some(*id) });
                 there = join_all(pings).await.into_iter().flatten().collect();
             }
             let linked = |id| there.contains(&id);
@@ -82,7 +82,7 @@ impl Members {
             let (_waiter, encoded) = self.propose.prepare(change).map_err(|_| AppendFailure::Busy)?;
             let base = effective.at;
             effective.voters.insert(id);
-            let at = self.consensus.change_membership(Next::Members(effective), encoded, base, term).await?;
+            let at = self.consensus.change_membership(MembershipChange::Members(effective), encoded, base, term).await?;
             self.waiters.wait_applied(at.index + 1).await;
             match caught_up(id) {
                 true => tracing::info!(member = format!("{id:x}"), "promoted a pending voter that has caught up"),
@@ -96,12 +96,12 @@ impl Members {
 
 /// Whether the member has completed its catch-up round `within` the time allowed. If it took
 /// longer, a new round starts.
-fn caught_up(rounds: &mut BTreeMap<u64, Round>, progress: &Progress, id: u64, within: Duration) -> bool {
-    let round = rounds.entry(id).or_insert(Round { goal: progress.last, began: Instant::now() });
+fn caught_up(rounds: &mut BTreeMap<u64, CatchUpRound>, progress: &Progress, id: u64, within: Duration) -> bool {
+    let round = rounds.entry(id).or_insert(CatchUpRound { goal: progress.last, began: Instant::now() });
     let reached = progress.has(id, round.goal);
     let in_time = round.began.elapsed() <= within;
     if reached && !in_time {
-        *round = Round { goal: progress.last, began: Instant::now() };
+        *round = CatchUpRound { goal: progress.last, began: Instant::now() };
     }
     reached && in_time
 }

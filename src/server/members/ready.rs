@@ -13,19 +13,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Interval between checks of the learner's progress.
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Members {
     /// Whether this learner may be promoted. Only the leader can determine that.
     pub(super) async fn is_ready(&self, learner: &MemberRecord) -> Result<bool, Error> {
         // Ping first, to avoid waiting for a dead learner to catch up.
-        let there = learner.data_dir_id != 0 && self.is_there(learner.id).await;
+        let there = learner.data_dir_id != 0 && self.is_alive(learner.id).await;
         Ok(there && catches_up(learner.id, self.consensus.timeouts().round_trip, || self.consensus.progress()).await?)
     }
 
     /// Pings a member now; the periodic pings may not have noticed a recent exit.
-    pub(super) async fn is_there(&self, id: u64) -> bool {
-        self.presence.answers(id).await
+    pub(super) async fn is_alive(&self, id: u64) -> bool {
+        self.presence.responds(id).await
     }
 }
 
@@ -38,7 +38,7 @@ async fn catches_up(id: u64, timeout: Duration, progress: impl Fn() -> Option<Pr
         if began.elapsed() >= timeout {
             return Ok(false);
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(true)
 }
@@ -52,7 +52,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn what_counts_is_the_log_and_not_its_indexes() {
+    async fn readiness_depends_on_lag_not_on_absolute_indexes() {
         for begin in [0, 1 << 32] {
             let at = |last: u64, matched: u64| Some(Progress { last: begin + last, matched: BTreeMap::from([(7, begin + matched)]) });
             assert!(matches!(catches_up(7, TIMEOUT, || at(200, 200)).await, Ok(true)));

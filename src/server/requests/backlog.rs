@@ -11,22 +11,22 @@ const LARGE_BYTES: usize = 64 << 10;
 /// Number of copies of a request in memory.
 const COPIES: usize = 3;
 /// Minimum size of each of the two pools.
-const SHARE_BYTES_MIN: u64 = 32 << 20;
+const MIN_POOL_BYTES: u64 = 32 << 20;
 /// Maximum size of each of the two pools.
-const SHARE_BYTES_MAX: u64 = 512 << 20;
+const MAX_POOL_BYTES: u64 = 512 << 20;
 
 /// Memory budget for proposals. Small and large requests have separate pools, so small ones never
 /// queue behind large ones.
-pub struct Backlog {
+pub struct ProposalBudget {
     kib: usize,
     small: Semaphore,
     large: Semaphore,
 }
 
-impl Backlog {
+impl ProposalBudget {
     /// Creates the budget for a process with this memory limit.
     pub fn new(memory_bytes: u64) -> Self {
-        let kib = ((memory_bytes / 8).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX) >> 10) as usize;
+        let kib = ((memory_bytes / 8).clamp(MIN_POOL_BYTES, MAX_POOL_BYTES) >> 10) as usize;
         Self { kib, small: Semaphore::new(kib), large: Semaphore::new(kib) }
     }
 
@@ -57,8 +57,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn large_requests_wait_for_each_other_and_small_ones_for_nobody() {
-        let backlog = Backlog::new(0);
+    async fn large_requests_queue_and_small_ones_never_wait() {
+        let backlog = ProposalBudget::new(0);
         let claim = |bytes| backlog.claim(bytes, Duration::from_secs(7));
         let first = claim(40 << 20).await.expect("it is alone");
         assert!(matches!(claim(LARGE_BYTES).await, Err(Error::TooManyRequests)));
@@ -69,6 +69,6 @@ mod tests {
         while let Ok(one) = claim(1000).await {
             many.push(one);
         }
-        assert_eq!(many.len() as u64, (SHARE_BYTES_MIN >> 10) / 2, "a few KiB for each");
+        assert_eq!(many.len() as u64, (MIN_POOL_BYTES >> 10) / 2, "a few KiB for each");
     }
 }

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::names::major_minor;
-use crate::server::error::NoDowngrade;
+use crate::server::error::DowngradeError;
 use crate::server::requests::principal::Principal;
 use crate::server::{Error, Server};
 use rusd_storage::apply::State;
@@ -17,28 +17,28 @@ use rusd_storage::command::{SetDowngrade, proposal::Command};
 pub type MajorMinor = (u64, u64);
 
 /// The target of the downgrade in progress, if any.
-pub fn under_way(state: &State) -> Option<MajorMinor> {
+pub fn current_target(state: &State) -> Option<MajorMinor> {
     state.downgrade().as_deref().and_then(major_minor)
 }
 
 /// Whether `target` is exactly one minor version below `from`, the only downgrade allowed.
-pub fn is_right_before(target: MajorMinor, from: MajorMinor) -> bool {
+pub fn is_previous_minor(target: MajorMinor, from: MajorMinor) -> bool {
     target.0 == from.0 && target.1.checked_add(1) == Some(from.1)
 }
 
 /// Checks that a downgrade to `version` could start. Returns the cluster version as major.minor,
 /// the form clients get.
 pub async fn validate(server: &Server, version: &str) -> Result<String, Error> {
-    let target = target_of(version).ok_or(NoDowngrade::Format)?;
-    must_be_possible(server, target).await?;
+    let target = target_of(version).ok_or(DowngradeError::Format)?;
+    check_target(server, target).await?;
     Ok(minor_version(&server.state))
 }
 
 /// Starts a downgrade.
 pub async fn enable(server: &Server, version: &str, who: &Principal) -> Result<String, Error> {
     let begin = async {
-        let target = target_of(version).ok_or(NoDowngrade::Format)?;
-        must_be_possible(server, target).await?;
+        let target = target_of(version).ok_or(DowngradeError::Format)?;
+        check_target(server, target).await?;
         set(server, format!("{}.{}.0", target.0, target.1), who).await
     };
     begin.await.inspect_err(|error| tracing::warn!(%error, "reject downgrade request"))?;
@@ -48,7 +48,7 @@ pub async fn enable(server: &Server, version: &str, who: &Principal) -> Result<S
 /// Cancels a downgrade. If there is none, etcd only logs that, and clients rely on it.
 pub async fn cancel(server: &Server, who: &Principal) -> Result<String, Error> {
     server.read.linearizable().await?;
-    match under_way(&server.state) {
+    match current_target(&server.state) {
         Some(_) => set(server, String::new(), who).await?,
         None => tracing::warn!(error = "no inflight downgrade job", "failed to cancel downgrade"),
     }
@@ -60,16 +60,16 @@ pub async fn set(server: &Server, target: String, who: &Principal) -> Result<(),
     server.propose.submit_idempotent(Command::SetDowngrade(SetDowngrade { target }), who).await.map(drop)
 }
 
-async fn must_be_possible(server: &Server, target: MajorMinor) -> Result<(), Error> {
+async fn check_target(server: &Server, target: MajorMinor) -> Result<(), Error> {
     if server.state.cluster_version().is_empty() {
-        return Err(NoDowngrade::NoVersion.into());
+        return Err(DowngradeError::NoVersion.into());
     }
     server.read.linearizable().await?;
-    let now = major_minor(&server.state.cluster_version()).ok_or(NoDowngrade::NoVersion)?;
-    if !is_right_before(target, now) {
-        return Err(NoDowngrade::Target.into());
+    let now = major_minor(&server.state.cluster_version()).ok_or(DowngradeError::NoVersion)?;
+    if !is_previous_minor(target, now) {
+        return Err(DowngradeError::Target.into());
     }
-    if under_way(&server.state).is_some() { Err(NoDowngrade::UnderWay.into()) } else { Ok(()) }
+    if current_target(&server.state).is_some() { Err(DowngradeError::UnderWay.into()) } else { Ok(()) }
 }
 
 fn minor_version(state: &State) -> String {
@@ -136,9 +136,9 @@ mod tests {
 
     #[test]
     fn only_one_step_down_is_possible() {
-        assert!(is_right_before((3, 6), (3, 7)));
+        assert!(is_previous_minor((3, 6), (3, 7)));
         for (target, from) in [((3, 5), (3, 7)), ((3, 7), (3, 7)), ((3, 8), (3, 7)), ((2, 6), (3, 7)), ((3, u64::MAX), (3, 0))] {
-            assert!(!is_right_before(target, from), "{target:?} from {from:?}");
+            assert!(!is_previous_minor(target, from), "{target:?} from {from:?}");
         }
     }
 }

@@ -11,4 +11,4 @@ pub mod readers;
 mod round;
 mod times;
 
-pub use times::Requests;
+pub use times::RequestMetrics;

@@ -12,7 +12,7 @@ pub struct Principal {
 
 impl Principal {
     /// Any caller while auth is disabled, or a caller without credentials while it is enabled.
-    pub fn nobody() -> Self {
+    pub fn anonymous() -> Self {
         Self { name: None, auth_revision: 0 }
     }
 
@@ -28,7 +28,7 @@ impl Principal {
 
     /// Whether the caller is anonymous. A certificate with an empty name is not: it is a principal
     /// without permissions.
-    pub fn is_nobody(&self) -> bool {
+    pub fn is_anonymous(&self) -> bool {
         self.name.is_none()
     }
 

@@ -14,18 +14,18 @@
 
 use crate::server::Error;
 use crate::server::consensus::Consensus;
-use crate::server::consensus::waiters::{Unanswered, Waiter, Waiters};
-use crate::server::requests::Requests;
-use crate::server::requests::backlog::Backlog;
+use crate::server::consensus::waiters::{ProposalFailure, Waiter, Waiters};
+use crate::server::requests::RequestMetrics;
+use crate::server::requests::backlog::ProposalBudget;
 use crate::server::requests::principal::Principal;
-use crate::server::requests::readers::Readers;
-use crate::server::turnover::Known;
+use crate::server::requests::readers::VersionGate;
+use crate::server::turnover::LeaderView;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
 use prost::Message;
-use rusd_network::{Forwarder, Refusals, pb};
-use rusd_storage::command::{ApplyResult, Carries, Encoded, Proposal, Response, proposal};
+use rusd_network::{Forwarder, ForwardFailures, pb};
+use rusd_storage::command::{ApplyResult, EntryPayloadKind, EncodedProposal, Proposal, Response, proposal};
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::Responder;
 use rusd_storage::raft::types::{Command, CommittedLeaderId};
@@ -34,27 +34,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// etcd's limit on committed but unapplied entries.
-const BACKLOG_MAX: u64 = 5000;
+const MAX_APPLY_BACKLOG: u64 = 5000;
 /// The limit for lease revokes. They free resources, so it is higher, as in etcd.
-const BACKLOG_MAX_PRIORITY: u64 = 10_000;
+const MAX_PRIORITY_APPLY_BACKLOG: u64 = 10_000;
 /// Maximum number of requests waiting on this member.
-const WAITERS_MAX: usize = 100_000;
+const MAX_WAITERS: usize = 100_000;
 /// Delay before retrying a rejected proposal; a leader change cuts it short.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Submits commands and waits until this member has applied them. Cheap to clone.
 #[derive(Clone)]
-pub struct Propose(Arc<Parts>);
+pub struct Proposer(Arc<ProposerInner>);
 
-struct Parts {
+struct ProposerInner {
     consensus: Arc<Consensus>,
     waiters: Arc<Waiters>,
     forwarder: Forwarder,
-    broken: Arc<Broken>,
-    requests: Arc<Requests>,
+    broken: Arc<ForwardObserver>,
+    requests: Arc<RequestMetrics>,
     engine: Engine,
-    readers: Readers,
-    backlog: Backlog,
+    version_gate: VersionGate,
+    budget: ProposalBudget,
     request_bytes_max: usize,
     request_timeout: Duration,
     election_timeout: Duration,
@@ -62,17 +62,17 @@ struct Parts {
 
 /// Passes the leader's rejections to the waiters, and records when the forwarding stream last
 /// broke.
-struct Broken {
+struct ForwardObserver {
     waiters: Arc<Waiters>,
     at: Mutex<Option<Instant>>,
 }
 
-impl Refusals for Broken {
+impl ForwardFailures for ForwardObserver {
     fn refused(&self, sequence: u64, refusal: pb::Refusal, _leader: u64) {
         let failure = match refusal {
-            pb::Refusal::NotLeader => Unanswered::NotLeader,
-            pb::Refusal::TooManyRequests => Unanswered::TooManyRequests,
-            pb::Refusal::Unfit => Unanswered::Unfit,
+            pb::Refusal::NotLeader => ProposalFailure::NotLeader,
+            pb::Refusal::TooManyRequests => ProposalFailure::TooManyRequests,
+            pb::Refusal::Unfit => ProposalFailure::Unfit,
             // The outcome is still unknown, so the waiter keeps waiting.
             _ => return,
         };
@@ -83,28 +83,28 @@ impl Refusals for Broken {
     }
 }
 
-impl Propose {
+impl Proposer {
     /// Also returns the task that forwards proposals to the leader. It must be cancelled when
     /// consensus stops.
     pub fn new(
         config: &crate::config::Config,
         consensus: Arc<Consensus>,
         waiters: Arc<Waiters>,
-        requests: Arc<Requests>,
+        requests: Arc<RequestMetrics>,
         engine: Engine,
-        readers: Readers,
+        readers: VersionGate,
     ) -> (Self, BoxFuture<'static, ()>) {
-        let broken = Arc::new(Broken { waiters: waiters.clone(), at: Mutex::new(None) });
+        let broken = Arc::new(ForwardObserver { waiters: waiters.clone(), at: Mutex::new(None) });
         let (forwarder, forwarding) = Forwarder::new(consensus.links().clone(), consensus.watch_leader(), broken.clone());
-        let propose = Self(Arc::new(Parts {
+        let propose = Self(Arc::new(ProposerInner {
             consensus,
             waiters,
             forwarder,
             broken,
             requests,
             engine,
-            readers,
-            backlog: Backlog::new(crate::allowance::memory_bytes()),
+            version_gate: readers,
+            budget: ProposalBudget::new(crate::allowance::memory_bytes()),
             request_bytes_max: config.max_request_bytes,
             request_timeout: config.request_timeout(),
             election_timeout: config.election_timeout,
@@ -113,8 +113,8 @@ impl Propose {
     }
 
     /// Whether all members support a command, so that it may be proposed.
-    pub fn is_known(&self, command: &proposal::Command) -> bool {
-        self.0.readers.stranger_to(command).is_none()
+    pub fn is_supported(&self, command: &proposal::Command) -> bool {
+        self.0.version_gate.unsupporting_member(command).is_none()
     }
 
     /// Like [`Self::submit`], for an idempotent command. If a snapshot is installed meanwhile, the
@@ -122,7 +122,7 @@ impl Propose {
     /// would ever arrive.
     pub async fn submit_idempotent(&self, command: proposal::Command, who: &Principal) -> Result<Response, Error> {
         loop {
-            let era = self.0.waiters.era();
+            let era = self.0.waiters.epoch();
             tokio::select! {
                 biased;
                 result = self.submit(command.clone(), who) => return result,
@@ -135,8 +135,8 @@ impl Propose {
     /// proposal is retried only if it is proven lost.
     pub async fn submit(&self, command: proposal::Command, who: &Principal) -> Result<Response, Error> {
         let parts = &*self.0;
-        let (mut waiter, mut proposal, bytes) = parts.draft(command, who)?;
-        let _reserved = parts.backlog.claim(bytes, parts.request_timeout).await?;
+        let (mut waiter, mut proposal, bytes) = parts.build_proposal(command, who)?;
+        let _reserved = parts.budget.claim(bytes, parts.request_timeout).await?;
         let begin = Instant::now();
         let proposing = parts.requests.propose(proposal.command.as_ref());
         let handed_over = AtomicBool::new(false);
@@ -147,7 +147,7 @@ impl Propose {
             Err(_) if handed_over.load(Ordering::Relaxed) => Err(parts.timeout(begin)),
             Err(_) => Err(Error::DeadlineExceeded),
         })?;
-        read(response).await
+        load_prev_values(response).await
     }
 
     /// Proposes an internal command only if this member is the leader of `term`; otherwise returns
@@ -155,16 +155,16 @@ impl Propose {
     pub async fn submit_in_term(&self, command: proposal::Command, term: u64) -> Result<Response, Error> {
         let parts = &*self.0;
         let begin = Instant::now();
-        let (mut waiter, proposal, _) = parts.draft(command, &Principal::member())?;
-        let command = Encoded::of(&proposal, Carries::Command)?;
+        let (mut waiter, proposal, _) = parts.build_proposal(command, &Principal::member())?;
+        let command = EncodedProposal::of(&proposal, EntryPayloadKind::Command)?;
         let measured = parts.requests.propose(proposal.command.as_ref());
         let proposing = async {
-            if !parts.leads() {
-                return Err(Unanswered::NotLeader);
+            if !parts.is_leader() {
+                return Err(ProposalFailure::NotLeader);
             }
             let responder = Responder::new(parts.waiters.clone(), waiter.sequence());
             let write = parts.consensus.raft().write(Command::from(command)).responder(responder).with_leader(CommittedLeaderId::new(term));
-            write.await.map_err(|_| Unanswered::Stopped)?;
+            write.await.map_err(|_| ProposalFailure::Stopped)?;
             waiter.outcome().await
         };
         measured.ended(match tokio::time::timeout(parts.request_timeout, proposing).await {
@@ -176,9 +176,9 @@ impl Propose {
 
     /// Registers and encodes a command without proposing it. Used for membership changes, which
     /// have their own openraft API.
-    pub(crate) fn prepare(&self, command: proposal::Command) -> Result<(Waiter, Encoded), Error> {
-        let (waiter, proposal, _) = self.0.draft(command, &Principal::member())?;
-        Ok((waiter, Encoded::of(&proposal, Carries::Members)?))
+    pub(crate) fn prepare(&self, command: proposal::Command) -> Result<(Waiter, EncodedProposal), Error> {
+        let (waiter, proposal, _) = self.0.build_proposal(command, &Principal::member())?;
+        Ok((waiter, EncodedProposal::of(&proposal, EntryPayloadKind::Members)?))
     }
 
     /// Returns the error for a proposal that was sent after `begin` and timed out.
@@ -198,7 +198,7 @@ impl Propose {
         // These proposals come from another member, so validate each before appending it.
         let (mut commands, mut fit) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for proposal in batch {
-            match Encoded::received(proposal.proposal, Carries::Command) {
+            match EncodedProposal::received(proposal.proposal, EntryPayloadKind::Command) {
                 Ok((encoded, _)) => {
                     commands.push(Command::from(encoded));
                     fit.push(proposal.sequence);
@@ -212,9 +212,9 @@ impl Propose {
         if fit.is_empty() {
             return refused;
         }
-        let results = if parts.consensus.backlog() > BACKLOG_MAX {
+        let results = if parts.consensus.backlog() > MAX_APPLY_BACKLOG {
             Err(pb::Refusal::TooManyRequests)
-        } else if !parts.leads() {
+        } else if !parts.is_leader() {
             Err(pb::Refusal::NotLeader)
         } else {
             parts.consensus.raft().client_write_many(commands).await.map_err(|_| pb::Refusal::Stopped)
@@ -242,7 +242,7 @@ impl Propose {
 
 /// Loads the previous values for a write's response. This blocks only that client, not other
 /// writes. The write has committed, so a read error must not suggest that it failed.
-async fn read(response: Response) -> Result<Response, Error> {
+async fn load_prev_values(response: Response) -> Result<Response, Error> {
     if response.is_read() {
         return Ok(response);
     }
@@ -256,29 +256,29 @@ async fn read(response: Response) -> Result<Response, Error> {
     }
 }
 
-fn failed(failure: Unanswered) -> Error {
+fn failed(failure: ProposalFailure) -> Error {
     match failure {
-        Unanswered::NotLeader => Error::NotLeader,
-        Unanswered::TooManyRequests => Error::TooManyRequests,
-        Unanswered::Unfit => Error::Unfit,
-        Unanswered::Stopped => Error::Stopped,
+        ProposalFailure::NotLeader => Error::NotLeader,
+        ProposalFailure::TooManyRequests => Error::TooManyRequests,
+        ProposalFailure::Unfit => Error::Unfit,
+        ProposalFailure::Stopped => Error::Stopped,
     }
 }
 
-impl Parts {
+impl ProposerInner {
     /// Registers a waiter and builds the proposal. Returns both, and the proposal's size in bytes.
-    fn draft(&self, command: proposal::Command, who: &Principal) -> Result<(Waiter, Proposal, usize), Error> {
+    fn build_proposal(&self, command: proposal::Command, who: &Principal) -> Result<(Waiter, Proposal, usize), Error> {
         let backlog_max = if matches!(command, proposal::Command::LeaseRevoke(_) | proposal::Command::LeaseExpire(_)) {
-            BACKLOG_MAX_PRIORITY
+            MAX_PRIORITY_APPLY_BACKLOG
         } else {
-            BACKLOG_MAX
+            MAX_APPLY_BACKLOG
         };
         // While the disk hangs, requests time out but their entries stay queued.
-        let stuck = self.engine.waiting_log_bytes() > self.backlog.bytes();
-        if stuck || self.waiters.len() >= WAITERS_MAX || self.consensus.backlog() > backlog_max {
+        let stuck = self.engine.waiting_log_bytes() > self.budget.bytes();
+        if stuck || self.waiters.len() >= MAX_WAITERS || self.consensus.backlog() > backlog_max {
             return Err(Error::TooManyRequests);
         }
-        self.readers.must_know(&command)?;
+        self.version_gate.check(&command)?;
         let waiter = self.waiters.register();
         let (origin, sequence) = (self.waiters.origin(), waiter.sequence());
         let proposal =
@@ -293,18 +293,18 @@ impl Parts {
     /// Retries until the proposal has an outcome, waiting for a leader if there is none.
     /// `maybe_appended` tracks whether a leader may have appended it.
     async fn drive(&self, waiter: &mut Waiter, proposal: &mut Proposal, handed_over: &AtomicBool) -> Result<ApplyResult, Error> {
-        let mut encoded: Option<Encoded> = None;
+        let mut encoded: Option<EncodedProposal> = None;
         loop {
-            let era = self.waiters.era();
+            let era = self.waiters.epoch();
             let (leader, term) = self.consensus.believed_leadership();
-            let known = Known { leader, applied_term: era.term };
+            let known = LeaderView { leader, applied_term: era.term };
             handed_over.store(leader != 0, Ordering::Relaxed);
             if proposal.term != term {
                 (proposal.term, encoded) = (term, None);
             }
             let command = match &encoded {
                 Some(command) => command.clone(),
-                None => encoded.insert(Encoded::of(proposal, Carries::Command)?).clone(),
+                None => encoded.insert(EncodedProposal::of(proposal, EntryPayloadKind::Command)?).clone(),
             };
             let settled = tokio::select! {
                 biased;
@@ -312,7 +312,7 @@ impl Parts {
                 () = self.waiters.lost(era, term), if leader != 0 => {
                     // Both this entry and the later one may have been applied between the two polls
                     // of this select.
-                    if let Some(Ok(result)) = waiter.outcome_by_now() {
+                    if let Some(Ok(result)) = waiter.try_outcome() {
                         return Ok(result);
                     }
                     // Use a new sequence number, so that a late response to the lost proposal is
@@ -323,18 +323,18 @@ impl Parts {
                     handed_over.store(false, Ordering::Relaxed);
                     if self.consensus.believed_leadership().1 == term {
                         // The new leader is not known yet.
-                        let known = Known { applied_term: self.waiters.era().term, ..known };
-                        self.consensus.turnover().pause(known, RETRY).await;
+                        let known = LeaderView { applied_term: self.waiters.epoch().term, ..known };
+                        self.consensus.leader_change().backoff(known, RETRY_DELAY).await;
                     }
                     continue;
                 }
             };
             match settled {
                 Ok(result) => return Ok(result),
-                Err(Unanswered::NotLeader) => {
+                Err(ProposalFailure::NotLeader) => {
                     handed_over.store(false, Ordering::Relaxed);
                     waiter.rearm();
-                    self.consensus.turnover().pause(known, RETRY).await;
+                    self.consensus.leader_change().backoff(known, RETRY_DELAY).await;
                 }
                 Err(failure) => return Err(failed(failure)),
             }
@@ -345,34 +345,34 @@ impl Parts {
         &self,
         (leader, term): (u64, u64),
         waiter: &mut Waiter,
-        command: Encoded,
-    ) -> Result<Result<ApplyResult, Unanswered>, Error> {
+        command: EncodedProposal,
+    ) -> Result<Result<ApplyResult, ProposalFailure>, Error> {
         if leader == 0 {
-            return Ok(Err(Unanswered::NotLeader));
+            return Ok(Err(ProposalFailure::NotLeader));
         }
         if leader != self.consensus.member_id() {
             self.forwarder.send(waiter.sequence(), term, command.into_bytes()).await.map_err(|_| Error::Stopped)?;
             return Ok(waiter.outcome().await);
         }
-        if !self.leads() {
-            return Ok(Err(Unanswered::NotLeader));
+        if !self.is_leader() {
+            return Ok(Err(ProposalFailure::NotLeader));
         }
-        Ok(self.write_here(waiter, command).await)
+        Ok(self.write_locally(waiter, command).await)
     }
 
     /// Whether this member is the leader and has a quorum. Without one it appends nothing, so the
     /// proposal can go to the next leader. openraft would notice only much later.
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.consensus.leader() == self.consensus.member_id()
     }
 
-    async fn write_here(&self, waiter: &mut Waiter, command: Encoded) -> Result<ApplyResult, Unanswered> {
+    async fn write_locally(&self, waiter: &mut Waiter, command: EncodedProposal) -> Result<ApplyResult, ProposalFailure> {
         let responder = Responder::new(self.waiters.clone(), waiter.sequence());
         // openraft's future is large and short-lived. Boxing it keeps it out of the waiting
         // request's future.
         match Box::pin(self.consensus.raft().client_write_ff(Command::from(command), Some(responder))).await {
             Ok(()) => waiter.outcome().await,
-            Err(_) => Err(Unanswered::Stopped),
+            Err(_) => Err(ProposalFailure::Stopped),
         }
     }
 

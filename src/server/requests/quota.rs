@@ -11,13 +11,13 @@ use crate::server::{Error, Server};
 use rusd_storage::Rejection;
 use rusd_storage::apply::State;
 use rusd_storage::command::{Alarm, AlarmType, Operation, Put, Txn, alarm::Action, operation, proposal::Command};
-use rusd_storage::engine::megabytes;
+use rusd_storage::engine::format_mib;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Cost of a put in addition to its key and value.
-const PUT: u64 = 256;
+const PUT_OVERHEAD_BYTES: u64 = 256;
 /// Cost of a lease.
-const GRANT: u64 = 64;
+const LEASE_GRANT_BYTES: u64 = 64;
 
 /// The estimated size of the store.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub struct Quota {
     /// Whether any member had the alarm then.
     alarmed: AtomicBool,
     /// Whether low disk space on this member must stop all writes.
-    needed: AtomicBool,
+    quorum_needs_disk: AtomicBool,
     /// Number of puts applied at the last `is_exceeded` call.
     puts: AtomicU64,
 }
@@ -43,8 +43,8 @@ impl Quota {
     }
 
     /// Sets whether low disk space on this member must stop all writes.
-    pub fn set_needed(&self, needed: bool) {
-        self.needed.store(needed, Relaxed);
+    pub fn set_quorum_needs_disk(&self, needed: bool) {
+        self.quorum_needs_disk.store(needed, Relaxed);
     }
 
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
@@ -55,8 +55,8 @@ impl Quota {
     }
 
     /// Whether the disk is so full that writes must stop.
-    pub fn is_disk_short(&self, server: &Server) -> bool {
-        self.needed.load(Relaxed) && server.engine.is_low()
+    pub fn is_disk_full(&self, server: &Server) -> bool {
+        self.quorum_needs_disk.load(Relaxed) && server.engine.is_low()
     }
 
     fn allows(&self, limit: u64, cost: u64) -> bool {
@@ -69,13 +69,13 @@ pub fn cost(command: &Command) -> u64 {
     match command {
         Command::Put(put) => of_put(put),
         Command::Txn(txn) => of_txn(txn),
-        Command::LeaseGrant(_) => GRANT,
+        Command::LeaseGrant(_) => LEASE_GRANT_BYTES,
         _ => 0,
     }
 }
 
 fn of_put(put: &Put) -> u64 {
-    PUT + (put.key.len() + put.value.len()) as u64
+    PUT_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
 }
 
 /// A txn costs as much as its more expensive branch. Its nesting depth has already been validated.
@@ -100,9 +100,9 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
         return Ok(());
     }
     let (quota, limit) = (&server.quota, server.config.quota_bytes.unwrap_or(u64::MAX));
-    if !quota.allows(limit, cost) || quota.is_disk_short(server) {
+    if !quota.allows(limit, cost) || quota.is_disk_full(server) {
         quota.measure(&server.state);
-        if !quota.allows(limit, cost) || quota.is_disk_short(server) {
+        if !quota.allows(limit, cost) || quota.is_disk_full(server) {
             raise(server).await;
             return Err(Rejection::NoSpace.into());
         }
@@ -132,7 +132,7 @@ pub async fn raise(server: &Server) {
     let size = server.state.held_bytes();
     let free = server.engine.space().map_or(0, |space| space.free);
     let alarm = Alarm { action: Action::Activate as i32, member_id, r#type: AlarmType::Nospace as i32 };
-    let why = if server.quota.is_disk_short(server) { want_of_disk(server) } else { want_of_quota(server, size) };
+    let why = if server.quota.is_disk_full(server) { disk_full_message(server) } else { quota_exceeded_message(server, size) };
     match server.propose.submit(Command::Alarm(alarm), &Principal::member()).await {
         Ok(_) => tracing::warn!(
             alarm = "NOSPACE",
@@ -147,35 +147,35 @@ pub async fn raise(server: &Server) {
 }
 
 /// Describes a full disk and the remedy.
-fn want_of_disk(server: &Server) -> String {
+fn disk_full_message(server: &Server) -> String {
     let Some(space) = server.engine.space() else { return "this member's disk is full. Make room on it".into() };
     format!(
         "this member's disk is nearly full: {} of {} free, {} required. Delete other files on the disk of {}, or run {}",
-        megabytes(space.free),
-        megabytes(space.total),
-        megabytes(space.low()),
+        format_mib(space.free),
+        format_mib(space.total),
+        format_mib(space.low()),
         server.config.data_dir.display(),
-        less_history(server),
+        compaction_commands(server),
     )
 }
 
 /// Describes an exceeded quota and the remedy.
-fn want_of_quota(server: &Server, size: u64) -> String {
+fn quota_exceeded_message(server: &Server, size: u64) -> String {
     let limit = server.config.quota_bytes.unwrap_or(u64::MAX);
-    let full = format!("quota exceeded, {} of {} used (--quota-backend-bytes)", megabytes(size), megabytes(limit));
+    let full = format!("quota exceeded, {} of {} used (--quota-backend-bytes)", format_mib(size), format_mib(limit));
     // Compaction alone would leave it nearly full.
     match server.state.sizes().live > limit / 10 * 9 {
         true => format!(
             "{full}. It holds hardly any history, so delete keys or raise the quota of all members, and run {}",
-            less_history(server)
+            compaction_commands(server)
         ),
-        false => format!("{full}. Most of that may be history: run {}", less_history(server)),
+        false => format!("{full}. Most of that may be history: run {}", compaction_commands(server)),
     }
 }
 
 /// The commands that reclaim the space of old revisions. Without `--physical`, defrag could run
 /// before they are removed.
-pub fn less_history(server: &Server) -> String {
+pub fn compaction_commands(server: &Server) -> String {
     format!("`etcdctl compact --physical {}`, `etcdctl defrag`", *server.state.revision().borrow())
 }
 

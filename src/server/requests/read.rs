@@ -17,13 +17,13 @@
 use crate::server::Error;
 use crate::server::consensus::Consensus;
 use crate::server::consensus::waiters::Waiters;
-use crate::server::requests::round::Rounds;
+use crate::server::requests::round::Batcher;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::errors::RaftError;
 use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
-use rusd_network::{Client, Purpose, pb};
+use rusd_network::{Client, TrafficClass, pb};
 use rusd_storage::apply::State;
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::Voters;
@@ -34,30 +34,30 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A failed attempt is retried after this time, and a slow one is logged (etcd's ReadIndex retry).
-const ATTEMPT: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Request hedging: only a quorum of voters is asked at first, and the rest after this delay. With
 /// distant members, all are therefore asked.
-const HEDGE: Duration = Duration::from_millis(10);
+const HEDGE_DELAY: Duration = Duration::from_millis(10);
 /// Delay between attempts that fail immediately.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Confirms linearizable reads. One batch runs at a time, and serves all reads that arrived before
 /// it started. Cheap to clone.
 #[derive(Clone)]
-pub struct Read(Arc<Parts>);
+pub struct ReadIndex(Arc<ReadIndexInner>);
 
-struct Parts {
+struct ReadIndexInner {
     consensus: Arc<Consensus>,
     waiters: Arc<Waiters>,
     state: Arc<State>,
     engine: Engine,
-    rounds: Rounds<Result<u64, Stopped>>,
+    batches: Batcher<Result<u64, Stopped>>,
     /// Batches the taking of read indexes that no quorum has confirmed yet.
-    indexes: Rounds<Result<Arc<Unconfirmed>, Attempt>>,
+    indexes: Batcher<Result<Arc<Unconfirmed>, AttemptError>>,
     /// The members that confirmed last time, which are asked first.
-    quick: Mutex<BTreeSet<u64>>,
+    last_confirmers: Mutex<BTreeSet<u64>>,
     request_timeout: Duration,
-    failures: Failures,
+    failures: ReadIndexFailures,
 }
 
 /// Consensus has stopped.
@@ -66,7 +66,7 @@ struct Stopped;
 
 /// Counts and logs failed ReadIndex requests as etcd does: once per batch, with etcd's messages.
 #[derive(Default)]
-struct Failures {
+struct ReadIndexFailures {
     /// Requests that exceeded the request timeout.
     slow: AtomicU64,
     /// Requests whose leader changed before responding.
@@ -77,7 +77,7 @@ struct Failures {
     warned_at: Mutex<Option<Instant>>,
 }
 
-impl Failures {
+impl ReadIndexFailures {
     /// Records a read that timed out. Other reads of its batch are not counted.
     fn slow(&self, patience: Duration) {
         if is_due(&self.counted, patience) {
@@ -89,8 +89,8 @@ impl Failures {
 
     /// Logs that a read has waited for a whole attempt and keeps waiting.
     fn retrying(&self) {
-        if is_due(&self.warned_at, ATTEMPT) {
-            tracing::warn!(retry_timeout = ?ATTEMPT, "waiting for ReadIndex response took too long, retrying");
+        if is_due(&self.warned_at, ATTEMPT_TIMEOUT) {
+            tracing::warn!(retry_timeout = ?ATTEMPT_TIMEOUT, "waiting for ReadIndex response took too long, retrying");
         }
     }
 }
@@ -116,39 +116,39 @@ struct Unconfirmed {
 
 impl Unconfirmed {
     /// Whether these members are a quorum.
-    fn enough(&self, granted: &BTreeSet<u64>) -> bool {
+    fn is_quorum(&self, granted: &BTreeSet<u64>) -> bool {
         self.voters.iter().all(|set| set.intersection(granted).count() > set.len() / 2)
     }
 }
 
 /// Why an attempt failed. All but `Stopped` are retryable.
 #[derive(Clone, Copy)]
-enum Attempt {
+enum AttemptError {
     NotLeader,
     Unconfirmed,
     Stopped,
 }
 
-impl Read {
+impl ReadIndex {
     /// Confirms reads through `consensus`, each within `request_timeout`.
     pub fn new(consensus: Arc<Consensus>, waiters: Arc<Waiters>, state: Arc<State>, engine: Engine, request_timeout: Duration) -> Self {
-        Self(Arc::new(Parts {
+        Self(Arc::new(ReadIndexInner {
             consensus,
             waiters,
             state,
             engine,
-            rounds: Rounds::default(),
-            indexes: Rounds::default(),
-            quick: Mutex::default(),
+            batches: Batcher::default(),
+            indexes: Batcher::default(),
+            last_confirmers: Mutex::default(),
             request_timeout,
-            failures: Failures::default(),
+            failures: ReadIndexFailures::default(),
         }))
     }
 
     /// Returns once a quorum has confirmed the leader, without waiting for the local apply.
     pub async fn confirmed(&self) -> Result<(), Error> {
         let parts = &*self.0;
-        if parts.consensus.sole_term().is_some() {
+        if parts.consensus.single_member_term().is_some() {
             return Ok(());
         }
         parts.index_until(Instant::now() + parts.request_timeout).await.map(|_| ())
@@ -164,7 +164,7 @@ impl Read {
     /// `apply_timeout` until this member has applied it.
     pub async fn linearizable_within(&self, apply_timeout: Option<Duration>) -> Result<(), Error> {
         let parts = &*self.0;
-        if parts.consensus.sole_term().is_some() {
+        if parts.consensus.single_member_term().is_some() {
             return Ok(());
         }
         let deadline = Instant::now() + parts.request_timeout;
@@ -179,13 +179,13 @@ impl Read {
     /// Whether this member's leader has a quorum. Makes one attempt.
     pub async fn has_quorum(&self) -> bool {
         let leader = self.0.consensus.believed_leader();
-        leader != 0 && matches!(tokio::time::timeout(self.0.consensus.timeouts().round_trip, self.0.ask(leader)).await, Ok(Ok(_)))
+        leader != 0 && matches!(tokio::time::timeout(self.0.consensus.timeouts().round_trip, self.0.index_from_leader(leader)).await, Ok(Ok(_)))
     }
 
     /// Returns the numbers of ReadIndex requests since startup that timed out, and that saw a
     /// leader change.
     pub fn failures(&self) -> (u64, u64) {
-        let Failures { slow, failed, .. } = &self.0.failures;
+        let ReadIndexFailures { slow, failed, .. } = &self.0.failures;
         (slow.load(Relaxed), failed.load(Relaxed))
     }
 
@@ -210,16 +210,16 @@ impl Read {
     }
 }
 
-impl Parts {
+impl ReadIndexInner {
     async fn index(&self) -> Result<u64, Stopped> {
-        self.rounds.join(|| self.round()).await
+        self.batches.join(|| self.fetch_index()).await
     }
 
     /// Like [`Self::index`], with a deadline and the errors that clients see.
     async fn index_until(&self, deadline: Instant) -> Result<u64, Error> {
         let mut index = std::pin::pin!(self.index());
         loop {
-            let turn = deadline.min(Instant::now() + ATTEMPT);
+            let turn = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             match tokio::time::timeout_at(turn, &mut index).await {
                 Ok(index) => return index.map_err(|Stopped| Error::Stopped),
                 Err(_) if turn < deadline => self.failures.retrying(),
@@ -235,10 +235,10 @@ impl Parts {
     /// etcd fails all reads on a leader change, and its clients do not retry all of them: a login
     /// fails for good. No client retry is needed here, because any leader's index is taken after
     /// the batch started.
-    async fn round(&self) -> Result<u64, Stopped> {
-        let (turnover, mut leader) = (self.consensus.turnover(), 0);
+    async fn fetch_index(&self) -> Result<u64, Stopped> {
+        let (turnover, mut leader) = (self.consensus.leader_change(), 0);
         loop {
-            let known = turnover.known();
+            let known = turnover.view();
             let now = known.leader;
             if now != 0 {
                 let before = std::mem::replace(&mut leader, now);
@@ -248,19 +248,19 @@ impl Parts {
             }
             let began = Instant::now();
             let attempt = match now {
-                0 => Err(Attempt::NotLeader),
+                0 => Err(AttemptError::NotLeader),
                 _ if now == self.consensus.member_id() => {
-                    turnover.unless_replaced(known, self.lead()).await.unwrap_or(Err(Attempt::NotLeader))
+                    turnover.unless_replaced(known, self.index_as_leader()).await.unwrap_or(Err(AttemptError::NotLeader))
                 }
-                _ => turnover.unless_replaced(known, self.ask(now)).await.unwrap_or(Err(Attempt::NotLeader)),
+                _ => turnover.unless_replaced(known, self.index_from_leader(now)).await.unwrap_or(Err(AttemptError::NotLeader)),
             };
             let pause = match attempt {
                 Ok(index) => return Ok(index),
-                Err(Attempt::Stopped) => return Err(Stopped),
-                Err(Attempt::NotLeader) => PAUSE.saturating_sub(began.elapsed()),
-                Err(Attempt::Unconfirmed) => ATTEMPT.saturating_sub(began.elapsed()).max(PAUSE),
+                Err(AttemptError::Stopped) => return Err(Stopped),
+                Err(AttemptError::NotLeader) => RETRY_DELAY.saturating_sub(began.elapsed()),
+                Err(AttemptError::Unconfirmed) => ATTEMPT_TIMEOUT.saturating_sub(began.elapsed()).max(RETRY_DELAY),
             };
-            turnover.pause(known, pause).await;
+            turnover.backoff(known, pause).await;
         }
     }
 
@@ -270,36 +270,36 @@ impl Parts {
         if granted_term == 0 || self.consensus.raft().voter_ids().count() > 3 {
             return None;
         }
-        let taken = self.indexes.join(|| async { self.take().await.map(Arc::new) }).await.ok()?;
+        let taken = self.indexes.join(|| async { self.take_index().await.map(Arc::new) }).await.ok()?;
         let me = self.consensus.member_id();
         let leads = taken.term == granted_term && self.consensus.vote().confirms(taken.term, me);
-        (leads && taken.enough(&BTreeSet::from([me, from]))).then_some(taken.index)
+        (leads && taken.is_quorum(&BTreeSet::from([me, from]))).then_some(taken.index)
     }
 
-    async fn lead(&self) -> Result<u64, Attempt> {
-        let taken = self.take().await?;
-        if self.confirm(&taken).await { Ok(taken.index) } else { Err(Attempt::Unconfirmed) }
+    async fn index_as_leader(&self) -> Result<u64, AttemptError> {
+        let taken = self.take_index().await?;
+        if self.confirm(&taken).await { Ok(taken.index) } else { Err(AttemptError::Unconfirmed) }
     }
 
     /// Takes an unconfirmed read index for a batch that starts with this call.
-    async fn take(&self) -> Result<Unconfirmed, Attempt> {
-        if let Some(taken) = self.take_at_rest() {
+    async fn take_index(&self) -> Result<Unconfirmed, AttemptError> {
+        if let Some(taken) = self.take_index_if_idle() {
             return Ok(taken);
         }
         let raft = self.consensus.raft();
-        let option = LinearizerOption::new(None, true).with_wait_timeout(ATTEMPT);
+        let option = LinearizerOption::new(None, true).with_wait_timeout(ATTEMPT_TIMEOUT);
         // Send both requests together, so that openraft's core wakes only once. All that matters is
         // that both results postdate the start of the batch.
         let (linearizer, voters) = tokio::join!(
             raft.get_read_linearizer(option),
-            self.consensus.look(|state| state.membership_state.effective().get_joint_config().clone()),
+            self.consensus.read_state(|state| state.membership_state.effective().get_joint_config().clone()),
         );
         let linearizer = linearizer.map_err(|error| match error {
-            RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(_)) => Attempt::NotLeader,
-            RaftError::APIError(_) => Attempt::Unconfirmed,
-            RaftError::Fatal(_) => Attempt::Stopped,
+            RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(_)) => AttemptError::NotLeader,
+            RaftError::APIError(_) => AttemptError::Unconfirmed,
+            RaftError::Fatal(_) => AttemptError::Stopped,
         })?;
-        let voters = voters.ok_or(Attempt::Stopped)?;
+        let voters = voters.ok_or(AttemptError::Stopped)?;
         let read = linearizer.read_log_id();
         Ok(Unconfirmed { index: read.index() + 1, term: read.committed_leader_id().term, voters: Arc::new(voters) })
     }
@@ -314,7 +314,7 @@ impl Parts {
     ///
     /// A leader that resumed its old term after a restart might have lost the tail of its log;
     /// `enable_leader_restore` is off.
-    fn take_at_rest(&self) -> Option<Unconfirmed> {
+    fn take_index_if_idle(&self) -> Option<Unconfirmed> {
         let (leader, term) = self.consensus.believed_leadership();
         let applied = self.state.applied().filter(|applied| leader == self.consensus.member_id() && applied.term == term)?;
         let voters = self.consensus.settled_voters()?;
@@ -329,20 +329,20 @@ impl Parts {
             return false;
         }
         let mut granted = BTreeSet::from([me]);
-        if taken.enough(&granted) {
+        if taken.is_quorum(&granted) {
             return true;
         }
         let others: BTreeSet<u64> = voters.iter().flatten().copied().filter(|id| *id != me).collect();
         let mut later = self.in_order(others);
         let mut answers = FuturesUnordered::new();
         let mut asked = later.drain(..if voters.len() == 1 { voters[0].len() / 2 } else { later.len() }).collect::<Vec<_>>();
-        let mut hedge = std::pin::pin!(tokio::time::sleep(HEDGE));
+        let mut hedge = std::pin::pin!(tokio::time::sleep(HEDGE_DELAY));
         loop {
             answers.extend(asked.drain(..).map(|id| self.confirm_by(id, term)));
             tokio::select! {
                 biased;
                 answer = answers.next() => match answer {
-                    Some((id, true)) if granted.insert(id) && taken.enough(&granted) => break,
+                    Some((id, true)) if granted.insert(id) && taken.is_quorum(&granted) => break,
                     Some((_, true)) => {}
                     None if later.is_empty() => return false,
                     _ => asked.append(&mut later),
@@ -355,7 +355,7 @@ impl Parts {
         if !answers.is_empty() {
             tokio::spawn(answers.for_each(|_| std::future::ready(())));
         }
-        let mut quick = self.quick.lock();
+        let mut quick = self.last_confirmers.lock();
         if *quick != granted {
             *quick = granted;
         }
@@ -364,7 +364,7 @@ impl Parts {
 
     /// Orders the members so that those that confirmed last time come first.
     fn in_order(&self, ids: BTreeSet<u64>) -> Vec<u64> {
-        let quick = self.quick.lock();
+        let quick = self.last_confirmers.lock();
         let (mut first, rest): (Vec<u64>, Vec<u64>) = ids.into_iter().partition(|id| quick.contains(id));
         first.extend(rest);
         first
@@ -378,22 +378,22 @@ impl Parts {
             let Some(_slot) = metrics.confirmation_slot() else { return (id, false) };
             let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
             let (timeout, request) = (links.timeouts.round_trip, pb::ConfirmRequest { term, leader: me, heartbeat: false });
-            let answer = links.call(id, Purpose::Read, Some(timeout), request, send).await;
+            let answer = links.call(id, TrafficClass::Read, Some(timeout), request, send).await;
             (id, answer.is_ok_and(|answer| answer.granted))
         }
     }
 
-    async fn ask(&self, leader: u64) -> Result<u64, Attempt> {
+    async fn index_from_leader(&self, leader: u64) -> Result<u64, AttemptError> {
         let links = self.consensus.links();
         let (believed, term) = self.consensus.believed_leadership();
         let granted_term = if believed == leader && self.consensus.vote().confirms(term, leader) { term } else { 0 };
         let send = |mut client: Client, request| async move { client.read_index(request).await };
-        let answer = links.call(leader, Purpose::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, send).await;
-        let answer = answer.map_err(|_| Attempt::Unconfirmed)?;
+        let answer = links.call(leader, TrafficClass::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, send).await;
+        let answer = answer.map_err(|_| AttemptError::Unconfirmed)?;
         match answer.refusal() {
             pb::Refusal::None => Ok(answer.index),
-            pb::Refusal::NotLeader | pb::Refusal::Stopped => Err(Attempt::NotLeader),
-            _ => Err(Attempt::Unconfirmed),
+            pb::Refusal::NotLeader | pb::Refusal::Stopped => Err(AttemptError::NotLeader),
+            _ => Err(AttemptError::Unconfirmed),
         }
     }
 }

@@ -9,22 +9,22 @@
 //! Peers decide which members to reject by `State::oldest_reader`.
 
 use crate::server::Error;
-use rusd_network::Presence;
+use rusd_network::Liveness;
 use rusd_storage::apply::State;
 use rusd_storage::command::{self, MemberRecord, proposal::Command};
 use std::sync::Arc;
 
 /// Checks commands against the members' protocol versions.
-pub struct Readers {
+pub struct VersionGate {
     /// The versions that members published at startup.
     pub state: Arc<State>,
     /// The live versions of reachable members.
-    pub presence: Arc<Presence>,
+    pub presence: Arc<Liveness>,
 }
 
-impl Readers {
+impl VersionGate {
     /// Returns a member whose release does not support the command, if any.
-    pub fn stranger_to(&self, command: &Command) -> Option<MemberRecord> {
+    pub fn unsupporting_member(&self, command: &Command) -> Option<MemberRecord> {
         let since = command::since(command);
         if since == command::FIRST_PROTOCOL {
             return None;
@@ -37,8 +37,8 @@ impl Readers {
     ///
     /// # Errors
     /// A member runs an older release.
-    pub fn must_know(&self, command: &Command) -> Result<(), Error> {
-        match self.stranger_to(command) {
+    pub fn check(&self, command: &Command) -> Result<(), Error> {
+        match self.unsupporting_member(command) {
             Some(old) => {
                 let member = format!("{:x}", old.id);
                 tracing::warn!(member, name = old.name, "command not supported: this member runs an older release; upgrade it first");

@@ -11,55 +11,55 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// Runs work once per batch of waiting callers.
-pub struct Rounds<T> {
-    state: Mutex<State<T>>,
+pub struct Batcher<T> {
+    state: Mutex<BatcherState<T>>,
 }
 
-struct State<T> {
+struct BatcherState<T> {
     running: bool,
     /// The batch of callers that arrived too late for the running one.
-    next: Option<Arc<Round<T>>>,
+    next: Option<Arc<Batch<T>>>,
 }
 
-struct Round<T> {
+struct Batch<T> {
     /// `None` if the batch was abandoned.
     result: OnceLock<Option<T>>,
     wake: Notify,
 }
 
-impl<T> Default for Rounds<T> {
+impl<T> Default for Batcher<T> {
     fn default() -> Self {
-        Self { state: Mutex::new(State { running: false, next: None }) }
+        Self { state: Mutex::new(BatcherState { running: false, next: None }) }
     }
 }
 
-impl<T> Default for Round<T> {
+impl<T> Default for Batch<T> {
     fn default() -> Self {
         Self { result: OnceLock::new(), wake: Notify::new() }
     }
 }
 
 /// Finishes its batch when dropped, even if the work is incomplete.
-struct Running<'a, T> {
-    rounds: &'a Rounds<T>,
-    round: Arc<Round<T>>,
+struct RunningBatch<'a, T> {
+    batcher: &'a Batcher<T>,
+    batch: Arc<Batch<T>>,
 }
 
-impl<T> Drop for Running<'_, T> {
+impl<T> Drop for RunningBatch<'_, T> {
     fn drop(&mut self) {
-        let mut state = self.rounds.state.lock();
+        let mut state = self.batcher.state.lock();
         state.running = false;
         if let Some(next) = &state.next {
             // If the woken caller is being dropped, `Notify` wakes another.
             next.wake.notify_one();
         }
         drop(state);
-        let _ = self.round.result.set(None);
-        self.round.wake.notify_waiters();
+        let _ = self.batch.result.set(None);
+        self.batch.wake.notify_waiters();
     }
 }
 
-impl<T: Clone> Rounds<T> {
+impl<T: Clone> Batcher<T> {
     /// Returns the result of a batch that started after this call.
     pub async fn join<F: Future<Output = T>>(&self, run: impl Fn() -> F) -> T {
         'join: loop {
@@ -93,19 +93,19 @@ impl<T: Clone> Rounds<T> {
     }
 
     /// Marks `batch` as running, if it is still the one being collected.
-    fn claim(&self, state: &mut State<T>, round: &Arc<Round<T>>) -> Option<Running<'_, T>> {
+    fn claim(&self, state: &mut BatcherState<T>, round: &Arc<Batch<T>>) -> Option<RunningBatch<'_, T>> {
         state.next.take_if(|next| Arc::ptr_eq(next, round))?;
         state.running = true;
-        Some(Running { rounds: self, round: round.clone() })
+        Some(RunningBatch { batcher: self, batch: round.clone() })
     }
 }
 
-impl<T: Clone> Running<'_, T> {
+impl<T: Clone> RunningBatch<'_, T> {
     async fn run<F: Future<Output = T>>(self, work: impl Fn() -> F) -> T {
         // The future is several KiB. Boxing costs that once per batch, not for every request that
         // might run one.
         let result = Box::pin(work()).await;
-        let _ = self.round.result.set(Some(result.clone()));
+        let _ = self.batch.result.set(Some(result.clone()));
         result
     }
 }
@@ -126,7 +126,7 @@ mod tests {
         fn new() -> Arc<Self> {
             Arc::new(Self { begun: AtomicU64::new(0), permits: Semaphore::new(0) })
         }
-        async fn round(self: Arc<Self>) -> u64 {
+        async fn batch(self: Arc<Self>) -> u64 {
             let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
             self.permits.acquire().await.expect("is never closed").forget();
             number
@@ -134,9 +134,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn late_comers_share_the_next_round() {
-        let (rounds, gate) = (Rounds::<u64>::default(), Gate::new());
-        let join = || Box::pin(rounds.join(|| gate.clone().round()));
+    async fn late_callers_share_the_next_batch() {
+        let (rounds, gate) = (Batcher::<u64>::default(), Gate::new());
+        let join = || Box::pin(rounds.join(|| gate.clone().batch()));
         let mut first = join();
         assert!(futures::poll!(&mut first).is_pending());
         let mut others: Vec<_> = (0..5).map(|_| join()).collect();
@@ -152,9 +152,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_runner_leaves_nobody_behind() {
-        let (rounds, gate) = (Rounds::<u64>::default(), Gate::new());
-        let join = || Box::pin(rounds.join(|| gate.clone().round()));
+    async fn a_dropped_runner_strands_no_caller() {
+        let (rounds, gate) = (Batcher::<u64>::default(), Gate::new());
+        let join = || Box::pin(rounds.join(|| gate.clone().batch()));
         let (mut first, mut second, mut third) = (join(), join(), join());
         assert!(futures::poll!(&mut first).is_pending());
         assert!(futures::poll!(&mut second).is_pending());
@@ -173,9 +173,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_woken_heir_may_vanish() {
-        let (rounds, gate) = (Rounds::<u64>::default(), Gate::new());
-        let join = || Box::pin(rounds.join(|| gate.clone().round()));
+    async fn the_next_runner_may_be_dropped() {
+        let (rounds, gate) = (Batcher::<u64>::default(), Gate::new());
+        let join = || Box::pin(rounds.join(|| gate.clone().batch()));
         let (mut first, mut heir) = (join(), join());
         assert!(futures::poll!(&mut first).is_pending());
         assert!(futures::poll!(&mut heir).is_pending());

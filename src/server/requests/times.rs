@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Latency metrics for each request type.
-pub struct Requests {
+pub struct RequestMetrics {
     /// Proposals, from submission to the local result, indexed by [`CommandKind`].
     pub proposals: [Outcomes; CommandKind::ALL.len()],
     /// Ranges, including the wait for their read index.
@@ -29,10 +29,10 @@ pub struct Requests {
     pub failed: Counter,
     measures: Arc<Measures>,
     /// Reads that take longer than this are counted as slow and logged.
-    slow: Duration,
+    slow_threshold: Duration,
 }
 
-impl Requests {
+impl RequestMetrics {
     /// Starts with all counts at zero.
     pub fn new(measures: Arc<Measures>, slow: Duration) -> Self {
         let answers = || Outcomes::seconds(0.001, 14);
@@ -46,33 +46,33 @@ impl Requests {
             pending: Inflight::default(),
             failed: Counter::default(),
             measures,
-            slow,
+            slow_threshold: slow,
         }
     }
 
     /// Starts timing a proposal.
-    pub fn propose(&self, command: Option<&Command>) -> Proposing<'_> {
+    pub fn propose(&self, command: Option<&Command>) -> ProposalTimer<'_> {
         let kind = command.and_then(CommandKind::of);
         let logged_as = kind.filter(|_| command.is_some_and(comes_from_a_client)).map(CommandKind::name);
         let kind = kind.map(|kind| &self.proposals[kind as usize]);
-        Proposing { requests: self, kind, logged_as, _pending: self.pending.begin(), watch: Stopwatch::start(), success: false }
+        ProposalTimer { requests: self, kind, logged_as, _pending: self.pending.begin(), watch: Stopwatch::start(), success: false }
     }
 
     /// Starts timing a client's range, before ReadIndex.
-    pub fn range(&self) -> Reading<'_> {
+    pub fn range(&self) -> ReadTimer<'_> {
         self.read(&self.range, Some("Range"))
     }
     /// Starts timing a range, after ReadIndex.
-    pub fn reading(&self) -> Reading<'_> {
+    pub fn reading(&self) -> ReadTimer<'_> {
         self.read(&self.reading, None)
     }
     /// Starts timing a read-only txn, after ReadIndex.
-    pub fn read_only_txn(&self) -> Reading<'_> {
+    pub fn read_only_txn(&self) -> ReadTimer<'_> {
         self.read(&self.read_only_txn, Some("ReadonlyTxn"))
     }
 
-    fn read<'a>(&'a self, outcomes: &'a Outcomes, name: Option<&'static str>) -> Reading<'a> {
-        Reading { requests: self, outcomes, name, keys: None, watch: Stopwatch::start(), success: false }
+    fn read<'a>(&'a self, outcomes: &'a Outcomes, name: Option<&'static str>) -> ReadTimer<'a> {
+        ReadTimer { requests: self, outcomes, name, keys: None, watch: Stopwatch::start(), success: false }
     }
 }
 
@@ -83,17 +83,17 @@ fn comes_from_a_client(command: &Command) -> bool {
 }
 
 /// Times a proposal. One whose client disconnects counts as failed.
-pub struct Proposing<'a> {
-    requests: &'a Requests,
+pub struct ProposalTimer<'a> {
+    requests: &'a RequestMetrics,
     kind: Option<&'a Outcomes>,
     /// The name for the log; `None` if rejections are not logged.
     logged_as: Option<&'static str>,
-    _pending: rusd_storage::measure::Begun<'a>,
+    _pending: rusd_storage::measure::InflightGuard<'a>,
     watch: Stopwatch,
     success: bool,
 }
 
-impl Proposing<'_> {
+impl ProposalTimer<'_> {
     /// Records the result. A rejection by the state machine counts as success.
     pub fn ended<T>(mut self, answer: Result<T, Error>) -> Result<T, Error> {
         self.success = matches!(answer, Ok(_) | Err(Error::Rejected(_)));
@@ -106,7 +106,7 @@ impl Proposing<'_> {
     }
 }
 
-impl Drop for Proposing<'_> {
+impl Drop for ProposalTimer<'_> {
     fn drop(&mut self) {
         if !self.success {
             self.requests.failed.inc();
@@ -118,8 +118,8 @@ impl Drop for Proposing<'_> {
 }
 
 /// Times a read.
-pub struct Reading<'a> {
-    requests: &'a Requests,
+pub struct ReadTimer<'a> {
+    requests: &'a RequestMetrics,
     outcomes: &'a Outcomes,
     /// The name for the log; `None` if slow reads of this kind aren't logged.
     name: Option<&'static str>,
@@ -129,7 +129,7 @@ pub struct Reading<'a> {
     success: bool,
 }
 
-impl Reading<'_> {
+impl ReadTimer<'_> {
     /// Sets the key range, which is logged only if the read is slow.
     pub fn of(mut self, key: &Bytes, end: &Bytes) -> Self {
         self.keys = Some((key.clone(), end.clone()));
@@ -143,16 +143,16 @@ impl Reading<'_> {
     }
 }
 
-impl Drop for Reading<'_> {
+impl Drop for ReadTimer<'_> {
     fn drop(&mut self) {
         let took = self.watch.elapsed();
         self.outcomes.took(self.success, took);
-        if let Some(kind) = self.name.filter(|_| took > self.requests.slow) {
+        if let Some(kind) = self.name.filter(|_| took > self.requests.slow_threshold) {
             self.requests.measures.slow.inc();
             let request = self.keys.as_ref().map(|(key, end)| format!("key:{} range_end:{}", quoted(key), quoted(end)));
             tracing::warn!(
                 ?took,
-                expected_duration = ?self.requests.slow,
+                expected_duration = ?self.requests.slow_threshold,
                 prefix = if kind == "Range" { "read-only range " } else { "read-only txn " },
                 kind,
                 request,

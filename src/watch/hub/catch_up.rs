@@ -1,9 +1,9 @@
 //! Catch-up task: syncs unsynced watchers from history, which is read and matched outside the lock.
 
 use super::super::event::{Event, Events};
-use super::super::interest::{GroupId, Interest};
-use super::super::watcher::{Place, Queued, Watcher};
-use super::{CATCH_UP_REVISIONS, Hub, READ_RETRY, ROUND_BYTES};
+use super::super::interest::{GroupId, WatcherIndex};
+use super::super::watcher::{SyncState, QueueItem, Watcher};
+use super::{CATCH_UP_REVISIONS, Hub, READ_RETRY_DELAY, BATCH_BYTES};
 use rusd_storage::Record;
 use rusd_storage::mvcc::ReadError;
 use std::sync::Arc;
@@ -18,17 +18,17 @@ impl Hub {
         let mut position = 0;
         loop {
             match self.begin_chunk(position) {
-                Chunk::Nobody => tokio::select! {
+                Chunk::Idle => tokio::select! {
                     () = self.lagging.notified() => {}
                     () = cancel.cancelled() => return,
                 },
-                Chunk::Joined => tokio::task::yield_now().await,
+                Chunk::Synced => tokio::task::yield_now().await,
                 Chunk::Read { from, to, watchers } => {
                     let hub = self.clone();
                     match tokio::task::spawn_blocking(move || hub.read_chunk(from, to, watchers)).await {
                         Ok(Some(reached)) => position = reached,
                         // The store has failed or is stopping; back off instead of spinning.
-                        Ok(None) => tokio::time::sleep(READ_RETRY).await,
+                        Ok(None) => tokio::time::sleep(READ_RETRY_DELAY).await,
                         Err(error) => error!(%error, "watch: a catch-up step failed"),
                     }
                 }
@@ -42,9 +42,9 @@ impl Hub {
     fn begin_chunk(&self, position: i64) -> Chunk {
         let mut shared = self.shared.lock();
         let shared = &mut *shared;
-        let Some(from) = shared.next_cursor(position) else { return Chunk::Nobody };
-        if from >= shared.recent.from() && shared.join_from_recent(from, self.history.revision()) {
-            return Chunk::Joined;
+        let Some(from) = shared.next_cursor(position) else { return Chunk::Idle };
+        if from >= shared.recent.from() && shared.sync_from_recent(from, self.history.revision()) {
+            return Chunk::Synced;
         }
         // No watcher steps through a `--bump-revision` gap: all of it is compacted.
         let to = (shared.next - 1).min(from.saturating_add(CATCH_UP_REVISIONS - 1)).max(from);
@@ -52,7 +52,7 @@ impl Hub {
         let mut watchers = Vec::with_capacity(within.len());
         for key in within {
             if let Some(watcher) = shared.unsynced.remove(&key) {
-                *watcher.place.lock() = Place::CatchingUp(key.0);
+                *watcher.state.lock() = SyncState::CatchingUp(key.0);
                 watchers.push((key.0, watcher));
             }
         }
@@ -67,7 +67,7 @@ impl Hub {
             self.cancel_compacted(i64::MAX, too_old);
         }
         let Some(from) = watchers.first().map(|(cursor, _)| *cursor) else { return Some(from) };
-        match self.history.read(from, to, ROUND_BYTES) {
+        match self.history.read(from, to, BATCH_BYTES) {
             Ok((records, next)) => {
                 let next = next.max(from + 1);
                 let deliveries = match_chunk(&watchers, records);
@@ -96,18 +96,18 @@ impl Hub {
         let mut touched = Vec::new();
         for (cursor, watcher) in &watchers {
             let events = deliveries.next().flatten();
-            if watcher.place() == Place::Gone {
+            if watcher.state() == SyncState::Gone {
                 continue;
             }
             match events {
-                Some(events) => shared.add_to_round(watcher, events, revision, &mut touched),
-                None => shared.go_on(watcher, next.max(*cursor)),
+                Some(events) => shared.add_to_batch(watcher, events, revision, &mut touched),
+                None => shared.resume_at(watcher, next.max(*cursor)),
             }
         }
-        let any_blocked = shared.offer_rounds(&touched, |shared, watcher, taken| {
+        let any_blocked = shared.offer_batches(&touched, |shared, watcher, taken| {
             if taken {
-                shared.go_on(watcher, next);
-            } else if let Place::CatchingUp(cursor) = watcher.place() {
+                shared.resume_at(watcher, next);
+            } else if let SyncState::CatchingUp(cursor) = watcher.state() {
                 shared.set_blocked(watcher, cursor);
             }
         });
@@ -121,15 +121,15 @@ impl Hub {
         let compact_revision = self.history.compact_revision();
         let mut shared = self.shared.lock();
         for (cursor, watcher) in watchers {
-            if watcher.place() == Place::Gone {
+            if watcher.state() == SyncState::Gone {
                 continue;
             }
             if cursor >= oldest {
                 shared.set_unsynced(&watcher, cursor);
                 continue;
             }
-            match watcher.outlet.offer(Queued::Compacted { watcher: watcher.clone(), compact_revision }) {
-                Ok(()) => shared.set_place(&watcher, Place::Compacted),
+            match watcher.stream_queue.offer(QueueItem::Compacted { watcher: watcher.clone(), compact_revision }) {
+                Ok(()) => shared.set_state(&watcher, SyncState::Compacted),
                 Err(_) => shared.set_blocked(&watcher, cursor),
             }
         }
@@ -138,15 +138,15 @@ impl Hub {
 }
 
 enum Chunk {
-    Nobody,
-    Joined,
+    Idle,
+    Synced,
     Read { from: i64, to: i64, watchers: Vec<(i64, Arc<Watcher>)> },
 }
 
 /// Returns the events for each watcher of a chunk, in the order of `watchers`. A temporary index
 /// matches a thousand watchers of one prefix only once.
 fn match_chunk(watchers: &[(i64, Arc<Watcher>)], records: Vec<Record>) -> Vec<Option<Events>> {
-    let mut index: Interest<usize> = Interest::default();
+    let mut index: WatcherIndex<usize> = WatcherIndex::default();
     for (at, (_, watcher)) in watchers.iter().enumerate() {
         index.insert(&watcher.range, watcher.serial, at);
     }

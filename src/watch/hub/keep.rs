@@ -5,30 +5,30 @@
 //! watcher's queue is full, its events are kept for a grace period, so that a briefly slow client
 //! is not cancelled as compacted. No watcher blocks GC for longer.
 
-use super::Shared;
+use super::HubState;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long GC waits for watchers that fell behind.
-pub const MOMENT: Duration = Duration::from_secs(3);
+pub const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// The first revision that did not fit into a watcher's queue, and how long it is kept.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Missed {
+pub(super) struct MissedEvents {
     from: i64,
     until: Instant,
 }
 
-impl Shared {
+impl HubState {
     /// Must be called when a synced watcher's queue rejects the events from `from` on. Watchers
     /// that fall behind during a grace period share it.
     pub(super) fn fell_behind(&mut self, from: i64) {
-        self.missed.get_or_insert_with(|| Missed { from, until: Instant::now() + MOMENT });
+        self.missed.get_or_insert_with(|| MissedEvents { from, until: Instant::now() + GRACE_PERIOD });
     }
 
     /// Returns the oldest revision still needed and, if it is kept for watchers that fell behind,
     /// the end of their grace period.
-    pub(super) fn wanted(&mut self) -> (i64, Option<Instant>) {
+    pub(super) fn needed_history(&mut self) -> (i64, Option<Instant>) {
         let all_joined = self.behind == self.compacted;
         self.missed = self.missed.filter(|missed| !all_joined && Instant::now() < missed.until);
         self.missed.map_or((self.next, None), |missed| (missed.from, Some(missed.until)))

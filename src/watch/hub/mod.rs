@@ -9,16 +9,16 @@ mod catch_up;
 mod keep;
 mod shared;
 
-use super::delay::{Delays, Published};
+use super::delay::{DelayMetrics, PublishTimes};
 use super::event::{self, Event};
 use super::history::History;
-use super::interest::{GroupId, Interest};
+use super::interest::{GroupId, WatcherIndex};
 use super::range::KeyRange;
-use super::recent::Recent;
+use super::recent::RecentEvents;
 use super::sending::SendTimes;
-use super::watcher::{Outlet, Place, Queued, Round, Watcher};
+use super::watcher::{StreamQueue, SyncState, QueueItem, EventBatch, Watcher};
 use crate::allowance;
-use crate::callers::{Caller, Client};
+use crate::callers::{ClientConn, Client};
 use parking_lot::Mutex;
 use rusd_storage::Record;
 use rusd_storage::measure::Counter;
@@ -32,21 +32,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
 /// Bytes of events read per step, by both `Hub::dispatch` and the catch-up task.
-pub const ROUND_BYTES: usize = 512 << 10;
+pub const BATCH_BYTES: usize = 512 << 10;
 /// Queued events may use 1/N of the process's memory limit in total.
-const EVENTS_PART: u64 = 16;
+const EVENT_MEMORY_DIVISOR: u64 = 16;
 /// Lower bound of that budget.
-const EVENTS_BYTES_MIN: u64 = 16 << 20;
+const MIN_EVENT_MEMORY_BYTES: u64 = 16 << 20;
 /// Up to this many previous values are loaded on the stream's own thread.
-const LOOKED_UP_HERE: usize = 8;
+const MAX_INLINE_LOOKUPS: usize = 8;
 /// Previous values loaded per batch. They are scattered, so each batch reads nearly every frame.
-const LOOKED_UP_AT_ONCE: usize = 1 << 14;
+const LOOKUP_BATCH: usize = 1 << 14;
 /// Delay after a failed history read.
-const READ_RETRY: Duration = Duration::from_secs(1);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of ranges listed.
 const RANGES_MAX: usize = 100_000;
 /// Number of ranges listed per lock acquisition.
-const RANGES_AT_ONCE: usize = 4096;
+const RANGES_PER_LOCK: usize = 4096;
 /// Maximum number of revisions per catch-up step, as in etcd.
 pub const CATCH_UP_REVISIONS: i64 = 1000;
 
@@ -54,24 +54,24 @@ pub const CATCH_UP_REVISIONS: i64 = 1000;
 /// are its two tasks.
 pub struct Hub {
     history: Arc<dyn History>,
-    shared: Mutex<Shared>,
+    shared: Mutex<HubState>,
     /// Wakes the catch-up task when a watcher has become unsynced.
     lagging: Notify,
     /// Serializes large loads of previous values. A waiting stream may then find its values already
     /// loaded.
-    looking_up: tokio::sync::Mutex<()>,
+    lookup_lock: tokio::sync::Mutex<()>,
     /// Number of events that streams have dequeued.
     pub sent: Counter,
     /// Send latency of the streams.
     pub send_times: SendTimes,
     /// How long events wait before streams dequeue them.
-    pub delays: Delays,
+    pub delays: DelayMetrics,
     events_bytes_max: usize,
 }
 
 /// Current counts, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct WatchCounts {
     /// Streams.
     pub streams: usize,
     /// Watchers that their clients haven't cancelled.
@@ -82,12 +82,12 @@ pub struct Counts {
     pub pending_events: usize,
 }
 
-struct Shared {
+struct HubState {
     /// The next revision to dispatch. Everything below it has been offered to all synced watchers.
     next: i64,
-    interest: Interest<Arc<Watcher>>,
-    recent: Recent,
-    published: Published,
+    index: WatcherIndex<Arc<Watcher>>,
+    recent: RecentEvents,
+    published: PublishTimes,
     /// Watchers that wait for the catch-up task, by (cursor, serial).
     unsynced: BTreeMap<(i64, u64), Arc<Watcher>>,
     streams: Vec<Option<StreamState>>,
@@ -98,15 +98,15 @@ struct Shared {
     /// How many of those were reported as compacted and wait for the client to cancel them.
     compacted: usize,
     /// Streams that requested progress up to a revision not yet dispatched.
-    awaiting_progress: Vec<(Arc<Outlet>, i64)>,
+    awaiting_progress: Vec<(Arc<StreamQueue>, i64)>,
     /// Events recently missed by a watcher with a full queue.
-    missed: Option<keep::Missed>,
+    missed: Option<keep::MissedEvents>,
     /// Events per group of the batch being built; empty between batches.
     matched: Vec<Vec<Arc<Event>>>,
 }
 
 struct StreamState {
-    outlet: Arc<Outlet>,
+    outlet: Arc<StreamQueue>,
     /// How many of its watchers aren't gone.
     watchers: usize,
     /// Number of the stream's watchers that are neither synced nor gone.
@@ -115,7 +115,7 @@ struct StreamState {
     lags_since: Option<Instant>,
     blocked: Vec<Arc<Watcher>>,
     /// The batch being built for this stream.
-    round: Option<Round>,
+    batch: Option<EventBatch>,
 }
 
 /// Parameters of a new [`Watcher`].
@@ -132,11 +132,11 @@ impl Hub {
     pub fn new(history: Arc<dyn History>) -> Arc<Self> {
         let next = history.revision() + 1;
         history.keep_from(next);
-        let shared = Shared {
+        let shared = HubState {
             next,
-            interest: Interest::default(),
-            recent: Recent::new(next),
-            published: Published::default(),
+            index: WatcherIndex::default(),
+            recent: RecentEvents::new(next),
+            published: PublishTimes::default(),
             unsynced: BTreeMap::new(),
             streams: Vec::new(),
             free_slots: Vec::new(),
@@ -147,15 +147,15 @@ impl Hub {
             missed: None,
             matched: Vec::new(),
         };
-        let events_bytes_max = (allowance::memory_bytes() / EVENTS_PART).max(EVENTS_BYTES_MIN) as usize;
+        let events_bytes_max = (allowance::memory_bytes() / EVENT_MEMORY_DIVISOR).max(MIN_EVENT_MEMORY_BYTES) as usize;
         Arc::new(Self {
             history,
             shared: Mutex::new(shared),
             lagging: Notify::new(),
-            looking_up: Default::default(),
+            lookup_lock: Default::default(),
             sent: Counter::default(),
             send_times: SendTimes::default(),
-            delays: Delays::default(),
+            delays: DelayMetrics::default(),
             events_bytes_max,
         })
     }
@@ -166,12 +166,12 @@ impl Hub {
     }
 
     /// Returns the counts for metrics.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> WatchCounts {
         let shared = self.shared.lock();
         let streams = || shared.streams.iter().flatten();
-        Counts {
+        WatchCounts {
             streams: streams().count(),
-            watchers: shared.interest.len() + shared.behind,
+            watchers: shared.index.len() + shared.behind,
             lagging: shared.behind - shared.compacted,
             pending_events: streams().map(|stream| stream.outlet.events()).sum(),
         }
@@ -183,12 +183,12 @@ impl Hub {
         let (mut watched, mut next) = (Vec::new(), 0);
         loop {
             let shared = self.shared.lock();
-            let bound = shared.interest.group_bound();
-            let upto = bound.min(next + RANGES_AT_ONCE);
-            let groups = (next..upto).filter_map(|id| GroupId::try_from(id).ok()).map(|id| shared.interest.group(id));
+            let bound = shared.index.group_bound();
+            let upto = bound.min(next + RANGES_PER_LOCK);
+            let groups = (next..upto).filter_map(|id| GroupId::try_from(id).ok()).map(|id| shared.index.group(id));
             watched.extend(groups.filter_map(|group| Some((group.members().next()?.range.clone(), group.size()))));
             if upto == bound || watched.len() >= RANGES_MAX {
-                watched.extend(shared.unsynced.values().take(RANGES_AT_ONCE).map(|watcher| (watcher.range.clone(), 1)));
+                watched.extend(shared.unsynced.values().take(RANGES_PER_LOCK).map(|watcher| (watcher.range.clone(), 1)));
                 return watched;
             }
             next = upto;
@@ -196,14 +196,14 @@ impl Hub {
     }
 
     /// Returns the client and queued event count of each stream that has any.
-    pub fn waiting(&self) -> Vec<(Arc<Client>, usize)> {
+    pub fn pending_events_by_client(&self) -> Vec<(Arc<Client>, usize)> {
         let shared = self.shared.lock();
         let outlets = shared.streams.iter().flatten().map(|stream| &stream.outlet).filter(|outlet| outlet.events() > 0);
         outlets.filter_map(|outlet| Some((outlet.caller.as_ref()?.client().clone(), outlet.events()))).collect()
     }
 
     /// Returns the client and watcher count of each stream.
-    pub fn watching(&self) -> Vec<(Arc<Client>, usize)> {
+    pub fn watchers_by_client(&self) -> Vec<(Arc<Client>, usize)> {
         let shared = self.shared.lock();
         let streams = shared.streams.iter().flatten();
         streams.filter_map(|stream| Some((stream.outlet.caller.as_ref()?.client().clone(), stream.watchers))).collect()
@@ -211,14 +211,14 @@ impl Hub {
 
     /// Loads missing previous values. Large sets are loaded in batches on the blocking pool,
     /// because streams share few threads.
-    pub(super) async fn look_up(&self, events: &[Arc<Event>]) {
-        if events.iter().filter(|event| event.lacks_previous()).nth(LOOKED_UP_HERE).is_none() {
-            return event::look_up(events, &*self.history);
+    pub(super) async fn load_previous(&self, events: &[Arc<Event>]) {
+        if events.iter().filter(|event| event.lacks_previous()).nth(MAX_INLINE_LOOKUPS).is_none() {
+            return event::load_previous(events, &*self.history);
         }
-        for part in events.chunks(LOOKED_UP_AT_ONCE) {
-            let _alone = self.looking_up.lock().await;
+        for part in events.chunks(LOOKUP_BATCH) {
+            let _alone = self.lookup_lock.lock().await;
             let (part, history) = (part.to_vec(), self.history.clone());
-            if let Err(error) = tokio::task::spawn_blocking(move || event::look_up(&part, &*history)).await {
+            if let Err(error) = tokio::task::spawn_blocking(move || event::load_previous(&part, &*history)).await {
                 error!(%error, "watch: failed to load previous values");
             }
         }
@@ -226,11 +226,11 @@ impl Hub {
 
     // ---- streams
 
-    pub(super) fn open(&self, caller: Option<Arc<Caller>>) -> (Arc<Outlet>, mpsc::Receiver<Queued>) {
+    pub(super) fn open(&self, caller: Option<Arc<ClientConn>>) -> (Arc<StreamQueue>, mpsc::Receiver<QueueItem>) {
         let mut shared = self.shared.lock();
         let slot = shared.free_slots.pop().unwrap_or(shared.streams.len());
-        let (outlet, receiver) = Outlet::new(slot, caller, self.events_bytes_max);
-        let state = StreamState { outlet: outlet.clone(), watchers: 0, behind: 0, lags_since: None, blocked: Vec::new(), round: None };
+        let (outlet, receiver) = StreamQueue::new(slot, caller, self.events_bytes_max);
+        let state = StreamState { outlet: outlet.clone(), watchers: 0, behind: 0, lags_since: None, blocked: Vec::new(), batch: None };
         if slot == shared.streams.len() {
             shared.streams.push(Some(state));
         } else {
@@ -239,7 +239,7 @@ impl Hub {
         (outlet, receiver)
     }
 
-    pub(super) fn close<'a>(&self, outlet: &Arc<Outlet>, watchers: impl Iterator<Item = &'a Arc<Watcher>>) {
+    pub(super) fn close<'a>(&self, outlet: &Arc<StreamQueue>, watchers: impl Iterator<Item = &'a Arc<Watcher>>) {
         let mut shared = self.shared.lock();
         if let Some(stream) = &mut shared.streams[outlet.slot] {
             stream.blocked = Vec::new();
@@ -263,9 +263,9 @@ impl Hub {
         shared.serial += 1;
         let watcher = Arc::new(Watcher { compacted, ..(new.build)(shared.serial, start) });
         // `Gone` is not counted, so the first real state below counts the watcher.
-        *watcher.place.lock() = Place::Gone;
+        *watcher.state.lock() = SyncState::Gone;
         if start >= shared.next.max(compacted) {
-            shared.join(&watcher);
+            shared.set_synced(&watcher);
         } else {
             shared.set_unsynced(&watcher, start);
             self.lagging.notify_one();
@@ -279,14 +279,14 @@ impl Hub {
 
     /// Must be called when half of the queue is free again. Blocked watchers resume from their
     /// cursors.
-    pub(super) fn unblock(&self, outlet: &Arc<Outlet>) {
+    pub(super) fn unblock(&self, outlet: &Arc<StreamQueue>) {
         self.shared.lock().unblock(outlet);
         self.lagging.notify_one();
     }
 
     /// Queues a stream-wide progress notification once the currently published revision is
     /// dispatched. Nothing is queued if any watcher of the stream is unsynced at that point.
-    pub(super) fn request_progress(&self, outlet: &Arc<Outlet>) {
+    pub(super) fn request_progress(&self, outlet: &Arc<StreamQueue>) {
         let mut shared = self.shared.lock();
         let published = self.history.revision();
         if shared.next > published {
@@ -297,22 +297,22 @@ impl Hub {
     }
 
     /// Queues a progress notification for these watchers of one stream, skipping unsynced ones.
-    pub(super) fn notify_progress<'a>(&self, outlet: &Arc<Outlet>, watchers: impl Iterator<Item = &'a Arc<Watcher>>) {
+    pub(super) fn notify_progress<'a>(&self, outlet: &Arc<StreamQueue>, watchers: impl Iterator<Item = &'a Arc<Watcher>>) {
         let shared = self.shared.lock();
         let revision = shared.next - 1;
-        let is_due = |watcher: &&Arc<Watcher>| watcher.place() == Place::Joined && watcher.asked_start <= revision;
+        let is_due = |watcher: &&Arc<Watcher>| watcher.state() == SyncState::Synced && watcher.requested_start <= revision;
         let watch_ids: Vec<i64> = watchers.filter(is_due).map(|watcher| watcher.id).collect();
         if !watch_ids.is_empty() {
             // If the queue is full, its events already carry the revision.
-            let _ = outlet.offer(Queued::Progress { watch_ids, revision, newest: shared.serial });
+            let _ = outlet.offer(QueueItem::Progress { watch_ids, revision, newest: shared.serial });
         }
     }
 
     // ---- the dispatch task
 
     /// Dispatches events as they are published, until cancelled.
-    pub async fn follow(self: Arc<Self>, cancel: CancellationToken) {
-        let _following = Following(&*self.history);
+    pub async fn dispatch(self: Arc<Self>, cancel: CancellationToken) {
+        let _following = UnpinGuard(&*self.history);
         let mut revisions = self.history.subscribe();
         let mut failing: Option<Instant> = None;
         loop {
@@ -328,10 +328,10 @@ impl Hub {
             }
             let again = if let Step::Failed = step {
                 // The next read may succeed, but GC must not wait for it forever.
-                if failing.get_or_insert_with(Instant::now).elapsed() > keep::MOMENT {
+                if failing.get_or_insert_with(Instant::now).elapsed() > keep::GRACE_PERIOD {
                     self.history.keep_from(i64::MAX);
                 }
-                Some(Instant::now() + READ_RETRY)
+                Some(Instant::now() + READ_RETRY_DELAY)
             } else {
                 failing = None;
                 self.pin_history()
@@ -347,7 +347,7 @@ impl Hub {
     /// Updates the history pin. Returns when to do so again, if that cannot wait for the next
     /// events.
     fn pin_history(&self) -> Option<Instant> {
-        let (from, until) = self.shared.lock().wanted();
+        let (from, until) = self.shared.lock().needed_history();
         self.history.keep_from(from);
         until
     }
@@ -357,24 +357,24 @@ impl Hub {
         let from = {
             let mut shared = self.shared.lock();
             if shared.next > published {
-                return Step::There;
+                return Step::CaughtUp;
             }
-            if shared.interest.is_empty() && shared.behind == 0 {
-                shared.pass(published + 1);
-                return Step::There;
+            if shared.index.is_empty() && shared.behind == 0 {
+                shared.skip_to(published + 1);
+                return Step::CaughtUp;
             }
             shared.next
         };
-        let next = match self.history.read(from, published, ROUND_BYTES) {
-            Ok((records, next)) => self.hand_out(from, next.max(from + 1), records),
-            Err(ReadError::Rejected(_)) => self.overtaken(from),
+        let next = match self.history.read(from, published, BATCH_BYTES) {
+            Ok((records, next)) => self.dispatch_records(from, next.max(from + 1), records),
+            Err(ReadError::Rejected(_)) => self.skip_compacted(from),
             Err(ReadError::Storage(error)) => {
                 error!(%error, revision = from, "watch: failed to read history");
                 return Step::Failed;
             }
         };
         if next > published {
-            return Step::There;
+            return Step::CaughtUp;
         }
         // There is more to read; unpin what has been dispatched.
         self.pin_history();
@@ -382,14 +382,14 @@ impl Hub {
     }
 
     /// Dispatches the records and returns the new position.
-    fn hand_out(&self, from: i64, next: i64, records: Vec<Record>) -> i64 {
+    fn dispatch_records(&self, from: i64, next: i64, records: Vec<Record>) -> i64 {
         let events: Vec<Arc<Event>> = records.into_iter().map(|record| Arc::new(Event::new(record))).collect();
         let published = self.history.published_since(from).unwrap_or_else(Instant::now);
         let mut shared = self.shared.lock();
-        shared.published.note(from, published);
-        let any_blocked = shared.hand_out(from, published, &events);
+        shared.published.record(from, published);
+        let any_blocked = shared.dispatch_events(from, published, &events);
         shared.recent.extend(&events);
-        shared.pass_to(next);
+        shared.advance_to(next);
         if any_blocked {
             shared.fell_behind(from);
             shared.unblock_emptied();
@@ -400,16 +400,16 @@ impl Hub {
 
     /// Skips history that is gone, because an installed snapshot lacks it or it was unreadable for
     /// too long. Synced watchers have missed it; the catch-up task cancels them.
-    fn overtaken(&self, from: i64) -> i64 {
+    fn skip_compacted(&self, from: i64) -> i64 {
         let oldest = self.history.oldest().max(from + 1);
         warn!(from, oldest, "watch: history was compacted before it was dispatched");
         let mut shared = self.shared.lock();
-        let missed: Vec<Arc<Watcher>> = shared.interest.iter().filter(|watcher| watcher.start < oldest).cloned().collect();
+        let missed: Vec<Arc<Watcher>> = shared.index.iter().filter(|watcher| watcher.start < oldest).cloned().collect();
         for watcher in missed {
             let cursor = from.max(watcher.start);
             shared.set_unsynced(&watcher, cursor);
         }
-        shared.pass(oldest);
+        shared.skip_to(oldest);
         self.lagging.notify_one();
         oldest
     }
@@ -418,7 +418,7 @@ impl Hub {
 /// Result of a dispatch step.
 enum Step {
     /// The published revision has been dispatched.
-    There,
+    CaughtUp,
     /// There is more to read.
     More,
     /// History can't be read.
@@ -426,9 +426,9 @@ enum Step {
 }
 
 /// Unpins history however `Hub::dispatch` exits.
-struct Following<'a>(&'a dyn History);
+struct UnpinGuard<'a>(&'a dyn History);
 
-impl Drop for Following<'_> {
+impl Drop for UnpinGuard<'_> {
     fn drop(&mut self) {
         self.0.keep_from(i64::MAX);
     }

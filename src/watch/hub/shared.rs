@@ -1,36 +1,36 @@
 //! The state under the dispatcher's lock: each watcher's sync state, and the batch being built for
 //! synced watchers.
 
-use super::super::delay::Since;
+use super::super::delay::PendingSince;
 use super::super::event::{Event, Events};
 use super::super::interest::GroupId;
-use super::super::watcher::{Delivery, Outlet, Place, Queued, Round, Watcher};
-use super::{Shared, StreamState};
+use super::super::watcher::{Delivery, StreamQueue, SyncState, QueueItem, EventBatch, Watcher};
+use super::{HubState, StreamState};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Maximum number of watchers synced from recent events per lock acquisition.
-const JOIN_BATCH: usize = 64;
+const SYNC_BATCH: usize = 64;
 
-impl Shared {
+impl HubState {
     // ---- sync states
 
     /// Moves a watcher to a new state and updates all counts.
-    pub(super) fn set_place(&mut self, watcher: &Arc<Watcher>, place: Place) {
-        let old = std::mem::replace(&mut *watcher.place.lock(), place);
+    pub(super) fn set_state(&mut self, watcher: &Arc<Watcher>, place: SyncState) {
+        let old = std::mem::replace(&mut *watcher.state.lock(), place);
         match old {
-            Place::Joined => drop(self.interest.remove(&watcher.range, watcher.serial)),
-            Place::Unsynced(cursor) => drop(self.unsynced.remove(&(cursor, watcher.serial))),
-            Place::Blocked(_) => {
-                if let Some(stream) = &mut self.streams[watcher.outlet.slot] {
+            SyncState::Synced => drop(self.index.remove(&watcher.range, watcher.serial)),
+            SyncState::Unsynced(cursor) => drop(self.unsynced.remove(&(cursor, watcher.serial))),
+            SyncState::Blocked(_) => {
+                if let Some(stream) = &mut self.streams[watcher.stream_queue.slot] {
                     stream.blocked.retain(|other| !Arc::ptr_eq(other, watcher));
                 }
             }
-            Place::CatchingUp(_) | Place::Compacted | Place::Gone => {}
+            SyncState::CatchingUp(_) | SyncState::Compacted | SyncState::Gone => {}
         }
-        let behind = |place| usize::from(!matches!(place, Place::Joined | Place::Gone));
-        if let Some(stream) = &mut self.streams[watcher.outlet.slot] {
-            stream.watchers = stream.watchers + usize::from(place != Place::Gone) - usize::from(old != Place::Gone);
+        let behind = |place| usize::from(!matches!(place, SyncState::Synced | SyncState::Gone));
+        if let Some(stream) = &mut self.streams[watcher.stream_queue.slot] {
+            stream.watchers = stream.watchers + usize::from(place != SyncState::Gone) - usize::from(old != SyncState::Gone);
             stream.behind = stream.behind + behind(place) - behind(old);
             match stream.behind {
                 0 => stream.lags_since = None,
@@ -40,49 +40,49 @@ impl Shared {
             }
         }
         self.behind = self.behind + behind(place) - behind(old);
-        self.compacted = self.compacted + usize::from(place == Place::Compacted) - usize::from(old == Place::Compacted);
+        self.compacted = self.compacted + usize::from(place == SyncState::Compacted) - usize::from(old == SyncState::Compacted);
     }
 
     pub(super) fn remove(&mut self, watcher: &Arc<Watcher>) {
-        self.set_place(watcher, Place::Gone);
+        self.set_state(watcher, SyncState::Gone);
     }
 
-    pub(super) fn join(&mut self, watcher: &Arc<Watcher>) {
-        self.set_place(watcher, Place::Joined);
-        self.interest.insert(&watcher.range, watcher.serial, watcher.clone());
+    pub(super) fn set_synced(&mut self, watcher: &Arc<Watcher>) {
+        self.set_state(watcher, SyncState::Synced);
+        self.index.insert(&watcher.range, watcher.serial, watcher.clone());
     }
 
     pub(super) fn set_unsynced(&mut self, watcher: &Arc<Watcher>, cursor: i64) {
-        self.set_place(watcher, Place::Unsynced(cursor));
+        self.set_state(watcher, SyncState::Unsynced(cursor));
         self.unsynced.insert((cursor, watcher.serial), watcher.clone());
     }
 
     pub(super) fn set_blocked(&mut self, watcher: &Arc<Watcher>, cursor: i64) {
-        self.set_place(watcher, Place::Blocked(cursor));
-        watcher.outlet.blocked.store(true, std::sync::atomic::Ordering::SeqCst);
-        if let Some(stream) = &mut self.streams[watcher.outlet.slot] {
+        self.set_state(watcher, SyncState::Blocked(cursor));
+        watcher.stream_queue.blocked.store(true, std::sync::atomic::Ordering::SeqCst);
+        if let Some(stream) = &mut self.streams[watcher.stream_queue.slot] {
             stream.blocked.push(watcher.clone());
         }
     }
 
     /// Marks the watcher as synced if `cursor` has reached the dispatcher; otherwise it waits for
     /// the next chunk.
-    pub(super) fn go_on(&mut self, watcher: &Arc<Watcher>, cursor: i64) {
+    pub(super) fn resume_at(&mut self, watcher: &Arc<Watcher>, cursor: i64) {
         if cursor >= self.next {
-            self.join(watcher);
+            self.set_synced(watcher);
         } else {
             self.set_unsynced(watcher, cursor);
         }
     }
 
-    pub(super) fn unblock(&mut self, outlet: &Arc<Outlet>) {
+    pub(super) fn unblock(&mut self, outlet: &Arc<StreamQueue>) {
         outlet.blocked.store(false, std::sync::atomic::Ordering::SeqCst);
         let Some(stream) = &mut self.streams[outlet.slot] else { return };
         if !Arc::ptr_eq(&stream.outlet, outlet) {
             return;
         }
         for watcher in std::mem::take(&mut stream.blocked) {
-            if let Place::Blocked(cursor) = watcher.place() {
+            if let SyncState::Blocked(cursor) = watcher.state() {
                 self.set_unsynced(&watcher, cursor);
             }
         }
@@ -94,7 +94,7 @@ impl Shared {
     /// the queue full.
     pub(super) fn unblock_emptied(&mut self) {
         let ready = |stream: &&StreamState| !stream.blocked.is_empty() && stream.outlet.is_empty();
-        let outlets: Vec<Arc<Outlet>> = self.streams.iter().flatten().filter(ready).map(|stream| stream.outlet.clone()).collect();
+        let outlets: Vec<Arc<StreamQueue>> = self.streams.iter().flatten().filter(ready).map(|stream| stream.outlet.clone()).collect();
         for outlet in outlets {
             self.unblock(&outlet);
         }
@@ -103,12 +103,12 @@ impl Shared {
     // ---- position
 
     /// Skips to `next` without reading history, when no watcher needs the revisions below it.
-    pub(super) fn pass(&mut self, next: i64) {
+    pub(super) fn skip_to(&mut self, next: i64) {
         self.recent.restart(next);
-        self.pass_to(next);
+        self.advance_to(next);
     }
 
-    pub(super) fn pass_to(&mut self, next: i64) {
+    pub(super) fn advance_to(&mut self, next: i64) {
         self.next = next;
         if self.awaiting_progress.is_empty() {
             return;
@@ -122,11 +122,11 @@ impl Shared {
         }
     }
 
-    pub(super) fn offer_progress(&mut self, outlet: &Arc<Outlet>) {
+    pub(super) fn offer_progress(&mut self, outlet: &Arc<StreamQueue>) {
         let all_joined = self.streams[outlet.slot].as_ref().is_some_and(|stream| stream.behind == 0);
         if all_joined {
             // As in etcd, there is no response while the stream's queue is full.
-            let _ = outlet.offer(Queued::Progress { watch_ids: vec![-1], revision: self.next - 1, newest: self.serial });
+            let _ = outlet.offer(QueueItem::Progress { watch_ids: vec![-1], revision: self.next - 1, newest: self.serial });
         }
     }
 
@@ -134,8 +134,8 @@ impl Shared {
 
     /// Matches and offers one batch, whose oldest event was `published` then. Returns true if a
     /// stream's queue was full.
-    pub(super) fn hand_out(&mut self, from: i64, published: Instant, events: &[Arc<Event>]) -> bool {
-        let Self { interest, matched, .. } = self;
+    pub(super) fn dispatch_events(&mut self, from: i64, published: Instant, events: &[Arc<Event>]) -> bool {
+        let Self { index: interest, matched, .. } = self;
         matched.resize_with(interest.group_bound(), Vec::new);
         let mut groups: Vec<GroupId> = Vec::new();
         for event in events {
@@ -147,49 +147,49 @@ impl Shared {
                 list.push(event.clone());
             });
         }
-        let (mut touched, since) = (Vec::new(), Some(Since { at: published, kept_up: true }));
+        let (mut touched, since) = (Vec::new(), Some(PendingSince { at: published, kept_up: true }));
         for group in groups {
             let events: Events = std::mem::take(&mut self.matched[group as usize]).into();
-            let Self { interest, streams, .. } = self;
+            let Self { index: interest, streams, .. } = self;
             for watcher in interest.group(group).members() {
                 if let Some(events) = watcher.select(&events, from) {
                     push_delivery(streams, watcher, events, (0, since), &mut touched);
                 }
             }
         }
-        self.offer_rounds(&touched, |shared, watcher, taken| {
+        self.offer_batches(&touched, |shared, watcher, taken| {
             if !taken {
                 shared.set_blocked(watcher, from.max(watcher.start));
             }
         })
     }
 
-    pub(super) fn add_to_round(&mut self, watcher: &Arc<Watcher>, events: Events, revision: i64, touched: &mut Vec<usize>) {
-        let since = self.waits_since(watcher, &events);
+    pub(super) fn add_to_batch(&mut self, watcher: &Arc<Watcher>, events: Events, revision: i64, touched: &mut Vec<usize>) {
+        let since = self.pending_since(watcher, &events);
         push_delivery(&mut self.streams, watcher, events, (revision, since), touched);
     }
 
     /// The earliest time at which an unsynced watcher could have had the first of these events. It
     /// is used for the stream's whole batch, whose other events are hardly older.
-    fn waits_since(&self, watcher: &Watcher, events: &[Arc<Event>]) -> Option<Since> {
+    fn pending_since(&self, watcher: &Watcher, events: &[Arc<Event>]) -> Option<PendingSince> {
         let published = self.published.at(events.first()?.revision());
-        let at = self.streams[watcher.outlet.slot].as_ref()?.lags_since.max(published)?;
-        Some(Since { at, kept_up: false })
+        let at = self.streams[watcher.stream_queue.slot].as_ref()?.lags_since.max(published)?;
+        Some(PendingSince { at, kept_up: false })
     }
 
     /// Offers the batches built for the `touched` streams and reports each delivery's outcome.
     /// Returns true if any was rejected.
-    pub(super) fn offer_rounds(&mut self, touched: &[usize], mut fate: impl FnMut(&mut Self, &Arc<Watcher>, bool)) -> bool {
+    pub(super) fn offer_batches(&mut self, touched: &[usize], mut fate: impl FnMut(&mut Self, &Arc<Watcher>, bool)) -> bool {
         let mut any_refused = false;
         for slot in touched {
             let Some(stream) = &mut self.streams[*slot] else { continue };
-            let Some(round) = stream.round.take() else { continue };
+            let Some(round) = stream.batch.take() else { continue };
             let outlet = stream.outlet.clone();
-            if outlet.takes_more() {
+            if outlet.has_capacity() {
                 for delivery in &round.deliveries {
                     fate(self, &delivery.watcher, true);
                 }
-                outlet.push(Queued::Round(round));
+                outlet.push(QueueItem::EventBatch(round));
             } else {
                 any_refused = true;
                 for delivery in &round.deliveries {
@@ -210,9 +210,9 @@ impl Shared {
 
     /// Syncs up to [`SYNC_BATCH`] watchers with cursors from `from` on, serving their missed events
     /// from the recent-event cache. Returns false if there is no such watcher.
-    pub(super) fn join_from_recent(&mut self, from: i64, revision: i64) -> bool {
+    pub(super) fn sync_from_recent(&mut self, from: i64, revision: i64) -> bool {
         let may = self.unsynced.range((from, 0)..).filter(|((cursor, _), watcher)| *cursor > watcher.compacted);
-        let ready: Vec<((i64, u64), Arc<Watcher>)> = may.take(JOIN_BATCH).map(|(key, watcher)| (*key, watcher.clone())).collect();
+        let ready: Vec<((i64, u64), Arc<Watcher>)> = may.take(SYNC_BATCH).map(|(key, watcher)| (*key, watcher.clone())).collect();
         let (any, mut any_blocked) = (!ready.is_empty(), false);
         for ((cursor, _), watcher) in ready {
             let missed: Vec<Arc<Event>> = self
@@ -222,15 +222,15 @@ impl Shared {
                 .cloned()
                 .collect();
             if !missed.is_empty() {
-                let mut round = Round::new(revision, self.waits_since(&watcher, &missed));
+                let mut round = EventBatch::new(revision, self.pending_since(&watcher, &missed));
                 round.push(Delivery { watcher: watcher.clone(), events: missed.into() });
-                if watcher.outlet.offer(Queued::Round(round)).is_err() {
+                if watcher.stream_queue.offer(QueueItem::EventBatch(round)).is_err() {
                     self.set_blocked(&watcher, cursor);
                     any_blocked = true;
                     continue;
                 }
             }
-            self.join(&watcher);
+            self.set_synced(&watcher);
         }
         if any_blocked {
             self.unblock_emptied();
@@ -243,14 +243,14 @@ fn push_delivery(
     streams: &mut [Option<StreamState>],
     watcher: &Arc<Watcher>,
     events: Events,
-    (revision, since): (i64, Option<Since>),
+    (revision, since): (i64, Option<PendingSince>),
     touched: &mut Vec<usize>,
 ) {
-    let slot = watcher.outlet.slot;
+    let slot = watcher.stream_queue.slot;
     let Some(stream) = &mut streams[slot] else { return };
-    let round = stream.round.get_or_insert_with(|| {
+    let round = stream.batch.get_or_insert_with(|| {
         touched.push(slot);
-        Round::new(revision, since)
+        EventBatch::new(revision, since)
     });
     round.push(Delivery { watcher: watcher.clone(), events });
 }

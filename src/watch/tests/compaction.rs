@@ -4,14 +4,14 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn compacted_history_cancels_and_keeps_the_id() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     for _ in 0..10 {
-        scene.told.put("a");
+        scene.history.put("a");
     }
-    scene.told.compact(5);
+    scene.history.compact(5);
     let mut stream = scene.stream();
-    stream.create(Create { start_revision: 4, watch_id: 9, ..create("a") });
-    stream.create(Create { start_revision: 5, ..create("a") });
+    stream.create(CreateRequest { start_revision: 4, watch_id: 9, ..create("a") });
+    stream.create(CreateRequest { start_revision: 5, ..create("a") });
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
     let (mut canceled, mut seen) = (None, Vec::new());
     while canceled.is_none() || seen.len() < 7 {
@@ -26,7 +26,7 @@ async fn compacted_history_cancels_and_keeps_the_id() {
     assert!(canceled.cancel_reason.is_empty());
     assert_eq!(seen, (5..=11).collect::<Vec<_>>());
     // Its id stays taken and suppresses progress notifications until the client cancels it.
-    stream.create(Create { watch_id: 9, ..create("a") });
+    stream.create(CreateRequest { watch_id: 9, ..create("a") });
     assert_eq!(next(&mut stream).await.cancel_reason, stream::DUPLICATE_ID);
     stream.request_progress();
     nothing_more(&mut stream).await;
@@ -38,86 +38,86 @@ async fn compacted_history_cancels_and_keeps_the_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn compacted_history_cancels_even_while_it_is_at_hand() {
-    let scene = Scene::new();
+async fn compacted_history_cancels_even_while_it_is_cached() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
     for _ in 0..4 {
-        scene.told.put("a");
+        scene.history.put("a");
     }
     assert_eq!(collect(&mut stream, 5).await, [2, 3, 4, 5], "they are now in the recent-event cache");
-    scene.told.compact(4);
-    stream.create(Create { start_revision: 2, watch_id: 9, ..create("a") });
+    scene.history.compact(4);
+    stream.create(CreateRequest { start_revision: 2, watch_id: 9, ..create("a") });
     assert!(next(&mut stream).await.created);
     let canceled = next(&mut stream).await;
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.compact_revision), (9, true, 4));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_installed_snapshot_loses_nothing_or_says_so() {
-    let scene = Scene::new();
+async fn an_installed_snapshot_loses_nothing_or_cancels() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.create(create("k"));
     assert!(next(&mut stream).await.created);
-    scene.told.jump(5000, -1);
+    scene.history.jump(5000, -1);
     assert_eq!(collect(&mut stream, 5001).await, (2..=5001).collect::<Vec<_>>());
     scene.settle().await;
-    scene.told.jump(100, 5050);
+    scene.history.jump(100, 5050);
     let response = next(&mut stream).await;
     assert!(response.canceled && response.compact_revision == 5050, "{response:?}");
     stream.create(create("k"));
     assert!(next(&mut stream).await.created);
-    scene.told.jump(1, 5050);
+    scene.history.jump(1, 5050);
     assert_eq!(collect(&mut stream, 5102).await, [5102]);
 }
 
 /// There is no await between writing and compacting, so the dispatcher cannot run in between.
 #[tokio::test(start_paused = true)]
-async fn what_is_compacted_at_once_is_told_all_the_same() {
-    let scene = Scene::new();
+async fn events_compacted_immediately_are_still_delivered() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
     for _ in 0..100 {
-        let first = scene.told.put("a");
-        let last = scene.told.put("a");
-        scene.told.compact(last);
-        scene.told.erase();
+        let first = scene.history.put("a");
+        let last = scene.history.put("a");
+        scene.history.compact(last);
+        scene.history.erase();
         assert_eq!(collect(&mut stream, last).await, [first, last]);
         scene.settle().await;
-        scene.told.erase();
-        assert_eq!(scene.told.oldest(), last, "delivered events are not pinned");
+        scene.history.erase();
+        assert_eq!(scene.history.oldest(), last, "delivered events are not pinned");
     }
     // This holds from the creation of a watch.
     stream.create(create("b"));
-    let last = scene.told.put("b").max(scene.told.put("b"));
-    scene.told.compact(last);
-    scene.told.erase();
+    let last = scene.history.put("b").max(scene.history.put("b"));
+    scene.history.compact(last);
+    scene.history.erase();
     assert!(next(&mut stream).await.created);
     assert_eq!(collect(&mut stream, last).await, [last - 1, last]);
 }
 
 /// A briefly slow reader is not cancelled; a stalled one does not block GC beyond the grace period.
 #[tokio::test(start_paused = true)]
-async fn a_compaction_waits_a_moment_for_a_full_queue() {
+async fn gc_waits_a_grace_period_for_a_full_queue() {
     for (pause, overtaken) in [(1, false), (10, true)] {
-        let scene = Scene::new();
+        let scene = Fixture::new();
         let mut stream = scene.stream();
         stream.create(create("a"));
         assert!(next(&mut stream).await.created);
         let large = "x".repeat(1 << 20);
         for _ in 0..5 {
-            scene.told.write(&[("a", Some(&large))]);
+            scene.history.write(&[("a", Some(&large))]);
             scene.settle().await;
         }
         assert_eq!(scene.hub.counts().lagging, 1);
-        scene.told.compact(6);
-        scene.told.erase();
-        assert!(scene.told.oldest() < 2);
+        scene.history.compact(6);
+        scene.history.erase();
+        assert!(scene.history.oldest() < 2);
         tokio::time::sleep(Duration::from_secs(pause)).await;
-        scene.told.erase();
-        assert_eq!(scene.told.oldest() == 6, overtaken);
+        scene.history.erase();
+        assert_eq!(scene.history.oldest() == 6, overtaken);
         assert_eq!(revisions(&next(&mut stream).await), [2]);
         if overtaken {
             let canceled = next(&mut stream).await;
@@ -129,25 +129,25 @@ async fn a_compaction_waits_a_moment_for_a_full_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hub_that_cannot_read_or_has_ended_holds_nothing_back() {
-    let scene = Scene::new();
+async fn a_failed_or_stopped_dispatcher_pins_nothing() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
-    let kept = || *scene.told.kept.lock();
-    scene.told.broken.store(true, Ordering::SeqCst);
-    scene.told.put("a");
+    let kept = || *scene.history.kept.lock();
+    scene.history.broken.store(true, Ordering::SeqCst);
+    scene.history.put("a");
     scene.settle().await;
     assert_eq!(kept(), 2);
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(kept(), i64::MAX);
     // It resumes once reads succeed.
-    scene.told.broken.store(false, Ordering::SeqCst);
+    scene.history.broken.store(false, Ordering::SeqCst);
     assert_eq!(collect(&mut stream, 2).await, [2]);
     scene.settle().await;
     assert_eq!(kept(), 3);
     drop(stream);
-    scene.told.put("a");
+    scene.history.put("a");
     scene.settle().await;
     assert_eq!(kept(), 4, "there are no watchers");
     scene.cancel.cancel();

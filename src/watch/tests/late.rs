@@ -1,25 +1,25 @@
 //! Reporting of late events.
 
-use super::{Create, Scene, collect, create, next};
-use crate::callers::{Callers, Cost};
+use super::{CreateRequest, Fixture, collect, create, next};
+use crate::callers::{ClientStats, ClientCounter};
 use crate::watch::WatchStream;
-use crate::watch::delay::LATE;
+use crate::watch::delay::LATE_THRESHOLD;
 use crate::watch::stream::Options;
 use crate::watch::watcher::QUEUE_ITEMS;
-use rusd_storage::measure::Observed;
+use rusd_storage::measure::HistogramSnapshot;
 use rusd_transport::Address;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How many delays there were, and how many of them were late.
-fn late(observed: &Observed) -> (u64, u64) {
-    let in_time = observed.buckets.iter().rfind(|(bound, _)| *bound <= LATE.as_secs_f64()).map_or(0, |(_, count)| *count);
+fn late(observed: &HistogramSnapshot) -> (u64, u64) {
+    let in_time = observed.buckets.iter().rfind(|(bound, _)| *bound <= LATE_THRESHOLD.as_secs_f64()).map_or(0, |(_, count)| *count);
     (observed.count, observed.count - in_time)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
-    let (scene, callers) = (Scene::new(), Arc::new(Callers::default()));
+    let (scene, callers) = (Fixture::new(), Arc::new(ClientStats::default()));
     let options = Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1 << 20 };
     let stream = |name: &str| {
         let caller = callers.connected(Address::Unix, name.into(), "");
@@ -33,16 +33,16 @@ async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
     // More than the slow client's queue holds, so it later reads the rest from history.
     let mut last = 0;
     for _ in 0..2 * QUEUE_ITEMS {
-        last = scene.told.put("a");
+        last = scene.history.put("a");
         scene.settle().await;
         assert_eq!(next(&mut quick).await.events().len(), 1);
     }
     let delays = &scene.hub.delays;
     assert_eq!((late(&delays.kept_up.observed()), late(&delays.caught_up.observed())), ((2 * QUEUE_ITEMS as u64, 0), (0, 0)));
-    let waiting = scene.hub.waiting();
+    let waiting = scene.hub.pending_events_by_client();
     assert_eq!(waiting.iter().map(|(client, events)| (&client.host[..], *events)).collect::<Vec<_>>(), [("slow", QUEUE_ITEMS)]);
 
-    tokio::time::sleep(10 * LATE).await;
+    tokio::time::sleep(10 * LATE_THRESHOLD).await;
     // The slow client has not polled in all that time.
     assert_eq!(collect(&mut slow, last).await.len(), 2 * QUEUE_ITEMS);
     let (kept_up, caught_up) = (late(&delays.kept_up.observed()), late(&delays.caught_up.observed()));
@@ -51,29 +51,29 @@ async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_past_isnt_late() {
-    let scene = Scene::new();
+async fn historical_events_are_not_late() {
+    let scene = Fixture::new();
     for _ in 0..10 {
-        scene.told.put("a");
+        scene.history.put("a");
     }
-    tokio::time::sleep(10 * LATE).await;
+    tokio::time::sleep(10 * LATE_THRESHOLD).await;
     let mut stream = scene.stream();
-    stream.create(Create { start_revision: 2, ..create("a") });
+    stream.create(CreateRequest { start_revision: 2, ..create("a") });
     assert!(next(&mut stream).await.created);
     collect(&mut stream, 11).await;
     assert_eq!(late(&scene.hub.delays.caught_up.observed()), (1, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_leaves_without_its_events_was_slow() {
-    let (scene, callers) = (Scene::new(), Arc::new(Callers::default()));
+async fn a_client_that_disconnects_with_late_events_counts_as_slow() {
+    let (scene, callers) = (Fixture::new(), Arc::new(ClientStats::default()));
     let options = Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1 << 20 };
     let mut stream = WatchStream::open_for(Some(callers.connected(Address::Unix, "@".into(), "ann")), scene.hub.clone(), options);
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
-    scene.told.put("a");
-    tokio::time::sleep(10 * LATE).await;
+    scene.history.put("a");
+    tokio::time::sleep(10 * LATE_THRESHOLD).await;
     drop(stream);
-    let (told, others) = callers.most(Cost::LateEvents);
+    let (told, others) = callers.top_clients(ClientCounter::LateEvents);
     assert_eq!((told.len(), told[0].1, &told[0].0.user[..], others), (1, 1, "ann", 0));
 }

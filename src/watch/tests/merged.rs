@@ -1,11 +1,11 @@
 //! Response merging for clients with a backlog in their queue.
 
-use super::{Create, Scene, create, next, nothing_more, revisions};
+use super::{CreateRequest, Fixture, create, next, nothing_more, revisions};
 use crate::watch::WatchStream;
-use crate::watch::merge::MERGED_BYTES;
-use crate::watch::stream::{INVALID_ID, SLOW_ITEMS};
+use crate::watch::merge::MAX_MERGED_BYTES;
+use crate::watch::stream::{INVALID_ID, SLOW_CLIENT_ITEMS};
 
-async fn watching(scene: &Scene, creates: impl IntoIterator<Item = Create>) -> WatchStream {
+async fn watching(scene: &Fixture, creates: impl IntoIterator<Item = CreateRequest>) -> WatchStream {
     let mut stream = scene.stream();
     for create in creates {
         stream.create(create);
@@ -15,23 +15,23 @@ async fn watching(scene: &Scene, creates: impl IntoIterator<Item = Create>) -> W
 }
 
 /// Writes each value in its own batch and returns the revisions.
-async fn rounds(scene: &Scene, count: usize, value: &str) -> Vec<i64> {
+async fn write_batches(scene: &Fixture, count: usize, value: &str) -> Vec<i64> {
     let mut written = Vec::new();
     for _ in 0..count {
-        written.push(scene.told.write(&[("a", Some(value))]));
+        written.push(scene.history.write(&[("a", Some(value))]));
         scene.settle().await;
     }
     written
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_few_rounds_come_one_by_one_and_more_in_one_response_for_each_watch() {
-    let scene = Scene::new();
+async fn a_short_backlog_is_sent_as_is_and_a_long_one_is_merged() {
+    let scene = Fixture::new();
     let mut stream = watching(&scene, [create("a"), create("a")]).await;
-    for revision in rounds(&scene, SLOW_ITEMS - 1, "v").await {
+    for revision in write_batches(&scene, SLOW_CLIENT_ITEMS - 1, "v").await {
         assert_eq!([revisions(&next(&mut stream).await), revisions(&next(&mut stream).await)], [[revision], [revision]]);
     }
-    let written = rounds(&scene, SLOW_ITEMS, "v").await;
+    let written = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
     let responses = [next(&mut stream).await, next(&mut stream).await];
     assert_eq!(responses[0].watch_id + responses[1].watch_id, 1, "one is for each watch");
     for response in responses {
@@ -42,37 +42,37 @@ async fn a_few_rounds_come_one_by_one_and_more_in_one_response_for_each_watch() 
 
 #[tokio::test(start_paused = true)]
 async fn a_client_is_slow_until_it_has_caught_up() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let mut stream = watching(&scene, [create("a")]).await;
-    for count in [SLOW_ITEMS, 2, 1] {
-        let written = rounds(&scene, count, "v").await;
+    for count in [SLOW_CLIENT_ITEMS, 2, 1] {
+        let written = write_batches(&scene, count, "v").await;
         assert_eq!(revisions(&next(&mut stream).await), written);
     }
-    for revision in rounds(&scene, 2, "v").await {
+    for revision in write_batches(&scene, 2, "v").await {
         assert_eq!(revisions(&next(&mut stream).await), [revision]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn lists_that_many_watches_share_are_not_copied_for_each() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let mut stream = watching(&scene, std::iter::repeat_n(create("a"), 500)).await;
-    for _ in 0..SLOW_ITEMS {
-        scene.told.write(&[("a", Some("v")); 100]);
+    for _ in 0..SLOW_CLIENT_ITEMS {
+        scene.history.write(&[("a", Some("v")); 100]);
         scene.settle().await;
     }
     let (one, other) = (next(&mut stream).await, next(&mut stream).await);
     assert_eq!((one.events().len(), one.events().as_ptr()), (100, other.events().as_ptr()));
-    assert_eq!(scene.hub.counts().pending_events, (SLOW_ITEMS - 1) * 500 * 100);
+    assert_eq!(scene.hub.counts().pending_events, (SLOW_CLIENT_ITEMS - 1) * 500 * 100);
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_event_overtakes_a_note_of_progress() {
-    let scene = Scene::new();
+async fn no_event_overtakes_a_progress_notification() {
+    let scene = Fixture::new();
     let mut stream = watching(&scene, [create("a")]).await;
-    let before = rounds(&scene, SLOW_ITEMS, "v").await;
+    let before = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
     stream.request_progress();
-    let after = rounds(&scene, SLOW_ITEMS, "v").await;
+    let after = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
     assert_eq!(revisions(&next(&mut stream).await), before);
     let progress = next(&mut stream).await;
     assert_eq!((progress.watch_id, Some(&progress.revision)), (INVALID_ID, before.last()));
@@ -81,11 +81,11 @@ async fn no_event_overtakes_a_note_of_progress() {
 
 #[tokio::test(start_paused = true)]
 async fn a_merged_response_stays_small_and_no_event_overtakes_a_large_one() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let mut stream = watching(&scene, [create("a")]).await;
-    let thirds = rounds(&scene, 4, &"v".repeat(MERGED_BYTES * 3 / 10)).await;
-    let large = rounds(&scene, 1, &"v".repeat(MERGED_BYTES)).await;
-    let small = rounds(&scene, SLOW_ITEMS, "v").await;
+    let thirds = write_batches(&scene, 4, &"v".repeat(MAX_MERGED_BYTES * 3 / 10)).await;
+    let large = write_batches(&scene, 1, &"v".repeat(MAX_MERGED_BYTES)).await;
+    let small = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
     for expected in [&thirds[..3], &thirds[3..], &large, &small] {
         assert_eq!(revisions(&next(&mut stream).await), expected);
     }
@@ -93,16 +93,16 @@ async fn a_merged_response_stays_small_and_no_event_overtakes_a_large_one() {
 
 #[tokio::test(start_paused = true)]
 async fn events_with_previous_values_of_unknown_size_stay_apart() {
-    let scene = Scene::new();
-    let previous = Create { prev_kv: true, ..create("a") };
+    let scene = Fixture::new();
+    let previous = CreateRequest { prev_kv: true, ..create("a") };
     let (mut alone, mut mixed) = (watching(&scene, [previous.clone()]).await, watching(&scene, [previous, create("a")]).await);
-    let written = rounds(&scene, SLOW_ITEMS, "v").await;
+    let written = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
     let mut got = [Vec::new(), Vec::new()];
-    for _ in 0..=SLOW_ITEMS {
+    for _ in 0..=SLOW_CLIENT_ITEMS {
         let response = next(&mut mixed).await;
         got[usize::from(response.prev_kv)].push(revisions(&response));
     }
     assert_eq!(got, [vec![written.clone()], written.iter().map(|revision| vec![*revision]).collect()]);
     assert_eq!(revisions(&next(&mut alone).await), written[..1]);
-    assert_eq!(scene.hub.counts().pending_events, SLOW_ITEMS - 1, "the others wait where they are counted");
+    assert_eq!(scene.hub.counts().pending_events, SLOW_CLIENT_ITEMS - 1, "the others wait where they are counted");
 }

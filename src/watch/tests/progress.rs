@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn progress_never_overtakes_events() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.request_progress();
     nothing_more(&mut stream).await;
@@ -13,7 +13,7 @@ async fn progress_never_overtakes_events() {
         assert!(next(&mut stream).await.created);
     }
     for round in 0..50 {
-        let last = scene.told.write(&[("a", Some("1")), ("b", Some("2")), ("c", Some("3"))]);
+        let last = scene.history.write(&[("a", Some("1")), ("b", Some("2")), ("c", Some("3"))]);
         // Requested before the dispatcher has run. The response must have this revision or a later
         // one, and follow its events.
         stream.request_progress();
@@ -28,7 +28,7 @@ async fn progress_never_overtakes_events() {
         }
         assert_eq!(events, 3, "round {round}");
     }
-    stream.create(Create { start_revision: 2, ..create("a") });
+    stream.create(CreateRequest { start_revision: 2, ..create("a") });
     stream.request_progress();
     assert!(next(&mut stream).await.created);
     assert_eq!(next(&mut stream).await.watch_id, 3, "no progress while a watch is unsynced, then its events");
@@ -36,16 +36,16 @@ async fn progress_never_overtakes_events() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_says_nothing_of_a_watch_created_after_it() {
-    let scene = Scene::new();
+async fn progress_does_not_cover_a_later_watch() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
-    let last = (0..5000).fold(0, |_, _| scene.told.put("b"));
+    let last = (0..5000).fold(0, |_, _| scene.history.put("b"));
     scene.settle().await;
     // The notification is still queued when a watch with an old start revision is created.
     stream.request_progress();
-    stream.create(Create { start_revision: 2, ..create("b") });
+    stream.create(CreateRequest { start_revision: 2, ..create("b") });
     let progress = next(&mut stream).await;
     assert_eq!((progress.watch_id, progress.revision), (-1, last), "sent before the new watch's create response");
     assert!(next(&mut stream).await.created);
@@ -62,15 +62,15 @@ async fn progress_says_nothing_of_a_watch_created_after_it() {
 
 /// The dispatcher may queue it between the stream's last dequeue and the start of the watch.
 #[tokio::test(start_paused = true)]
-async fn progress_queued_while_a_watch_is_created_is_found_out_anew() {
-    let scene = Scene::new();
+async fn progress_queued_during_a_create_is_requested_again() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
-    let last = (0..5000).fold(0, |_, _| scene.told.put("b"));
+    let last = (0..5000).fold(0, |_, _| scene.history.put("b"));
     scene.settle().await;
-    let early = || Queued::Progress { watch_ids: vec![-1], revision: last, newest: 1 };
-    stream.create(Create { start_revision: 2, ..create("b") });
+    let early = || QueueItem::Progress { watch_ids: vec![-1], revision: last, newest: 1 };
+    stream.create(CreateRequest { start_revision: 2, ..create("b") });
     stream.unpack(early());
     assert!(next(&mut stream).await.created);
     assert_eq!(collect(&mut stream, last).await, (2..=last).collect::<Vec<_>>(), "no progress precedes its events");
@@ -84,18 +84,18 @@ async fn progress_queued_while_a_watch_is_created_is_found_out_anew() {
 
 /// A watch that reuses a cancelled watch's id does not get that watch's progress.
 #[tokio::test(start_paused = true)]
-async fn progress_says_nothing_of_the_next_watch_with_its_id() {
-    let scene = Scene::new();
+async fn progress_does_not_cover_a_reused_id() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
-    stream.create(Create { progress_notify: true, watch_id: 7, ..create("a") });
+    stream.create(CreateRequest { progress_notify: true, watch_id: 7, ..create("a") });
     assert!(next(&mut stream).await.created);
-    let last = (0..5000).fold(0, |_, _| scene.told.put("b"));
+    let last = (0..5000).fold(0, |_, _| scene.history.put("b"));
     scene.settle().await;
     // The tick queues a notification for watch 7, which is not read yet.
     tokio::time::advance(Duration::from_secs(700)).await;
     stream.wait().await;
     stream.cancel(7);
-    stream.create(Create { start_revision: 2, watch_id: 7, ..create("b") });
+    stream.create(CreateRequest { start_revision: 2, watch_id: 7, ..create("b") });
     assert!(next(&mut stream).await.canceled);
     assert!(next(&mut stream).await.created);
     let mut seen = Vec::new();
@@ -107,19 +107,19 @@ async fn progress_says_nothing_of_the_next_watch_with_its_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quiet_watches_are_told_the_revision() {
-    let scene = Scene::new();
+async fn idle_watches_get_progress_notifications() {
+    let scene = Fixture::new();
     let mut stream = scene.stream();
-    stream.create(Create { progress_notify: true, ..create("a") });
+    stream.create(CreateRequest { progress_notify: true, ..create("a") });
     stream.create(create("a"));
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
-    scene.told.put("b");
+    scene.history.put("b");
     let start = tokio::time::Instant::now();
     let progress = next(&mut stream).await;
     assert_eq!((progress.watch_id, progress.revision, progress.events().len()), (0, 2, 0));
     assert!((600.0..=660.1).contains(&start.elapsed().as_secs_f64()), "{:?}", start.elapsed());
     // Events suppress the next notification.
-    scene.told.put("a");
+    scene.history.put("a");
     assert_eq!(next(&mut stream).await.events().len(), 1);
     assert_eq!(next(&mut stream).await.events().len(), 1);
     let start = tokio::time::Instant::now();

@@ -5,7 +5,7 @@ use super::*;
 /// Any mix of writes, reads, stops, creates and cancels: each watch gets exactly its
 /// events, in order.
 #[tokio::test(start_paused = true)]
-async fn random_scenes_are_complete_and_ordered() {
+async fn random_scenarios_are_complete_and_ordered() {
     for seed in 0..20u64 {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut random = move |below: u64| {
@@ -14,16 +14,16 @@ async fn random_scenes_are_complete_and_ordered() {
             state ^= state << 17;
             state % below
         };
-        let scene = Scene::new();
+        let scene = Fixture::new();
         let mut stream = scene.stream();
         let mut expected: Vec<(i64, String, i64, Vec<i64>)> = Vec::new();
         for step in 0..600 {
             match random(20) {
                 0 => {
                     let key = format!("k{}", random(4));
-                    let start = random(*scene.told.published.borrow() as u64 + 5) as i64;
-                    let from = if start == 0 { *scene.told.published.borrow() + 1 } else { start };
-                    stream.create(Create { start_revision: start, watch_id: 1000 + step, ..create(&key) });
+                    let start = random(*scene.history.published.borrow() as u64 + 5) as i64;
+                    let from = if start == 0 { *scene.history.published.borrow() + 1 } else { start };
+                    stream.create(CreateRequest { start_revision: start, watch_id: 1000 + step, ..create(&key) });
                     expected.push((1000 + step, key, from, Vec::new()));
                 }
                 1..=3 => scene.settle().await,
@@ -38,7 +38,7 @@ async fn random_scenes_are_complete_and_ordered() {
                 _ => {
                     let key = format!("k{}", random(4));
                     for _ in 0..=random(3) {
-                        scene.told.put(&key);
+                        scene.history.put(&key);
                     }
                 }
             }
@@ -49,7 +49,7 @@ async fn random_scenes_are_complete_and_ordered() {
             watch.3.extend(revisions(&response));
         }
         for (id, key, from, seen) in expected {
-            let records = scene.told.records.lock();
+            let records = scene.history.records.lock();
             let all = records.iter().filter(|record| record.kv.key == key.as_bytes() && record.revision.main >= from);
             assert_eq!(seen, all.map(|record| record.revision.main).collect::<Vec<_>>(), "seed {seed}, watch {id} from {from}");
         }

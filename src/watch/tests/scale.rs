@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::watch::KeyRange;
-use crate::watch::hub::{CATCH_UP_REVISIONS, ROUND_BYTES};
+use crate::watch::hub::{CATCH_UP_REVISIONS, BATCH_BYTES};
 use crate::watch::recent::RECENT_EVENTS;
 
 const KEYS: u64 = 2 * RECENT_EVENTS as u64;
@@ -44,7 +44,7 @@ impl Client {
 
     /// Checks that each watch got all its events in order, or a prefix of them if it may have been
     /// cancelled as compacted.
-    fn check(&self, told: &Told, may_be_overtaken: bool, who: &str) {
+    fn check(&self, told: &FakeHistory, may_be_overtaken: bool, who: &str) {
         let records = told.records.lock();
         for (id, watch) in self.watches.iter().enumerate() {
             let wanted = records.iter().filter(|record| record.revision.main >= watch.start && watch.range.contains(&record.kv.key));
@@ -55,7 +55,7 @@ impl Client {
     }
 }
 
-fn write(told: &Told, first: u64, changes: u64, len: usize) {
+fn write(told: &FakeHistory, first: u64, changes: u64, len: usize) {
     let main = *told.published.borrow() + 1;
     let value = Bytes::from(vec![1; len]);
     let record = |sub: u64| {
@@ -75,10 +75,10 @@ async fn hundreds_of_watches_beyond_all_bounds() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % below
         };
-        let scene = Scene::new();
+        let scene = Fixture::new();
         let mut streams: Vec<(WatchStream, Client)> = (0..12).map(|_| (scene.stream_with(100_000), Client::default())).collect();
         for step in 0..600u64 {
-            let published = *scene.told.published.borrow();
+            let published = *scene.history.published.borrow();
             let (stream, client) = &mut streams[step as usize % 12];
             if step < 300 {
                 let (first, second) = (random(KEYS), random(KEYS));
@@ -88,11 +88,11 @@ async fn hundreds_of_watches_beyond_all_bounds() {
                     _ => (key(first), Bytes::from_static(&[0])),
                 };
                 // The watch starts now, or in the past as far as history is there.
-                let oldest = (*scene.told.compacted.lock()).max(2) as u64;
+                let oldest = (*scene.history.compacted.lock()).max(2) as u64;
                 let start_revision =
                     if random(2) == 0 { 0 } else { (oldest + random(published as u64 + 3 - oldest.min(published as u64))) as i64 };
                 let range = KeyRange::from_request(from.clone(), end.clone()).expect("a range");
-                stream.create(Create { key: from, range_end: end, start_revision, fragment: random(2) == 0, ..Create::default() });
+                stream.create(CreateRequest { key: from, range_end: end, start_revision, fragment: random(2) == 0, ..CreateRequest::default() });
                 let start = if start_revision == 0 { published + 1 } else { start_revision };
                 client.watches.push(Watch { range, start, seen: Vec::new(), overtaken: false });
                 // A watch that starts in the past may be overtaken before it has caught up.
@@ -101,15 +101,15 @@ async fn hundreds_of_watches_beyond_all_bounds() {
                 }
             }
             match random(100) {
-                0 => write(&scene.told, random(KEYS), RECENT_EVENTS as u64 + 100, 10),
-                1 => write(&scene.told, random(KEYS), 3, ROUND_BYTES),
-                2 => (0..=CATCH_UP_REVISIONS).for_each(|_| write(&scene.told, random(KEYS), 1, 10)),
-                _ => (0..random(12)).for_each(|_| write(&scene.told, random(KEYS), 1 + random(3), 300)),
+                0 => write(&scene.history, random(KEYS), RECENT_EVENTS as u64 + 100, 10),
+                1 => write(&scene.history, random(KEYS), 3, BATCH_BYTES),
+                2 => (0..=CATCH_UP_REVISIONS).for_each(|_| write(&scene.history, random(KEYS), 1, 10)),
+                _ => (0..random(12)).for_each(|_| write(&scene.history, random(KEYS), 1 + random(3), 300)),
             }
             if random(40) == 0 {
-                scene.told.compact(*scene.told.published.borrow());
+                scene.history.compact(*scene.history.published.borrow());
             }
-            scene.told.erase();
+            scene.history.erase();
             for (at, (stream, client)) in streams.iter_mut().enumerate() {
                 match at {
                     0..4 => client.read(stream, usize::MAX).await,
@@ -123,10 +123,10 @@ async fn hundreds_of_watches_beyond_all_bounds() {
             client.read(stream, usize::MAX).await;
             scene.settle().await;
             client.read(stream, usize::MAX).await;
-            client.check(&scene.told, at >= 4, &format!("seed {seed}, stream {at}"));
+            client.check(&scene.history, at >= 4, &format!("seed {seed}, stream {at}"));
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
-        scene.told.erase();
-        assert_eq!(scene.told.oldest(), *scene.told.compacted.lock(), "seed {seed}: nothing is held back for ever");
+        scene.history.erase();
+        assert_eq!(scene.history.oldest(), *scene.history.compacted.lock(), "seed {seed}: nothing is held back for ever");
     }
 }

@@ -4,7 +4,7 @@
 use crate::command::proposal::Command;
 
 /// Keys are truncated to this length.
-const KEY_BYTES_MAX: usize = 200;
+const MAX_LOGGED_KEY_BYTES: usize = 200;
 
 /// Describes a command in etcd's format.
 pub fn request(command: &Command) -> String {
@@ -24,7 +24,7 @@ pub fn request(command: &Command) -> String {
 
 /// Quotes a key as etcd's log does, truncating a long one.
 pub fn quoted(key: &[u8]) -> String {
-    let told = &key[..key.len().min(KEY_BYTES_MAX)];
+    let told = &key[..key.len().min(MAX_LOGGED_KEY_BYTES)];
     format!("\"{}{}\"", told.escape_ascii(), if told.len() < key.len() { "..." } else { "" })
 }
 
@@ -34,7 +34,7 @@ mod tests {
     use crate::command::{Compare, Put, Txn};
 
     #[test]
-    fn keys_are_told_and_values_are_not() {
+    fn keys_are_logged_and_values_are_not() {
         let put = Put { key: "/a\n".into(), value: "secret".into(), ..Put::default() };
         assert_eq!(request(&Command::Put(put)), r#"put:<key:"/a\n" value_size:6>"#);
         let compare = vec![Compare { key: vec![b'k'; 1000].into(), ..Compare::default() }];

@@ -1,12 +1,12 @@
 //! Applies alarm commands: activate and disarm.
 
-use super::Parts;
+use super::StateParts;
 use crate::command::state::{AlarmMember, delta};
 use crate::command::{Alarm, AlarmType, ApplyResult, Response, alarm::Action};
 
 /// Raises or disarms one alarm and returns it, even if it was already active. The response is empty
 /// for `NoAlarm`, or when disarming an inactive alarm.
-pub fn alarm(parts: &Parts, change: &Alarm) -> ApplyResult {
+pub fn alarm(parts: &StateParts, change: &Alarm) -> ApplyResult {
     let member = AlarmMember { member_id: change.member_id, r#type: change.r#type };
     let mut alarms = parts.alarms.write();
     let raise = change.action == Action::Activate as i32;

@@ -1,7 +1,7 @@
 //! Applies cluster commands: one entry changes both openraft's membership and the member records.
 
-use super::{Parts, empty};
-use crate::cluster::Changed;
+use super::{StateParts, empty};
+use crate::cluster::MemberDelta;
 use crate::command::proposal::Command;
 use crate::command::state::{self, delta};
 use crate::command::{self, ApplyResult, ChangeMember, PublishMember, Response};
@@ -9,10 +9,10 @@ use crate::types::LogPosition;
 
 /// Applies a change of openraft's membership at `position`. Bootstrap members get their records
 /// here.
-pub fn membership(parts: &Parts, position: LogPosition, membership: state::Membership) {
+pub fn membership(parts: &StateParts, position: LogPosition, membership: state::Membership) {
     let voters: Vec<u64> = membership.configs.iter().flat_map(|config| config.ids.iter().copied()).collect();
     for node in &membership.nodes {
-        let found = parts.cluster.write().found(node.id, &node.peer_urls, !voters.contains(&node.id));
+        let found = parts.cluster.write().add_bootstrap_member(node.id, &node.peer_urls, !voters.contains(&node.id));
         if let Some(record) = found {
             parts.delta(delta::Delta::Member(record));
         }
@@ -24,33 +24,33 @@ pub fn membership(parts: &Parts, position: LogPosition, membership: state::Membe
 }
 
 /// Changes a member record, together with the membership of the same entry.
-pub fn change(parts: &Parts, change: &ChangeMember) -> ApplyResult {
+pub fn change(parts: &StateParts, change: &ChangeMember) -> ApplyResult {
     let changes = parts.cluster.write().change(change)?;
     for changed in changes {
         parts.delta(match changed {
-            Changed::Member(record) => delta::Delta::Member(record),
-            Changed::Removed(id) => delta::Delta::RemovedMember(id),
+            MemberDelta::Member(record) => delta::Delta::Member(record),
+            MemberDelta::Removed(id) => delta::Delta::RemovedMember(id),
         });
     }
     Ok(Response::Members { revision: parts.store.revision(), members: parts.cluster.read().members() })
 }
 
 /// Publishes a member's name and client URLs.
-pub fn publish(parts: &Parts, publish: &PublishMember) -> ApplyResult {
+pub fn publish(parts: &StateParts, publish: &PublishMember) -> ApplyResult {
     let record = parts.cluster.write().publish(publish)?;
     parts.delta(delta::Delta::Member(record));
     Ok(empty(parts))
 }
 
 /// Sets the cluster version.
-pub fn set_version(parts: &Parts, version: &str) -> ApplyResult {
+pub fn set_version(parts: &StateParts, version: &str) -> ApplyResult {
     parts.cluster.write().set_version(version.to_string());
     parts.delta(delta::Delta::ClusterVersion(version.to_string()));
     Ok(empty(parts))
 }
 
 /// Enables or cancels a downgrade. The proposer has validated it.
-pub fn set_downgrade(parts: &Parts, target: &str) -> ApplyResult {
+pub fn set_downgrade(parts: &StateParts, target: &str) -> ApplyResult {
     parts.cluster.write().set_downgrade(target.to_string());
     parts.delta(delta::Delta::Downgrade(target.to_string()));
     Ok(empty(parts))
@@ -58,7 +58,7 @@ pub fn set_downgrade(parts: &Parts, target: &str) -> ApplyResult {
 
 /// Raises the minimum protocol version: the log holds this command, even if it is rejected, and
 /// older members can't apply it.
-pub fn must_be_read(parts: &Parts, command: &Command) {
+pub fn require_protocol(parts: &StateParts, command: &Command) {
     let protocol = command::since(command);
     // Releases that know downgrades but no later command don't know this delta either. For them it
     // suffices that a downgrade was requested.

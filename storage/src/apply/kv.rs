@@ -1,15 +1,15 @@
 //! Applies KV commands: put, delete and compact.
 
-use super::{Parts, empty, size};
+use super::{StateParts, empty, size};
 use crate::command::state::delta;
 use crate::command::{ApplyResult, DeleteRange, Later, Put, Response};
 use crate::error::{Rejection, StorageError};
-use crate::mvcc::{Deleted, Finding, Question, Replaced, WriteTxn};
+use crate::mvcc::{DeletedKeys, MaybeDeferred, PinnedRange, ReplacedKv, WriteTxn};
 use crate::types::RangeResult;
 use std::sync::Arc;
 
 /// Applies a standalone put.
-pub fn put(parts: &Parts, put: &Put) -> Result<ApplyResult, StorageError> {
+pub fn put(parts: &StateParts, put: &Put) -> Result<ApplyResult, StorageError> {
     if let Err(full) = size::check_put(parts, put) {
         return Ok(Err(full));
     }
@@ -22,22 +22,22 @@ pub fn put(parts: &Parts, put: &Put) -> Result<ApplyResult, StorageError> {
 }
 
 /// Builds the response to a put.
-pub fn put_response(parts: &Parts, revision: i64, previous: Option<Replaced>) -> Response {
+pub fn put_response(parts: &StateParts, revision: i64, previous: Option<ReplacedKv>) -> Response {
     match previous.and_then(|previous| previous.kv) {
         None => Response::Put { revision, prev_kv: None },
-        Some(Finding::Here(kv)) => Response::Put { revision, prev_kv: Some(kv) },
-        Some(Finding::Later(question)) => later(parts, question, move |mut found| Response::Put { revision, prev_kv: found.kvs.pop() }),
+        Some(MaybeDeferred::Ready(kv)) => Response::Put { revision, prev_kv: Some(kv) },
+        Some(MaybeDeferred::Deferred(question)) => deferred(parts, question, move |mut found| Response::Put { revision, prev_kv: found.kvs.pop() }),
     }
 }
 
 /// Builds a deferred response, which is read from the store on demand.
-pub fn later(parts: &Parts, question: Question, answer: impl Fn(RangeResult) -> Response + Send + Sync + 'static) -> Response {
+pub fn deferred(parts: &StateParts, question: PinnedRange, answer: impl Fn(RangeResult) -> Response + Send + Sync + 'static) -> Response {
     let store = Arc::clone(&parts.store);
-    Response::Later(Later::new(move || Ok(answer(store.answer(&question)?))))
+    Response::Later(Later::new(move || Ok(answer(store.read_pinned(&question)?))))
 }
 
 /// Applies a put within a write txn, and updates the lease attachments.
-pub fn put_in(parts: &Parts, write: &mut WriteTxn<'_>, put: &Put) -> Result<Result<Option<Replaced>, Rejection>, StorageError> {
+pub fn put_in(parts: &StateParts, write: &mut WriteTxn<'_>, put: &Put) -> Result<Result<Option<ReplacedKv>, Rejection>, StorageError> {
     if put.lease != 0 && !parts.lessor.read().contains(put.lease) {
         return Ok(Err(Rejection::LeaseNotFound));
     }
@@ -56,7 +56,7 @@ pub fn put_in(parts: &Parts, write: &mut WriteTxn<'_>, put: &Put) -> Result<Resu
 }
 
 /// Applies a standalone delete.
-pub fn delete_range(parts: &Parts, delete: &DeleteRange) -> Result<ApplyResult, StorageError> {
+pub fn delete_range(parts: &StateParts, delete: &DeleteRange) -> Result<ApplyResult, StorageError> {
     let mut write = parts.store.write();
     let deleted = delete_in(parts, &mut write, delete)?;
     let revision = write.publish();
@@ -64,7 +64,7 @@ pub fn delete_range(parts: &Parts, delete: &DeleteRange) -> Result<ApplyResult, 
 }
 
 /// Applies a delete within a write txn.
-pub fn delete_in(parts: &Parts, write: &mut WriteTxn<'_>, delete: &DeleteRange) -> Result<Deleted, StorageError> {
+pub fn delete_in(parts: &StateParts, write: &mut WriteTxn<'_>, delete: &DeleteRange) -> Result<DeletedKeys, StorageError> {
     let deleted = write.delete_range(delete)?;
     if !deleted.leased.is_empty() {
         let mut lessor = parts.lessor.write();
@@ -74,18 +74,18 @@ pub fn delete_in(parts: &Parts, write: &mut WriteTxn<'_>, delete: &DeleteRange) 
 }
 
 /// Builds the response to a delete.
-pub fn deleted_response(parts: &Parts, revision: i64, deleted: Deleted) -> Response {
+pub fn deleted_response(parts: &StateParts, revision: i64, deleted: DeletedKeys) -> Response {
     let count = i64::try_from(deleted.count).expect("keys fit in memory");
     match deleted.kvs {
-        Finding::Here(prev_kvs) => Response::DeleteRange { revision, deleted: count, prev_kvs },
-        Finding::Later(question) => {
-            later(parts, question, move |found| Response::DeleteRange { revision, deleted: count, prev_kvs: found.kvs })
+        MaybeDeferred::Ready(prev_kvs) => Response::DeleteRange { revision, deleted: count, prev_kvs },
+        MaybeDeferred::Deferred(question) => {
+            deferred(parts, question, move |found| Response::DeleteRange { revision, deleted: count, prev_kvs: found.kvs })
         }
     }
 }
 
 /// Logical compaction.
-pub fn compact(parts: &Parts, revision: i64) -> ApplyResult {
+pub fn compact(parts: &StateParts, revision: i64) -> ApplyResult {
     parts.store.compact(revision)?;
     parts.delta(delta::Delta::CompactRevision(revision));
     Ok(empty(parts))

@@ -1,6 +1,6 @@
 //! Applies lease commands: grant, revoke (deletes the keys in one revision), checkpoint.
 
-use super::{Parts, empty};
+use super::{StateParts, empty};
 use crate::command::state::delta;
 use crate::command::{ApplyResult, LeaseCheckpoint, LeaseExpire, LeaseGrant, Response};
 use crate::error::{Rejection, StorageError};
@@ -8,7 +8,7 @@ use crate::lessor::TTL_SECS_MAX;
 use crate::types::LogPosition;
 
 /// Grants a lease.
-pub fn grant(parts: &Parts, position: LogPosition, grant: &LeaseGrant) -> ApplyResult {
+pub fn grant(parts: &StateParts, position: LogPosition, grant: &LeaseGrant) -> ApplyResult {
     let lease = parts.lessor.write().grant(grant.id, grant.ttl_secs, position.index)?;
     let leases = &parts.log.measures().leases;
     leases.granted.inc();
@@ -20,7 +20,7 @@ pub fn grant(parts: &Parts, position: LogPosition, grant: &LeaseGrant) -> ApplyR
 
 /// Revokes an expired lease. If its id was revoked and granted again before this entry, the new
 /// lease is kept.
-pub fn expire(parts: &Parts, LeaseExpire { id, granted }: &LeaseExpire) -> Result<ApplyResult, StorageError> {
+pub fn expire(parts: &StateParts, LeaseExpire { id, granted }: &LeaseExpire) -> Result<ApplyResult, StorageError> {
     // Members that applied a grant on an older release recorded its index as 0, so only a later
     // index counts.
     let is_another = parts.lessor.read().get(*id).is_some_and(|lease| lease.granted > *granted);
@@ -28,7 +28,7 @@ pub fn expire(parts: &Parts, LeaseExpire { id, granted }: &LeaseExpire) -> Resul
 }
 
 /// Revokes a lease, and deletes its keys in key order, in one revision.
-pub fn revoke(parts: &Parts, id: i64) -> Result<ApplyResult, StorageError> {
+pub fn revoke(parts: &StateParts, id: i64) -> Result<ApplyResult, StorageError> {
     let Some(keys) = parts.lessor.write().revoke(id) else { return Ok(Err(Rejection::LeaseNotFound)) };
     parts.log.measures().leases.revoked.inc();
     parts.delta(delta::Delta::RevokedLease(id));
@@ -38,7 +38,7 @@ pub fn revoke(parts: &Parts, id: i64) -> Result<ApplyResult, StorageError> {
 }
 
 /// Checkpoints the remaining TTLs.
-pub fn checkpoint(parts: &Parts, checkpoint: &LeaseCheckpoint) -> ApplyResult {
+pub fn checkpoint(parts: &StateParts, checkpoint: &LeaseCheckpoint) -> ApplyResult {
     for item in &checkpoint.items {
         // Clamped, because deadlines are computed from it.
         let remaining = item.remaining_ttl_secs.clamp(0, TTL_SECS_MAX);

@@ -1,13 +1,13 @@
 //! Applies commands that set and remove limits.
 
-use super::{Parts, empty, unknown};
+use super::{StateParts, empty, unknown};
 use crate::command::state::delta;
 use crate::command::{ApplyResult, ChangeLimits};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 
 /// Changes limits atomically.
-pub fn change(parts: &Parts, position: LogPosition, change: &ChangeLimits) -> Result<ApplyResult, StorageError> {
+pub fn change(parts: &StateParts, position: LogPosition, change: &ChangeLimits) -> Result<ApplyResult, StorageError> {
     if !change.is_known() {
         return Err(unknown(position, "a kind of limit"));
     }

@@ -20,9 +20,9 @@ mod txn;
 
 pub use about::quoted;
 pub use compare::holds;
-pub use permit::Outlook;
+pub use permit::AuthPrecheck;
 pub use read_txn::{may_read_txn, ranges, read_txn};
-pub(crate) use recover::Recovering;
+pub(crate) use recover::StateRecovery;
 
 use crate::alarm::Alarms;
 use crate::auth::{Auth, AuthView, Permissions};
@@ -33,7 +33,7 @@ use crate::command::{self, AlarmType, ApplyResult, ChangeMember, MemberRecord, P
 use crate::error::{Rejection, StorageError};
 use crate::lessor::Lessor;
 use crate::limits::Limits;
-use crate::measure::{CommandKind, Stopwatch, Unread};
+use crate::measure::{CommandKind, Stopwatch, PublishTimer};
 use crate::mvcc::Store;
 use crate::statelog::{Sizes, StateLog};
 use crate::types::{LogPosition, REVISION_MAX};
@@ -50,7 +50,7 @@ use tokio::sync::watch;
 const DELTAS_PER_IMAGE: usize = 10_000;
 
 /// The components of the state; a snapshot install creates new ones.
-pub(crate) struct Parts {
+pub(crate) struct StateParts {
     pub store: Arc<Store>,
     pub log: Arc<StateLog>,
     pub lessor: RwLock<Lessor>,
@@ -64,7 +64,7 @@ pub(crate) struct Parts {
     pub deltas: AtomicUsize,
 }
 
-impl Parts {
+impl StateParts {
     fn delta(&self, change: delta::Delta) {
         self.deltas.fetch_add(1, Ordering::Relaxed);
         self.log.delta(&Delta { delta: Some(change) });
@@ -99,35 +99,35 @@ impl Parts {
 /// The replicated state. Replaced as a whole by a snapshot install, so hold `store()` no longer
 /// than one request.
 pub struct State {
-    parts: RwLock<Arc<Parts>>,
+    parts: RwLock<Arc<StateParts>>,
     /// The auth state of the current parts, so that checking whether auth is enabled takes no lock.
     auth: Arc<Auth>,
     /// The limits, for the same reason.
     limits: Arc<Limits>,
     revision: watch::Sender<i64>,
     /// Publication times of the revisions that the watch dispatcher hasn't read yet.
-    unread: Unread,
+    unread: PublishTimer,
     members: watch::Sender<u64>,
     /// Entries that take longer than this to apply are logged.
-    slow: Option<Duration>,
+    slow_threshold: Option<Duration>,
 }
 
 impl State {
-    pub(crate) fn new(parts: Parts, slow: Option<Duration>) -> Self {
+    pub(crate) fn new(parts: StateParts, slow: Option<Duration>) -> Self {
         let (revision, auth) = (watch::channel(parts.store.revision()).0, Arc::clone(&parts.auth));
-        let (limits, unread) = (Arc::clone(&parts.limits), Unread::default());
-        Self { parts: RwLock::new(Arc::new(parts)), auth, limits, revision, unread, members: watch::channel(0).0, slow }
+        let (limits, unread) = (Arc::clone(&parts.limits), PublishTimer::default());
+        Self { parts: RwLock::new(Arc::new(parts)), auth, limits, revision, unread, members: watch::channel(0).0, slow_threshold: slow }
     }
 
-    pub(crate) fn parts(&self) -> Arc<Parts> {
+    pub(crate) fn parts(&self) -> Arc<StateParts> {
         Arc::clone(&self.parts.read())
     }
 
     /// Replaces the state after a snapshot install.
-    pub(crate) fn replace(&self, mut parts: Parts) {
+    pub(crate) fn replace(&self, mut parts: StateParts) {
         let revision = parts.store.revision();
         let mut current = self.parts.write();
-        parts.store.succeed(&current.store);
+        parts.store.inherit_retention(&current.store);
         // Auth first: a reader that sees the new keys and rechecks the auth revision must see it
         // changed.
         self.auth.replace(&parts.auth.view());
@@ -155,8 +155,8 @@ impl State {
     }
     /// Makes the next GC pass also rewrite frames with little dead data. `Store::compact_step` runs
     /// it.
-    pub fn sweep_thoroughly(&self) {
-        self.parts().log.sweep_thoroughly();
+    pub fn request_full_gc(&self) {
+        self.parts().log.request_thorough_gc();
     }
     /// Applied position.
     pub fn applied(&self) -> Option<LogPosition> {
@@ -183,7 +183,7 @@ impl State {
     ///
     /// # Errors
     /// It would be rejected.
-    pub fn would_change(&self, change: &ChangeMember) -> Result<(), Rejection> {
+    pub fn validate_member_change(&self, change: &ChangeMember) -> Result<(), Rejection> {
         self.parts().cluster.read().clone().change(change).map(drop)
     }
     /// Cluster version, empty before it is decided.
@@ -269,8 +269,8 @@ impl State {
         self.parts().lessor.read().keys(id).is_none_or(|keys| permissions.may_write_all(keys))
     }
     /// Predicts from this member's current state whether a user is authorized for a command.
-    pub fn outlook(&self, user: &str, auth_revision: u64, command: &Command) -> Outlook {
-        if self.is_auth_enabled() { permit::look_ahead(&self.parts(), user, auth_revision, command) } else { Outlook::Good }
+    pub fn precheck_auth(&self, user: &str, auth_revision: u64, command: &Command) -> AuthPrecheck {
+        if self.is_auth_enabled() { permit::precheck(&self.parts(), user, auth_revision, command) } else { AuthPrecheck::Allowed }
     }
     /// Whether `permissions` allow reading all keys of all leases.
     pub fn may_read_leases(&self, permissions: &Permissions) -> bool {
@@ -283,8 +283,8 @@ impl State {
 
     /// Flushes unframed units to the engine at exit, so that the next start replays less. The log
     /// covers them anyway.
-    pub fn hand_over(&self) {
-        self.parts().log.hand_over();
+    pub fn flush(&self) {
+        self.parts().log.flush();
     }
 
     /// Applies one entry. Apply thread only.
@@ -319,7 +319,7 @@ impl State {
         if !matches!(named, Some(Command::ChangeMember(_))) {
             set_membership();
         }
-        let (result, took) = proposal.map(|proposal| self.measured(&parts, position, proposal)).transpose()?.unzip();
+        let (result, took) = proposal.map(|proposal| self.apply_timed(&parts, position, proposal)).transpose()?.unzip();
         set_membership();
         // Already ended if the entry published key changes: history must hold them before watchers
         // are notified.
@@ -340,9 +340,9 @@ impl State {
 
     /// Applies a command and records its latency, with etcd's definition of success. Also returns
     /// its start time and duration.
-    fn measured(
+    fn apply_timed(
         &self,
-        parts: &Parts,
+        parts: &StateParts,
         position: LogPosition,
         proposal: &Proposal,
     ) -> Result<(ApplyResult, (Stopwatch, Duration)), StorageError> {
@@ -351,7 +351,7 @@ impl State {
         let (took, measures) = (watch.elapsed(), parts.log.measures());
         let Some(kind) = proposal.command.as_ref().and_then(CommandKind::of) else { return Ok((result, (watch, took))) };
         measures.applies[kind as usize].took(matches!(result, Ok(_) | Err(Rejection::Compacted)), took);
-        if let Some(expected) = self.slow.filter(|slow| took > *slow) {
+        if let Some(expected) = self.slow_threshold.filter(|slow| took > *slow) {
             measures.slow.inc();
             let request = proposal.command.as_ref().map(about::request);
             tracing::warn!(
@@ -373,18 +373,18 @@ impl State {
 fn origin(cluster: &Cluster, applied: Option<LogPosition>) -> Origin {
     match (cluster.origin(), applied) {
         (_, None) => Origin::NONE,
-        (Origin::NONE, Some(applied)) if applied.index < IMPORTS_BEGIN => Origin::FOUNDED,
+        (Origin::NONE, Some(applied)) if applied.index < IMPORTS_BEGIN => Origin::BOOTSTRAPPED,
         (Origin::NONE, Some(_)) => Origin::IMPORTED,
         (origin, Some(_)) => origin,
     }
 }
 
-fn command(parts: &Parts, position: LogPosition, proposal: &Proposal) -> Result<ApplyResult, StorageError> {
+fn command(parts: &StateParts, position: LogPosition, proposal: &Proposal) -> Result<ApplyResult, StorageError> {
     let Some(command) = &proposal.command else {
         return Err(unknown(position, "a proposal without a known command"));
     };
-    cluster::must_be_read(parts, command);
-    if let Err(rejection) = guard(parts, command) {
+    cluster::require_protocol(parts, command);
+    if let Err(rejection) = check_alarms(parts, command) {
         return Ok(Err(rejection));
     }
     if parts.auth.is_enabled()
@@ -431,7 +431,7 @@ fn unknown(position: LogPosition, what: &str) -> StorageError {
 }
 
 /// Rejects commands that an alarm forbids, or for which no revision is left.
-fn guard(parts: &Parts, command: &Command) -> Result<(), Rejection> {
+fn check_alarms(parts: &StateParts, command: &Command) -> Result<(), Rejection> {
     let alarms = parts.alarms.read();
     let puts = matches!(command, Command::Put(_) | Command::LeaseGrant(_)) || matches!(command, Command::Txn(txn) if txn::has_put(txn));
     let changes = puts
@@ -453,7 +453,7 @@ fn guard(parts: &Parts, command: &Command) -> Result<(), Rejection> {
 
 /// Whether a command may need a revision. Conservative: a delete may match no key and a txn may
 /// only read, but at the last revision that doesn't matter.
-fn may_change_keys(parts: &Parts, command: &Command) -> bool {
+fn may_change_keys(parts: &StateParts, command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => true,
         Command::LeaseRevoke(command::LeaseRevoke { id }) | Command::LeaseExpire(command::LeaseExpire { id, .. }) => {
@@ -463,6 +463,6 @@ fn may_change_keys(parts: &Parts, command: &Command) -> bool {
     }
 }
 
-fn empty(parts: &Parts) -> Response {
+fn empty(parts: &StateParts) -> Response {
     Response::Empty { revision: parts.store.revision() }
 }

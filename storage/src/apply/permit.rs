@@ -8,7 +8,7 @@
 //! no user. When clients request compactions, alarms, downgrades or membership changes, the
 //! receiving member authorizes them.
 
-use super::Parts;
+use super::StateParts;
 use crate::auth::{AuthView, Permissions};
 use crate::command::operation::Operation;
 use crate::command::proposal::Command;
@@ -19,41 +19,41 @@ use std::sync::Arc;
 /// The predicted authorization of an entry before it is proposed. The final decision is made at
 /// apply time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outlook {
+pub enum AuthPrecheck {
     /// It will be allowed.
-    Good,
+    Allowed,
     /// It will be rejected, unless permissions change first.
-    Bad,
+    LikelyDenied,
     /// It would pass at apply time, but etcd rejects the request, so rusd must too: it has an
     /// inverted range.
     Forbidden(AuthRejection),
 }
 
 /// An entry's user: its permissions, or why they can't be determined.
-struct Asker<'r> {
-    parts: &'r Parts,
+struct Authorizer<'r> {
+    parts: &'r StateParts,
     permissions: Result<Arc<Permissions>, AuthRejection>,
     /// Whether a log entry is checked, as opposed to a client request.
-    is_entry: bool,
+    at_apply: bool,
 }
 
 /// Authorizes an entry. Call only with auth enabled.
-pub fn check(parts: &Parts, proposal: &Proposal, command: &Command) -> Result<(), AuthRejection> {
+pub fn check(parts: &StateParts, proposal: &Proposal, command: &Command) -> Result<(), AuthRejection> {
     let auth = parts.auth.view();
-    let asker = Asker { parts, permissions: auth.authorize(&proposal.user, proposal.auth_revision), is_entry: true };
-    judge(&auth, &asker, &proposal.user, command)
+    let asker = Authorizer { parts, permissions: auth.authorize(&proposal.user, proposal.auth_revision), at_apply: true };
+    authorize(&auth, &asker, &proposal.user, command)
 }
 
 /// Authorizes a client request before it is proposed. Call only with auth enabled.
-pub fn look_ahead(parts: &Parts, user: &str, auth_revision: u64, command: &Command) -> Outlook {
+pub fn precheck(parts: &StateParts, user: &str, auth_revision: u64, command: &Command) -> AuthPrecheck {
     let auth = parts.auth.view();
-    let mut asker = Asker { parts, permissions: auth.authorize(user, auth_revision), is_entry: false };
-    let Err(rejection) = judge(&auth, &asker, user, command) else { return Outlook::Good };
-    asker.is_entry = true;
-    if judge(&auth, &asker, user, command).is_ok() { Outlook::Forbidden(rejection) } else { Outlook::Bad }
+    let mut asker = Authorizer { parts, permissions: auth.authorize(user, auth_revision), at_apply: false };
+    let Err(rejection) = authorize(&auth, &asker, user, command) else { return AuthPrecheck::Allowed };
+    asker.at_apply = true;
+    if authorize(&auth, &asker, user, command).is_ok() { AuthPrecheck::Forbidden(rejection) } else { AuthPrecheck::LikelyDenied }
 }
 
-fn judge(auth: &AuthView, asker: &Asker<'_>, user: &str, command: &Command) -> Result<(), AuthRejection> {
+fn authorize(auth: &AuthView, asker: &Authorizer<'_>, user: &str, command: &Command) -> Result<(), AuthRejection> {
     // Exhaustive on purpose: a new command must state who may use it.
     match command {
         Command::Put(put) => asker.put(put),
@@ -89,20 +89,20 @@ fn judge(auth: &AuthView, asker: &Asker<'_>, user: &str, command: &Command) -> R
     }
 }
 
-impl Asker<'_> {
-    fn must(&self, may: impl FnOnce(&Permissions) -> bool) -> Result<(), AuthRejection> {
+impl Authorizer<'_> {
+    fn require(&self, may: impl FnOnce(&Permissions) -> bool) -> Result<(), AuthRejection> {
         let permissions = self.permissions.as_ref().map_err(|rejection| *rejection)?;
         if may(permissions) { Ok(()) } else { Err(AuthRejection::PermissionDenied) }
     }
 
     fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
-        let is_entry = self.is_entry;
-        self.must(|may| if is_entry { may.may_read_by_entry(key, range_end) } else { may.may_read(key, range_end) })
+        let is_entry = self.at_apply;
+        self.require(|may| if is_entry { may.may_read_by_entry(key, range_end) } else { may.may_read(key, range_end) })
     }
 
     fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
-        let is_entry = self.is_entry;
-        self.must(|may| if is_entry { may.may_write_by_entry(key, range_end) } else { may.may_write(key, range_end) })
+        let is_entry = self.at_apply;
+        self.require(|may| if is_entry { may.may_write_by_entry(key, range_end) } else { may.may_write(key, range_end) })
     }
 
     fn put(&self, put: &Put) -> Result<(), AuthRejection> {
@@ -119,7 +119,7 @@ impl Asker<'_> {
         }
         let lessor = self.parts.lessor.read();
         let keys = lessor.keys(id).filter(|keys| !keys.is_empty());
-        keys.map_or(Ok(()), |keys| self.must(|permissions| permissions.may_write_all(keys)))
+        keys.map_or(Ok(()), |keys| self.require(|permissions| permissions.may_write_all(keys)))
     }
 
     fn delete(&self, delete: &DeleteRange) -> Result<(), AuthRejection> {

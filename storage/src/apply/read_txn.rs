@@ -8,7 +8,7 @@ use crate::auth::Permissions;
 use crate::command::compare::Target;
 use crate::command::{Compare, Operation, Range, Response, Txn, operation};
 use crate::error::Rejection;
-use crate::measure::Tally;
+use crate::measure::OperationCounts;
 use crate::mvcc::{ReadError, Store};
 
 /// The ranges among the operations of a branch.
@@ -30,7 +30,7 @@ pub fn may_read_txn(txn: &Txn, may: &Permissions) -> bool {
 ///
 /// # Errors
 /// One of its ranges is rejected, or the disk fails.
-pub fn read_txn(store: &Store, txn: &Txn, tally: &mut Tally) -> Result<Response, ReadError> {
+pub fn read_txn(store: &Store, txn: &Txn, tally: &mut OperationCounts) -> Result<Response, ReadError> {
     loop {
         let revision = store.revision();
         match read_at(store, txn, revision, tally) {
@@ -40,7 +40,7 @@ pub fn read_txn(store: &Store, txn: &Txn, tally: &mut Tally) -> Result<Response,
     }
 }
 
-fn read_at(store: &Store, txn: &Txn, revision: i64, tally: &mut Tally) -> Result<Response, ReadError> {
+fn read_at(store: &Store, txn: &Txn, revision: i64, tally: &mut OperationCounts) -> Result<Response, ReadError> {
     let mut succeeded = true;
     for compare in &txn.compare {
         tally.ranges += 1;

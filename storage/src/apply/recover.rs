@@ -1,6 +1,6 @@
 //! State recovery: rebuilds the state machine from frames, at startup and from a received snapshot.
 
-use super::Parts;
+use super::StateParts;
 use crate::alarm::Alarms;
 use crate::auth::{Auth, AuthView};
 use crate::cluster::{Cluster, Origin};
@@ -8,7 +8,7 @@ use crate::command::state::{self, Delta, delta};
 use crate::error::StorageError;
 use crate::lessor::Lessor;
 use crate::limits::{Limits, LimitsView};
-use crate::mvcc::Builder;
+use crate::mvcc::StoreBuilder;
 use crate::statelog::StateLog;
 use crate::types::{LogPosition, REVISION_MAX, Record};
 use bytes::Bytes;
@@ -24,19 +24,19 @@ use std::thread::JoinHandle;
 const BATCH_RECORDS: usize = 64;
 const BATCH_BYTES: usize = 128 << 10;
 /// Number of batches queued for the index thread.
-const BATCHES: usize = 8;
+const QUEUED_BATCHES: usize = 8;
 
 /// Builds the state from records and deltas. A separate thread builds the index while the next
 /// frames are read: with a million keys that is more than half of the work.
-pub(crate) struct Recovering {
+pub(crate) struct StateRecovery {
     batch: Vec<Record>,
     bytes: usize,
     sender: SyncSender<Vec<Record>>,
-    builder: JoinHandle<Builder>,
+    builder: JoinHandle<StoreBuilder>,
 }
 
 #[derive(Default)]
-struct Small {
+struct NonKeyState {
     lessor: Lessor,
     alarms: Alarms,
     cluster: Cluster,
@@ -46,15 +46,15 @@ struct Small {
     compact_revision: Option<i64>,
 }
 
-impl Recovering {
+impl StateRecovery {
     /// Starts the index thread. It exits when this is dropped or `finish` is called.
     ///
     /// # Errors
     /// The thread can't be spawned.
     pub fn new(memory_bytes: u64) -> Result<Self, StorageError> {
-        let (sender, batches) = sync_channel::<Vec<Record>>(BATCHES);
+        let (sender, batches) = sync_channel::<Vec<Record>>(QUEUED_BATCHES);
         let build = move || {
-            let mut builder = Builder::new(memory_bytes);
+            let mut builder = StoreBuilder::new(memory_bytes);
             batches.into_iter().flatten().for_each(|record| builder.add(&record));
             builder
         };
@@ -68,33 +68,33 @@ impl Recovering {
         self.bytes += record.kv.key.len() + record.kv.value.len();
         self.batch.push(record);
         if self.batch.len() >= BATCH_RECORDS || self.bytes >= BATCH_BYTES {
-            self.hand_over();
+            self.send_batch();
         }
     }
 
-    fn hand_over(&mut self) {
+    fn send_batch(&mut self) {
         self.bytes = 0;
         // Fails only if the thread has panicked, which `finish` propagates.
         let _ = self.sender.send(std::mem::take(&mut self.batch));
     }
 
     /// Replays the deltas, which are in log order, and returns the state.
-    pub fn finish(mut self, log: StateLog, deltas: Vec<(LogPosition, Delta)>) -> Result<Parts, StorageError> {
+    pub fn finish(mut self, log: StateLog, deltas: Vec<(LogPosition, Delta)>) -> Result<StateParts, StorageError> {
         let count = deltas.len();
-        let mut small = Small::default();
+        let mut small = NonKeyState::default();
         deltas.into_iter().try_for_each(|(at, delta)| small.apply(at, delta))?;
-        self.hand_over();
+        self.send_batch();
         drop(self.sender);
         let builder = self.builder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         let (log, leased) = (Arc::new(log), builder.has_leases());
         let store = Arc::new(builder.finish(Arc::clone(&log), small.compact_revision.unwrap_or(-1)));
         if store.revision() > REVISION_MAX {
-            return Err(beyond_the_last(store.revision()));
+            return Err(revision_overflow(store.revision()));
         }
         if leased {
-            store.leased(&mut |key, lease| small.lessor.attach(lease, Bytes::copy_from_slice(key)));
+            store.for_each_leased(&mut |key, lease| small.lessor.attach(lease, Bytes::copy_from_slice(key)));
         }
-        Ok(Parts {
+        Ok(StateParts {
             store,
             log,
             lessor: RwLock::new(small.lessor),
@@ -109,12 +109,12 @@ impl Recovering {
 }
 
 /// Such a store can only come from a restore by an early build, or from a faulty snapshot sender.
-fn beyond_the_last(revision: i64) -> StorageError {
+fn revision_overflow(revision: i64) -> StorageError {
     let detail = format!("it exceeds the maximum revision {REVISION_MAX}");
     StorageError::Damaged { path: "db".into(), what: format!("revision {revision}"), detail }
 }
 
-impl Small {
+impl NonKeyState {
     fn apply(&mut self, at: LogPosition, delta: Delta) -> Result<(), StorageError> {
         match delta.delta {
             Some(delta::Delta::Image(image)) => self.restore(image),
@@ -138,7 +138,7 @@ impl Small {
             }
             Some(delta::Delta::CompactRevision(revision)) => self.compact_revision = Some(revision),
             Some(delta::Delta::Auth(change)) if change.change.is_some() => self.auth.apply(change),
-            Some(delta::Delta::Limits(change)) if change.is_known() => self.limits.take(&change),
+            Some(delta::Delta::Limits(change)) if change.is_known() => self.limits.apply(&change),
             // Skipping a newer version's delta would make the state diverge.
             Some(delta::Delta::Auth(_) | delta::Delta::Limits(_)) | None => {
                 return Err(StorageError::UnknownCommand { index: at.index, detail: "a state change unknown to this version".into() });

@@ -5,23 +5,23 @@
 //! deleted - replaced + put`. All members have the same sums, so the decision is deterministic. An
 //! entry that grows nothing always passes, even while a limit is exceeded.
 
-use super::Parts;
+use super::StateParts;
 use crate::command::{DeleteRange, Put};
 use crate::error::Rejection;
-use crate::mvcc::{Spans, Store, behind, in_range};
+use crate::mvcc::{Spans, Store, prefix_end, in_range};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// An entry's effect on prefix sizes.
 #[derive(Debug, Default)]
-pub struct Effect<'t> {
+pub struct SizeEffect<'t> {
     /// The deleted ranges. Some of their keys may be put again afterwards.
     deleted: Spans<'t>,
     /// The keys that the entry puts and doesn't delete again, with the size of key and value.
     put: BTreeMap<&'t [u8], u64>,
 }
 
-impl<'t> Effect<'t> {
+impl<'t> SizeEffect<'t> {
     /// Adds a put. Operations must be added in order.
     pub fn put(&mut self, store: &Store, put: &'t Put) {
         let key = &put.key[..];
@@ -44,7 +44,7 @@ impl<'t> Effect<'t> {
     }
 
     /// Rejects the entry if it grows a prefix beyond its limit.
-    pub fn check(&self, parts: &Parts) -> Result<(), Rejection> {
+    pub fn check(&self, parts: &StateParts) -> Result<(), Rejection> {
         let (limits, store) = (parts.limits.view(), &parts.store);
         let sizes = limits.sizes();
         // Bytes added and replaced by puts, per limit. Without a put nothing can grow.
@@ -62,7 +62,7 @@ impl<'t> Effect<'t> {
         }
         for (place, (more, replaced)) in grown {
             let (prefix, most) = sizes.at(place);
-            let end = behind(prefix);
+            let end = prefix_end(prefix);
             let deleted = self.deleted.within(prefix, end.as_deref());
             let less = replaced + deleted.iter().map(|(from, to)| store.bytes_between(from, to.as_deref())).sum::<u64>();
             if more > less && store.bytes_between(prefix, end.as_deref()) + more - less > *most {
@@ -74,19 +74,19 @@ impl<'t> Effect<'t> {
 }
 
 /// Whether any size limit is set. Without any limits this is one relaxed load.
-pub fn is_limited(parts: &Parts) -> bool {
-    parts.limits.edition() != 0 && !parts.limits.view().sizes().is_empty()
+pub fn is_limited(parts: &StateParts) -> bool {
+    parts.limits.generation() != 0 && !parts.limits.view().sizes().is_empty()
 }
 
 /// Checks a standalone put. It passes if it will be rejected for a reason that takes precedence, as
 /// in txns: its lease is missing, or the key whose value or lease it keeps.
-pub fn check_put(parts: &Parts, put: &Put) -> Result<(), Rejection> {
+pub fn check_put(parts: &StateParts, put: &Put) -> Result<(), Rejection> {
     let has_lease = || put.lease == 0 || parts.lessor.read().contains(put.lease);
     let has_key = || !(put.ignore_value || put.ignore_lease) || parts.store.bytes_of(&put.key).is_some();
     if !is_limited(parts) || !has_lease() || !has_key() {
         return Ok(());
     }
-    let mut effect = Effect::default();
+    let mut effect = SizeEffect::default();
     effect.put(&parts.store, put);
     effect.check(parts)
 }

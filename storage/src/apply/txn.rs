@@ -1,23 +1,23 @@
 //! Transactions, with etcd's semantics: the compares of nested txns are evaluated up front against
 //! the prior state, and the chosen path is fully validated before anything is written.
 
-use super::kv::{delete_in, deleted_response, later, put_in, put_response};
-use super::size::{self, Effect};
-use super::{Parts, holds, unknown};
+use super::kv::{delete_in, deleted_response, deferred, put_in, put_response};
+use super::size::{self, SizeEffect};
+use super::{StateParts, holds, unknown};
 use crate::command::compare::Target;
 use crate::command::{ApplyResult, Compare, Operation, Put, Range, Response, Txn, operation};
 use crate::error::{Rejection, StorageError};
-use crate::measure::Tally;
-use crate::mvcc::{Finding, ReadError, Spans, WriteTxn};
+use crate::measure::OperationCounts;
+use crate::mvcc::{MaybeDeferred, ReadError, Spans, WriteTxn};
 use crate::types::LogPosition;
 
 /// The branch that runs, and recursively those of its nested txns, in order.
-struct Path {
+struct BranchPath {
     succeeded: bool,
-    nested: Vec<Path>,
+    nested: Vec<BranchPath>,
 }
 
-fn branch<'t>(txn: &'t Txn, path: &Path) -> &'t [Operation] {
+fn branch<'t>(txn: &'t Txn, path: &BranchPath) -> &'t [Operation] {
     if path.succeeded { &txn.success } else { &txn.failure }
 }
 
@@ -31,9 +31,9 @@ pub fn has_put(txn: &Txn) -> bool {
 }
 
 /// Applies a txn.
-pub fn txn(parts: &Parts, position: LogPosition, txn: &Txn) -> Result<ApplyResult, StorageError> {
+pub fn txn(parts: &StateParts, position: LogPosition, txn: &Txn) -> Result<ApplyResult, StorageError> {
     let mut write = parts.store.write();
-    let mut compared = Tally::default();
+    let mut compared = OperationCounts::default();
     let path = choose(&write, position, txn, &mut compared);
     parts.log.measures().keys.add(compared);
     let path = path?;
@@ -41,8 +41,8 @@ pub fn txn(parts: &Parts, position: LogPosition, txn: &Txn) -> Result<ApplyResul
         return Ok(Err(rejection));
     }
     if size::is_limited(parts) {
-        let mut effect = Effect::default();
-        weigh(parts, txn, &path, &mut effect);
+        let mut effect = SizeEffect::default();
+        add_size_effect(parts, txn, &path, &mut effect);
         if let Err(full) = effect.check(parts) {
             return Ok(Err(full));
         }
@@ -56,7 +56,7 @@ pub fn txn(parts: &Parts, position: LogPosition, txn: &Txn) -> Result<ApplyResul
     Ok(Ok(Response::Txn { revision: write.publish(), succeeded: path.succeeded, responses }))
 }
 
-fn choose(write: &WriteTxn<'_>, position: LogPosition, txn: &Txn, compared: &mut Tally) -> Result<Path, StorageError> {
+fn choose(write: &WriteTxn<'_>, position: LogPosition, txn: &Txn, compared: &mut OperationCounts) -> Result<BranchPath, StorageError> {
     let mut succeeded = true;
     for compare in &txn.compare {
         if !succeeded {
@@ -65,7 +65,7 @@ fn choose(write: &WriteTxn<'_>, position: LogPosition, txn: &Txn, compared: &mut
         compared.ranges += 1;
         succeeded = compares(write, compare)?;
     }
-    let mut path = Path { succeeded, nested: Vec::new() };
+    let mut path = BranchPath { succeeded, nested: Vec::new() };
     for op in branch(txn, &path) {
         match &op.operation {
             Some(operation::Operation::Txn(nested)) => path.nested.push(choose(write, position, &nested.0, compared)?),
@@ -83,10 +83,10 @@ fn compares(write: &WriteTxn<'_>, compare: &Compare) -> Result<bool, StorageErro
 
 /// Validates the chosen path. `deleted` holds the keys that earlier operations delete.
 fn check<'t>(
-    parts: &Parts,
+    parts: &StateParts,
     write: &WriteTxn<'_>,
     txn: &'t Txn,
-    path: &Path,
+    path: &BranchPath,
     deleted: &mut Spans<'t>,
 ) -> Result<Result<(), Rejection>, StorageError> {
     let mut nested = path.nested.iter();
@@ -110,7 +110,7 @@ fn check<'t>(
     Ok(Ok(()))
 }
 
-fn check_range(parts: &Parts, range: &Range) -> Result<(), Rejection> {
+fn check_range(parts: &StateParts, range: &Range) -> Result<(), Rejection> {
     if range.revision > parts.store.revision() {
         return Err(Rejection::FutureRevision);
     }
@@ -122,7 +122,7 @@ fn check_range(parts: &Parts, range: &Range) -> Result<(), Rejection> {
 
 /// Checks the lease first, as for a standalone put. A key whose value or lease is kept must exist,
 /// and not be deleted by an earlier operation.
-fn check_put(parts: &Parts, write: &WriteTxn<'_>, put: &Put, deleted: &Spans<'_>) -> Result<Result<(), Rejection>, StorageError> {
+fn check_put(parts: &StateParts, write: &WriteTxn<'_>, put: &Put, deleted: &Spans<'_>) -> Result<Result<(), Rejection>, StorageError> {
     if put.lease != 0 && !parts.lessor.read().contains(put.lease) {
         return Ok(Err(Rejection::LeaseNotFound));
     }
@@ -134,28 +134,28 @@ fn check_put(parts: &Parts, write: &WriteTxn<'_>, put: &Put, deleted: &Spans<'_>
 }
 
 /// Accumulates the chosen path's effect on prefix sizes.
-fn weigh<'t>(parts: &Parts, txn: &'t Txn, path: &Path, effect: &mut Effect<'t>) {
+fn add_size_effect<'t>(parts: &StateParts, txn: &'t Txn, path: &BranchPath, effect: &mut SizeEffect<'t>) {
     let mut nested = path.nested.iter();
     for op in branch(txn, path) {
         match &op.operation {
             Some(operation::Operation::Put(put)) => effect.put(&parts.store, put),
             Some(operation::Operation::DeleteRange(delete)) => effect.delete(delete),
             Some(operation::Operation::Txn(inner)) => {
-                weigh(parts, &inner.0, nested.next().expect("one path per nested txn"), effect);
+                add_size_effect(parts, &inner.0, nested.next().expect("one path per nested txn"), effect);
             }
             Some(operation::Operation::Range(_)) | None => {}
         }
     }
 }
 
-fn run(parts: &Parts, write: &mut WriteTxn<'_>, txn: &Txn, path: &Path) -> Result<Vec<Response>, ReadError> {
+fn run(parts: &StateParts, write: &mut WriteTxn<'_>, txn: &Txn, path: &BranchPath) -> Result<Vec<Response>, ReadError> {
     let mut nested = path.nested.iter();
     let mut responses = Vec::with_capacity(branch(txn, path).len());
     for op in branch(txn, path) {
         let response = match &op.operation {
             Some(operation::Operation::Range(range)) => match write.range(range)? {
-                Finding::Here(found) => Response::Range(found),
-                Finding::Later(question) => later(parts, question, Response::Range),
+                MaybeDeferred::Ready(found) => Response::Range(found),
+                MaybeDeferred::Deferred(question) => deferred(parts, question, Response::Range),
             },
             Some(operation::Operation::Put(put)) => {
                 let previous = put_in(parts, write, put)??;

@@ -12,12 +12,12 @@ use bytes::Bytes;
 
 /// The end of a range. An open end sorts last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum RangeEnd {
     Before(Bytes),
     Open,
 }
 
-impl End {
+impl RangeEnd {
     fn is_above(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => key < &end[..],
@@ -29,9 +29,9 @@ impl End {
 #[derive(Debug)]
 struct Node {
     begin: Bytes,
-    end: End,
+    end: RangeEnd,
     /// The maximum end in this subtree.
-    greatest: End,
+    max_end: RangeEnd,
     is_red: bool,
     parent: usize,
     /// Left and right.
@@ -39,43 +39,43 @@ struct Node {
 }
 
 /// The null node index.
-const NONE: usize = usize::MAX;
+const NIL: usize = usize::MAX;
 
 /// The tree that etcd builds by inserting the ranges in order.
 #[derive(Debug)]
-pub(super) struct Tree {
+pub(super) struct IntervalTree {
     nodes: Vec<Node>,
     root: usize,
 }
 
 /// Whether a request's range ends at or before its start.
-pub(super) fn is_backwards(key: &[u8], range_end: &[u8]) -> bool {
+pub(super) fn is_inverted(key: &[u8], range_end: &[u8]) -> bool {
     !matches!(range_end, [] | [0]) && range_end <= key
 }
 
-impl Tree {
+impl IntervalTree {
     pub fn of<'p>(permissions: impl Iterator<Item = &'p Permission>) -> Self {
-        let mut tree = Self { nodes: Vec::new(), root: NONE };
+        let mut tree = Self { nodes: Vec::new(), root: NIL };
         for permission in permissions {
             let end = match &permission.range_end[..] {
-                [] => End::Before([&permission.key[..], &[0]].concat().into()),
-                [0] => End::Open,
-                _ => End::Before(permission.range_end.clone()),
+                [] => RangeEnd::Before([&permission.key[..], &[0]].concat().into()),
+                [0] => RangeEnd::Open,
+                _ => RangeEnd::Before(permission.range_end.clone()),
             };
             tree.insert(permission.key.clone(), end);
         }
-        tree.measure(tree.root);
+        tree.update_max_end(tree.root);
         tree
     }
 
-    fn insert(&mut self, begin: Bytes, end: End) {
-        let (new, mut parent, mut side, mut at) = (self.nodes.len(), NONE, 0, self.root);
+    fn insert(&mut self, begin: Bytes, end: RangeEnd) {
+        let (new, mut parent, mut side, mut at) = (self.nodes.len(), NIL, 0, self.root);
         while let Some(node) = self.nodes.get(at) {
             side = usize::from((&begin, &end) >= (&node.begin, &node.end));
             (parent, at) = (at, node.children[side]);
         }
         let greatest = end.clone();
-        self.nodes.push(Node { begin, end, greatest, is_red: true, parent, children: [NONE; 2] });
+        self.nodes.push(Node { begin, end, max_end: greatest, is_red: true, parent, children: [NIL; 2] });
         match self.nodes.get_mut(parent) {
             Some(parent) => parent.children[side] = new,
             None => self.root = new,
@@ -121,7 +121,7 @@ impl Tree {
         let up = self.nodes[at].children[1 - side];
         let (parent, between) = (self.nodes[at].parent, self.nodes[up].children[side]);
         match parent {
-            NONE => self.root = up,
+            NIL => self.root = up,
             _ => {
                 let place = self.side_of(at);
                 self.nodes[parent].children[place] = up;
@@ -135,12 +135,12 @@ impl Tree {
         (self.nodes[up].parent, self.nodes[at].parent) = (parent, up);
     }
 
-    fn measure(&mut self, at: usize) -> Option<End> {
+    fn update_max_end(&mut self, at: usize) -> Option<RangeEnd> {
         let [left, right] = self.nodes.get(at)?.children;
-        let below = [self.measure(left), self.measure(right)];
+        let below = [self.update_max_end(left), self.update_max_end(right)];
         let node = &mut self.nodes[at];
-        node.greatest = below.into_iter().flatten().fold(node.end.clone(), End::max);
-        Some(node.greatest.clone())
+        node.max_end = below.into_iter().flatten().fold(node.end.clone(), RangeEnd::max);
+        Some(node.max_end.clone())
     }
 
     /// Whether etcd's search finds the inverted range from `key` to `range_end`.
@@ -149,7 +149,7 @@ impl Tree {
     }
 
     fn finds_below(&self, at: usize, key: &[u8], range_end: &[u8]) -> bool {
-        let Some(Node { begin, end, greatest, children: [left, right], .. }) = self.nodes.get(at) else { return false };
+        let Some(Node { begin, end, max_end: greatest, children: [left, right], .. }) = self.nodes.get(at) else { return false };
         let below = |child: &usize| self.finds_below(*child, key, range_end);
         if key < &begin[..] {
             return below(left);

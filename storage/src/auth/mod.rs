@@ -39,7 +39,7 @@ mod tests;
 mod view;
 
 pub use permissions::Permissions;
-pub(crate) use rules::Ruled;
+pub(crate) use rules::RuleResult;
 pub use view::{AuthView, User};
 
 use crate::command::state::{AuthChange, auth_change::Change};
@@ -83,7 +83,7 @@ impl Auth {
 
     /// Applies the change that `rule` computes from the current state; `None` for a no-op. Apply
     /// thread only.
-    pub(crate) fn change(&self, rule: impl FnOnce(&AuthView) -> Ruled) -> Result<Option<AuthChange>, AuthRejection> {
+    pub(crate) fn change(&self, rule: impl FnOnce(&AuthView) -> RuleResult) -> Result<Option<AuthChange>, AuthRejection> {
         let mut current = self.view.write();
         let Some(change) = rule(&current)? else { return Ok(None) };
         // As in etcd, enabling auth doesn't increment the revision, but disabling it does.

@@ -8,24 +8,24 @@
 use crate::command::Permission;
 
 /// Lists up to this length use insertion sort, which is stable.
-const FEW: usize = 12;
+const MAX_INSERTION: usize = 12;
 /// From this length on, the pivot is the median of three medians, and the partial insertion sort
 /// shifts elements.
-const MANY: usize = 50;
+const SHORTEST_NINTHER: usize = 50;
 /// Number of elements that the partial insertion sort shifts before it gives up.
-const MOVED_MAX: usize = 5;
+const MAX_STEPS: usize = 5;
 /// This many swaps during pivot selection indicate descending order.
-const REVERSED: u32 = 12;
+const MAX_SWAPS: u32 = 12;
 
 /// Sorts by key.
 pub(super) fn sort(permissions: &mut [Permission]) {
     let (length, patience) = (permissions.len(), usize::BITS - permissions.len().leading_zeros());
-    Sorting(permissions).sort(0, length, patience);
+    Sorter(permissions).sort(0, length, patience);
 }
 
-struct Sorting<'p>(&'p mut [Permission]);
+struct Sorter<'p>(&'p mut [Permission]);
 
-impl Sorting<'_> {
+impl Sorter<'_> {
     fn less(&self, one: usize, other: usize) -> bool {
         self.0[one].key < self.0[other].key
     }
@@ -35,33 +35,33 @@ impl Sorting<'_> {
         let (mut was_balanced, mut was_parted) = (true, true);
         loop {
             let length = end - begin;
-            if length <= FEW {
-                return self.insert(begin, end);
+            if length <= MAX_INSERTION {
+                return self.insertion_sort(begin, end);
             }
             if patience == 0 {
-                return self.heap(begin, length);
+                return self.heap_sort(begin, length);
             }
             if !was_balanced {
                 self.break_pattern(begin, length);
                 patience -= 1;
             }
             let (mut pivot, exchanges) = self.pivot(begin, length);
-            if exchanges == REVERSED {
+            if exchanges == MAX_SWAPS {
                 self.0[begin..end].reverse();
                 pivot = end - 1 - (pivot - begin);
             }
-            let seems_sorted = exchanges == 0 || exchanges == REVERSED;
-            if was_balanced && was_parted && seems_sorted && self.mend(begin, end) {
+            let seems_sorted = exchanges == 0 || exchanges == MAX_SWAPS;
+            if was_balanced && was_parted && seems_sorted && self.partial_insertion_sort(begin, end) {
                 return;
             }
             // No element here is less than the one before `begin`. If the pivot equals that one,
             // all equal elements move to the front and are done.
             if begin > 0 && !self.less(begin - 1, pivot) {
-                begin = self.part_equal(begin, end, pivot);
+                begin = self.partition_equal(begin, end, pivot);
                 continue;
             }
             let middle;
-            (middle, was_parted) = self.part(begin, end, pivot);
+            (middle, was_parted) = self.partition(begin, end, pivot);
             let (left, right) = (middle - begin, end - middle);
             was_balanced = left.min(right) >= length / 8;
             if left < right {
@@ -74,7 +74,7 @@ impl Sorting<'_> {
         }
     }
 
-    fn insert(&mut self, begin: usize, end: usize) {
+    fn insertion_sort(&mut self, begin: usize, end: usize) {
         for next in begin + 1..end {
             let mut at = next;
             while at > begin && self.less(at, at - 1) {
@@ -88,7 +88,7 @@ impl Sorting<'_> {
     fn pivot(&self, begin: usize, length: usize) -> (usize, u32) {
         let mut exchanges = 0;
         let mut places = [1, 2, 3].map(|part| begin + length / 4 * part);
-        if length >= MANY {
+        if length >= SHORTEST_NINTHER {
             places = places.map(|place| self.median([place - 1, place, place + 1], &mut exchanges));
         }
         (self.median(places, &mut exchanges), exchanges)
@@ -106,13 +106,13 @@ impl Sorting<'_> {
     }
 
     /// Shifts a few out-of-order elements. Returns whether the range is then sorted.
-    fn mend(&mut self, begin: usize, end: usize) -> bool {
+    fn partial_insertion_sort(&mut self, begin: usize, end: usize) -> bool {
         let mut at = begin + 1;
-        for _ in 0..MOVED_MAX {
+        for _ in 0..MAX_STEPS {
             while at < end && !self.less(at, at - 1) {
                 at += 1;
             }
-            if at == end || end - begin < MANY {
+            if at == end || end - begin < SHORTEST_NINTHER {
                 return at == end;
             }
             self.0.swap(at, at - 1);
@@ -137,7 +137,7 @@ impl Sorting<'_> {
 
     /// Partitions around the pivot. Returns the pivot's new index, and whether the range was
     /// already partitioned.
-    fn part(&mut self, begin: usize, end: usize, pivot: usize) -> (usize, bool) {
+    fn partition(&mut self, begin: usize, end: usize, pivot: usize) -> (usize, bool) {
         self.0.swap(begin, pivot);
         let (mut left, mut right, mut was_parted) = (begin + 1, end - 1, true);
         loop {
@@ -157,7 +157,7 @@ impl Sorting<'_> {
     }
 
     /// Moves the elements equal to the pivot to the left. Returns where the rest begins.
-    fn part_equal(&mut self, begin: usize, end: usize, pivot: usize) -> usize {
+    fn partition_equal(&mut self, begin: usize, end: usize, pivot: usize) -> usize {
         self.0.swap(begin, pivot);
         let (mut left, mut right) = (begin + 1, end - 1);
         loop {
@@ -189,16 +189,16 @@ impl Sorting<'_> {
         }
     }
 
-    fn heap(&mut self, begin: usize, length: usize) {
-        (0..=(length - 1) / 2).rev().for_each(|root| self.sift(begin, root, length));
+    fn heap_sort(&mut self, begin: usize, length: usize) {
+        (0..=(length - 1) / 2).rev().for_each(|root| self.sift_down(begin, root, length));
         for last in (0..length).rev() {
             self.0.swap(begin, begin + last);
-            self.sift(begin, 0, last);
+            self.sift_down(begin, 0, last);
         }
     }
 
     /// Sifts an element down in a max-heap of `length` elements.
-    fn sift(&mut self, begin: usize, mut root: usize, length: usize) {
+    fn sift_down(&mut self, begin: usize, mut root: usize, length: usize) {
         loop {
             let mut child = 2 * root + 1;
             if child >= length {

@@ -1,7 +1,7 @@
 //! A user's effective key permissions: the union over all its roles.
 
-use super::backwards::{Tree, is_backwards};
-use super::ranges::Ranges;
+use super::backwards::{IntervalTree, is_inverted};
+use super::ranges::RangeSet;
 use crate::command::Permission;
 use crate::command::permission::Kind;
 use bytes::Bytes;
@@ -13,18 +13,18 @@ use std::sync::{Arc, OnceLock};
 #[derive(Debug, Default)]
 pub struct Permissions {
     everything: bool,
-    read: Allowed,
-    write: Allowed,
+    read: AllowedRanges,
+    write: AllowedRanges,
     /// The permissions of each role.
     granted: Box<[Arc<[Permission]>]>,
 }
 
 /// The key ranges of one kind of access.
 #[derive(Debug, Default)]
-struct Allowed {
-    ranges: Ranges,
+struct AllowedRanges {
+    ranges: RangeSet,
     /// Decides inverted ranges. Built lazily, because they are rare.
-    tree: OnceLock<Tree>,
+    tree: OnceLock<IntervalTree>,
 }
 
 impl Permissions {
@@ -36,7 +36,7 @@ impl Permissions {
     pub(super) fn merged(granted: Box<[Arc<[Permission]>]>) -> Self {
         let allowed = |kind| {
             let of_kind = of_kind(&granted, kind).map(|permission| (&permission.key[..], &permission.range_end[..]));
-            Allowed { ranges: Ranges::merged(of_kind), tree: OnceLock::new() }
+            AllowedRanges { ranges: RangeSet::merged(of_kind), tree: OnceLock::new() }
         };
         Self { everything: false, read: allowed(Kind::Read), write: allowed(Kind::Write), granted }
     }
@@ -48,18 +48,18 @@ impl Permissions {
 
     /// Whether the user may read and watch all keys of a range.
     pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> bool {
-        self.everything || self.may_ask(&self.read, Kind::Read, key, range_end)
+        self.everything || self.allows_request(&self.read, Kind::Read, key, range_end)
     }
 
     /// Whether the user may put and delete all keys of a range.
     pub fn may_write(&self, key: &[u8], range_end: &[u8]) -> bool {
-        self.everything || self.may_ask(&self.write, Kind::Write, key, range_end)
+        self.everything || self.allows_request(&self.write, Kind::Write, key, range_end)
     }
 
-    fn may_ask(&self, allowed: &Allowed, kind: Kind, key: &[u8], range_end: &[u8]) -> bool {
-        match is_backwards(key, range_end) {
+    fn allows_request(&self, allowed: &AllowedRanges, kind: Kind, key: &[u8], range_end: &[u8]) -> bool {
+        match is_inverted(key, range_end) {
             false => allowed.ranges.cover(key, range_end),
-            true => allowed.tree.get_or_init(|| Tree::of(of_kind(&self.granted, kind))).finds(key, range_end),
+            true => allowed.tree.get_or_init(|| IntervalTree::of(of_kind(&self.granted, kind))).finds(key, range_end),
         }
     }
 

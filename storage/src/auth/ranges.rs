@@ -44,9 +44,9 @@ impl Span {
 
 /// A set of keys, as merged ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ranges(Box<[Span]>);
+pub(super) struct RangeSet(Box<[Span]>);
 
-impl Ranges {
+impl RangeSet {
     /// Builds the set from (`key`, `range_end`) pairs. Adjacent ranges are merged, so two of them
     /// can cover a range that neither does.
     pub fn merged<'r>(ranges: impl Iterator<Item = (&'r [u8], &'r [u8])>) -> Self {
@@ -63,7 +63,7 @@ impl Ranges {
     }
 
     /// Returns the span that contains `key`.
-    fn around(&self, key: &[u8]) -> Option<&Span> {
+    fn find(&self, key: &[u8]) -> Option<&Span> {
         let until = self.0.partition_point(|span| &span.start[..] <= key);
         self.0[..until].last().filter(|span| span.is_above(key))
     }
@@ -71,7 +71,7 @@ impl Ranges {
     /// Whether a request's range is fully covered. Of an inverted range only the first key is
     /// checked. The empty key is never covered.
     pub fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
-        self.around(key).is_some_and(|span| match range_end {
+        self.find(key).is_some_and(|span| match range_end {
             [] => true,
             [0] => span.end.is_none(),
             end => span.reaches(end),
@@ -83,7 +83,7 @@ impl Ranges {
     pub fn cover_all(&self, keys: &BTreeSet<Bytes>) -> bool {
         let mut next = keys.first();
         while let Some(key) = next {
-            let Some(span) = self.around(key) else { return false };
+            let Some(span) = self.find(key) else { return false };
             next = span.end.as_ref().and_then(|end| keys.range::<[u8], _>((Bound::Included(&end[..]), Bound::Unbounded)).next());
         }
         true
@@ -126,12 +126,12 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4096))]
         #[test]
-        fn they_cover_what_each_key_says(
+        fn coverage_matches_a_per_key_check(
             granted in vec(range().prop_filter("can't be granted", |(key, end)| end.is_empty() || end[..] == [0] || end > key), 0..6),
             (first, end) in range(),
             leased in btree_set(key(), 0..12),
         ) {
-            let ranges = Ranges::merged(granted.iter().map(|(key, end)| (&key[..], &end[..])));
+            let ranges = RangeSet::merged(granted.iter().map(|(key, end)| (&key[..], &end[..])));
             prop_assert!(ranges.0.windows(2).all(|two| !two[0].reaches(&two[1].start)), "{ranges:?}");
             let allowed = |asked: &[u8]| granted.iter().any(|(key, end)| holds(key, end, asked));
             let mut asked: Vec<_> = all_keys().into_iter().filter(|key| holds(&first, &end, key)).collect();
@@ -145,9 +145,9 @@ mod tests {
 
     #[test]
     fn no_range_holds_the_empty_key() {
-        let all = Ranges::merged([(&[0][..], &[0][..])].into_iter());
+        let all = RangeSet::merged([(&[0][..], &[0][..])].into_iter());
         assert!(all.cover(&[0], &[0]) && all.cover(b"a", &[0]) && all.cover(b"a", b"b") && all.cover(b"b", b"a"));
         assert!(!all.cover(&[], &[]) && !all.cover(&[], b"z") && !all.cover(&[], &[0]));
-        assert!(!Ranges::default().cover(b"a", &[]) && Ranges::default().cover_all(&BTreeSet::new()));
+        assert!(!RangeSet::default().cover(b"a", &[]) && RangeSet::default().cover_all(&BTreeSet::new()));
     }
 }

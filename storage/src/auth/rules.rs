@@ -9,11 +9,11 @@ use crate::command::{Permission, RoleGrantPermission, RoleRevokePermission, User
 use crate::error::AuthRejection;
 
 /// The outcome of a rule: a change, a no-op or a rejection.
-pub(crate) type Ruled = Result<Option<Change>, AuthRejection>;
+pub(crate) type RuleResult = Result<Option<Change>, AuthRejection>;
 
 impl AuthView {
     /// Enables auth. Requires a root user, who can disable it again.
-    pub(crate) fn enable(&self) -> Ruled {
+    pub(crate) fn enable(&self) -> RuleResult {
         if self.is_enabled() {
             return Ok(None);
         }
@@ -22,7 +22,7 @@ impl AuthView {
     }
 
     /// Disables auth.
-    pub(crate) fn disable(&self) -> Ruled {
+    pub(crate) fn disable(&self) -> RuleResult {
         Ok(self.is_enabled().then_some(Change::Enabled(false)))
     }
 
@@ -41,7 +41,7 @@ impl AuthView {
         if self.is_enabled() && is_root { Err(AuthRejection::InvalidAuthManagement) } else { Ok(()) }
     }
 
-    fn known(&self, user: &str) -> Result<&User, AuthRejection> {
+    fn existing_user(&self, user: &str) -> Result<&User, AuthRejection> {
         self.user(user).map(super::User::stored).ok_or(AuthRejection::UserNotFound)
     }
 
@@ -50,7 +50,7 @@ impl AuthView {
         self.permissions_of(role).ok_or(AuthRejection::RoleNotFound)
     }
 
-    pub(crate) fn add_user(&self, add: &UserAdd) -> Ruled {
+    pub(crate) fn add_user(&self, add: &UserAdd) -> RuleResult {
         if add.name.is_empty() {
             return Err(AuthRejection::UserEmpty);
         }
@@ -61,15 +61,15 @@ impl AuthView {
         Ok(Some(Change::User(User { name: add.name.clone(), password_hash, no_password: add.no_password, roles: Vec::new() })))
     }
 
-    pub(crate) fn delete_user(&self, name: &str) -> Ruled {
+    pub(crate) fn delete_user(&self, name: &str) -> RuleResult {
         self.protect(name == ROOT)?;
-        self.known(name)?;
+        self.existing_user(name)?;
         Ok(Some(Change::DeletedUser(name.into())))
     }
 
     /// A user created with `no_password` keeps having none.
-    pub(crate) fn change_password(&self, change: &UserChangePassword) -> Ruled {
-        let mut user = self.known(&change.name)?.clone();
+    pub(crate) fn change_password(&self, change: &UserChangePassword) -> RuleResult {
+        let mut user = self.existing_user(&change.name)?.clone();
         if !user.no_password {
             user.password_hash = change.password_hash.clone();
         }
@@ -77,8 +77,8 @@ impl AuthView {
     }
 
     /// The role `root` may be granted even if it was never added.
-    pub(crate) fn grant_role(&self, user: &str, role: &str) -> Ruled {
-        let mut user = self.known(user)?.clone();
+    pub(crate) fn grant_role(&self, user: &str, role: &str) -> RuleResult {
+        let mut user = self.existing_user(user)?.clone();
         if role != ROOT {
             self.granted(role)?;
         }
@@ -87,15 +87,15 @@ impl AuthView {
         Ok(Some(Change::User(user)))
     }
 
-    pub(crate) fn revoke_role(&self, user: &str, role: &str) -> Ruled {
+    pub(crate) fn revoke_role(&self, user: &str, role: &str) -> RuleResult {
         self.protect(user == ROOT && role == ROOT)?;
-        let mut user = self.known(user)?.clone();
+        let mut user = self.existing_user(user)?.clone();
         let at = user.roles.binary_search_by(|own| own[..].cmp(role)).map_err(|_| AuthRejection::RoleNotGranted)?;
         user.roles.remove(at);
         Ok(Some(Change::User(user)))
     }
 
-    pub(crate) fn add_role(&self, name: &str) -> Ruled {
+    pub(crate) fn add_role(&self, name: &str) -> RuleResult {
         if name.is_empty() {
             return Err(AuthRejection::RoleEmpty);
         }
@@ -105,20 +105,20 @@ impl AuthView {
         Ok(Some(Change::Role(Role { name: name.into(), permissions: Vec::new() })))
     }
 
-    pub(crate) fn delete_role(&self, name: &str) -> Ruled {
+    pub(crate) fn delete_role(&self, name: &str) -> RuleResult {
         self.protect(name == ROOT)?;
         self.granted(name)?;
         Ok(Some(Change::DeletedRole(name.into())))
     }
 
     /// Grants a permission by the rule of the first releases. `grants.rs` describes both rules.
-    pub(crate) fn grant_permission(&self, grant: &RoleGrantPermission) -> Ruled {
-        self.granting(grant, grants::replacing_any)
+    pub(crate) fn grant_permission(&self, grant: &RoleGrantPermission) -> RuleResult {
+        self.grant_with(grant, grants::replacing_any)
     }
 
     /// Grants a permission by etcd's rule.
-    pub(crate) fn add_permission(&self, grant: &RoleGrantPermission) -> Ruled {
-        self.granting(grant, grants::replacing_first)
+    pub(crate) fn add_permission(&self, grant: &RoleGrantPermission) -> RuleResult {
+        self.grant_with(grant, grants::replacing_first)
     }
 
     /// Whether the two rules give different results for a grant.
@@ -127,7 +127,7 @@ impl AuthView {
         grants::replacing_first(granted, permission) != grants::replacing_any(granted, permission)
     }
 
-    fn granting(&self, grant: &RoleGrantPermission, rule: fn(&[Permission], &Permission) -> Vec<Permission>) -> Ruled {
+    fn grant_with(&self, grant: &RoleGrantPermission, rule: fn(&[Permission], &Permission) -> Vec<Permission>) -> RuleResult {
         let permission = grant.permission.as_ref().ok_or(AuthRejection::PermissionNotGiven)?;
         let (key, range_end) = (&permission.key, &permission.range_end);
         let sound = !key.is_empty() && (range_end.is_empty() || key < range_end || range_end[..] == [0]);
@@ -138,7 +138,7 @@ impl AuthView {
         Ok(Some(Change::Role(Role { name: grant.name.clone(), permissions: rule(granted, permission) })))
     }
 
-    pub(crate) fn revoke_permission(&self, revoke: &RoleRevokePermission) -> Ruled {
+    pub(crate) fn revoke_permission(&self, revoke: &RoleRevokePermission) -> RuleResult {
         let mut permissions = self.granted(&revoke.role)?.to_vec();
         let before = permissions.len();
         permissions.retain(|old| old.key != revoke.key || old.range_end != revoke.range_end);

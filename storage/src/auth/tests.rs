@@ -4,7 +4,7 @@ use super::*;
 use crate::command::permission::Kind;
 use crate::command::{Permission, RoleGrantPermission, UserAdd};
 
-fn changed(auth: &Auth, rule: impl FnOnce(&AuthView) -> Ruled) {
+fn changed(auth: &Auth, rule: impl FnOnce(&AuthView) -> RuleResult) {
     auth.change(rule).expect("allowed").expect("a change");
 }
 
@@ -24,7 +24,7 @@ fn auth() -> Auth {
 }
 
 #[test]
-fn a_view_that_is_kept_stays_as_it_was() {
+fn a_held_view_is_immutable() {
     let auth = auth();
     let (kept, never_asked) = (auth.view(), auth.view());
     assert!(kept.permissions("alice").expect("a user").may_write(b"k", b""));
@@ -51,7 +51,7 @@ fn permissions_are_merged_once() {
 }
 
 #[test]
-fn whoever_asks_while_auth_is_off_may_do_everything() {
+fn everything_is_allowed_with_auth_disabled() {
     let auth = auth();
     let anybody = auth.view().authorize("", 0).expect("auth is off");
     assert!(anybody.is_root() && anybody.may_write(&[0], &[0]));

@@ -26,7 +26,7 @@ pub struct Cluster {
 
 /// What a membership change did to the records. The state log stores it.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Changed {
+pub enum MemberDelta {
     /// This record is new, or has changed.
     Member(MemberRecord),
     /// The member with this id was removed. The id is never used again.
@@ -35,14 +35,14 @@ pub enum Changed {
 
 impl Cluster {
     /// Applies a membership change to the records. Rejects what etcd rejects.
-    pub fn change(&mut self, change: &ChangeMember) -> Result<Vec<Changed>, Rejection> {
+    pub fn change(&mut self, change: &ChangeMember) -> Result<Vec<MemberDelta>, Rejection> {
         match &change.change {
             None => Ok(Vec::new()),
             Some(Change::Add(record)) => Ok(vec![self.add(record)?]),
             Some(Change::Remove(id)) => {
                 self.must_exist(*id)?;
                 self.remove(*id);
-                Ok(vec![Changed::Removed(*id)])
+                Ok(vec![MemberDelta::Removed(*id)])
             }
             Some(Change::Promote(id)) => Ok(vec![self.promote(*id)?]),
             Some(Change::KeepOnly(id)) => self.keep_only(*id),
@@ -51,12 +51,12 @@ impl Cluster {
                 self.urls_must_be_free(update)?;
                 let record = self.members.get_mut(&update.id).ok_or(Rejection::MemberNotFound)?;
                 record.peer_urls = sorted(&update.peer_urls);
-                Ok(vec![Changed::Member(record.clone())])
+                Ok(vec![MemberDelta::Member(record.clone())])
             }
         }
     }
 
-    fn promote(&mut self, id: u64) -> Result<Changed, Rejection> {
+    fn promote(&mut self, id: u64) -> Result<MemberDelta, Rejection> {
         self.must_exist(id)?;
         let record = self.members.get_mut(&id).ok_or(Rejection::MemberNotFound)?;
         if !record.is_learner && !record.pending_voter {
@@ -64,24 +64,24 @@ impl Cluster {
         }
         record.is_learner = false;
         record.pending_voter = false;
-        Ok(Changed::Member(record.clone()))
+        Ok(MemberDelta::Member(record.clone()))
     }
 
-    fn keep_only(&mut self, id: u64) -> Result<Vec<Changed>, Rejection> {
+    fn keep_only(&mut self, id: u64) -> Result<Vec<MemberDelta>, Rejection> {
         self.must_exist(id)?;
         let others: Vec<u64> = self.members.keys().copied().filter(|other| *other != id).collect();
         others.iter().for_each(|other| self.remove(*other));
-        Ok(others.into_iter().map(Changed::Removed).collect())
+        Ok(others.into_iter().map(MemberDelta::Removed).collect())
     }
 
-    fn add(&mut self, record: &MemberRecord) -> Result<Changed, Rejection> {
+    fn add(&mut self, record: &MemberRecord) -> Result<MemberDelta, Rejection> {
         if self.members.contains_key(&record.id) || self.removed.contains(&record.id) {
             return Err(Rejection::MemberExists);
         }
         self.urls_must_be_free(record)?;
         let record = MemberRecord { peer_urls: sorted(&record.peer_urls), ..record.clone() };
         self.upsert(record.clone());
-        Ok(Changed::Member(record))
+        Ok(MemberDelta::Member(record))
     }
 
     fn must_exist(&self, id: u64) -> Result<(), Rejection> {
@@ -111,7 +111,7 @@ impl Cluster {
 
     /// Adds a record for a member that is in openraft's membership but has no record yet. These are
     /// the bootstrap members, from entry (0,0); they publish their names later.
-    pub fn found(&mut self, id: u64, peer_urls: &[String], is_learner: bool) -> Option<MemberRecord> {
+    pub fn add_bootstrap_member(&mut self, id: u64, peer_urls: &[String], is_learner: bool) -> Option<MemberRecord> {
         if self.members.contains_key(&id) || self.removed.contains(&id) {
             return None;
         }
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_published_data_dir_names_the_incarnation_for_ever() {
+    fn the_first_published_data_dir_id_is_the_permanent_incarnation() {
         let mut cluster = Cluster::default();
         [member(1, "http://a"), member(2, "http://b")].into_iter().for_each(|record| cluster.upsert(record));
         let publish = |cluster: &mut Cluster, id, data_dir_id| {

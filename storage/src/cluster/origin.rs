@@ -15,7 +15,7 @@ impl Origin {
     /// There is no state yet. Such a member adopts its cluster's origin.
     pub const NONE: Self = Self(0);
     /// The cluster was bootstrapped by empty members.
-    pub const FOUNDED: Self = Self(1);
+    pub const BOOTSTRAPPED: Self = Self(1);
     /// The state was taken over from an etcd in use, or restored by a release that recorded no
     /// fingerprint.
     pub const IMPORTED: Self = Self(2);
@@ -60,6 +60,6 @@ mod tests {
             assert!(origin.is_imported() && origin.is_restored(), "{fingerprint}");
             assert_eq!(Origin::from_number(origin.number()), origin);
         }
-        assert!(!Origin::NONE.is_imported() && !Origin::FOUNDED.is_imported());
+        assert!(!Origin::NONE.is_imported() && !Origin::BOOTSTRAPPED.is_imported());
     }
 }

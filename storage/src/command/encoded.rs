@@ -22,7 +22,7 @@ pub const PROPOSAL_BYTES_MAX: usize = 48 << 20;
 
 /// Why a proposal must not be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum InvalidProposal {
     /// It could never be replicated.
     #[error("{0} bytes exceed the replication limit of {PROPOSAL_BYTES_MAX}")]
     TooLarge(usize),
@@ -33,7 +33,7 @@ pub enum Unfit {
 
 /// What an entry carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Carries {
+pub enum EntryPayloadKind {
     /// A command.
     Command,
     /// A member record change, together with openraft's new membership.
@@ -42,17 +42,17 @@ pub enum Carries {
 
 /// An encoded proposal that has passed validation.
 #[derive(Clone, Debug)]
-pub struct Encoded(Bytes);
+pub struct EncodedProposal(Bytes);
 
-impl Encoded {
+impl EncodedProposal {
     /// Validates and encodes a local proposal. It is built from typed parts, so few checks remain.
     ///
     /// # Errors
     /// The proposal must not be appended.
-    pub fn of(proposal: &Proposal, carries: Carries) -> Result<Self, Unfit> {
+    pub fn of(proposal: &Proposal, carries: EntryPayloadKind) -> Result<Self, InvalidProposal> {
         check(proposal, carries)?;
         let length = proposal.encoded_len();
-        fits(length)?;
+        check_size(length)?;
         let mut bytes = Vec::with_capacity(length);
         proposal.encode_raw(&mut bytes);
         Ok(Self(bytes.into()))
@@ -63,9 +63,9 @@ impl Encoded {
     ///
     /// # Errors
     /// The proposal must not be appended.
-    pub fn received(bytes: Bytes, carries: Carries) -> Result<(Self, Proposal), Unfit> {
-        fits(bytes.len())?;
-        let proposal = Proposal::decode(bytes.clone()).map_err(|_| Unfit::Unknown("undecodable proposal"))?;
+    pub fn received(bytes: Bytes, carries: EntryPayloadKind) -> Result<(Self, Proposal), InvalidProposal> {
+        check_size(bytes.len())?;
+        let proposal = Proposal::decode(bytes.clone()).map_err(|_| InvalidProposal::Unknown("undecodable proposal"))?;
         check(&proposal, carries)?;
         Ok((Self(bytes), proposal))
     }
@@ -81,22 +81,22 @@ impl Encoded {
     }
 }
 
-fn fits(length: usize) -> Result<(), Unfit> {
-    if length > PROPOSAL_BYTES_MAX { Err(Unfit::TooLarge(length)) } else { Ok(()) }
+fn check_size(length: usize) -> Result<(), InvalidProposal> {
+    if length > PROPOSAL_BYTES_MAX { Err(InvalidProposal::TooLarge(length)) } else { Ok(()) }
 }
 
-fn check(proposal: &Proposal, carries: Carries) -> Result<(), Unfit> {
+fn check(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidProposal> {
     use proposal::Command;
     let members = matches!(proposal.command, Some(Command::ChangeMember(_)));
-    if members != (carries == Carries::Members) {
-        return Err(Unfit::Unknown("voters and member records must change together"));
+    if members != (carries == EntryPayloadKind::Members) {
+        return Err(InvalidProposal::Unknown("voters and member records must change together"));
     }
     // No wildcard, so that adding a command forces a check that every consumer handles it.
     match &proposal.command {
-        None => Err(Unfit::Unknown("no command")),
+        None => Err(InvalidProposal::Unknown("no command")),
         Some(Command::Txn(txn)) => check_txn(txn, 0),
         Some(Command::ChangeMember(change)) => check_change(change, proposal.term),
-        Some(Command::ChangeLimits(change)) if !change.is_known() => Err(Unfit::Unknown("unknown kind of limit")),
+        Some(Command::ChangeLimits(change)) if !change.is_known() => Err(InvalidProposal::Unknown("unknown kind of limit")),
         Some(
             Command::Put(_)
             | Command::DeleteRange(_)
@@ -127,25 +127,25 @@ fn check(proposal: &Proposal, carries: Carries) -> Result<(), Unfit> {
     }
 }
 
-fn check_txn(txn: &Txn, level: usize) -> Result<(), Unfit> {
+fn check_txn(txn: &Txn, level: usize) -> Result<(), InvalidProposal> {
     if level > NESTED_MAX {
-        return Err(Unfit::Unknown("txns nested too deeply"));
+        return Err(InvalidProposal::Unknown("txns nested too deeply"));
     }
     txn.success.iter().chain(&txn.failure).try_for_each(|operation| match &operation.operation {
-        None => Err(Unfit::Unknown("empty txn operation")),
+        None => Err(InvalidProposal::Unknown("empty txn operation")),
         Some(operation::Operation::Txn(nested)) => check_txn(&nested.0, level + 1),
         Some(_) => Ok(()),
     })
 }
 
 /// A change bound to a term would be skipped in another term, while the voters still changed.
-fn check_change(change: &ChangeMember, term: u64) -> Result<(), Unfit> {
+fn check_change(change: &ChangeMember, term: u64) -> Result<(), InvalidProposal> {
     use change_member::Change;
     match &change.change {
-        _ if term != 0 => Err(Unfit::Unknown("a membership change must not be bound to a term")),
+        _ if term != 0 => Err(InvalidProposal::Unknown("a membership change must not be bound to a term")),
         Some(Change::Add(_) | Change::Remove(_) | Change::Promote(_) | Change::Update(_)) => Ok(()),
-        Some(Change::KeepOnly(_)) => Err(Unfit::Unknown("a forced single-member configuration cannot be proposed")),
-        None => Err(Unfit::Unknown("empty membership change")),
+        Some(Change::KeepOnly(_)) => Err(InvalidProposal::Unknown("a forced single-member configuration cannot be proposed")),
+        None => Err(InvalidProposal::Unknown("empty membership change")),
     }
 }
 
@@ -160,18 +160,18 @@ mod tests {
     }
 
     /// Validates through both entry points, which must agree.
-    fn judged(proposal: &Proposal, carries: Carries) -> Result<(), Unfit> {
-        let own = Encoded::of(proposal, carries).map(|encoded| assert_eq!(encoded.bytes()[..], proposal.encode_to_vec()));
-        let received = Encoded::received(proposal.encode_to_vec().into(), carries).map(|(_, read)| assert_eq!(read, *proposal));
+    fn validated(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidProposal> {
+        let own = EncodedProposal::of(proposal, carries).map(|encoded| assert_eq!(encoded.bytes()[..], proposal.encode_to_vec()));
+        let received = EncodedProposal::received(proposal.encode_to_vec().into(), carries).map(|(_, read)| assert_eq!(read, *proposal));
         assert_eq!(own, received);
         own
     }
 
     #[test]
-    fn what_nobody_could_apply_stays_out() {
-        assert_eq!(judged(&proposal(Command::Compact(Compact { revision: i64::MIN })), Carries::Command), Ok(()));
+    fn inapplicable_proposals_are_rejected() {
+        assert_eq!(validated(&proposal(Command::Compact(Compact { revision: i64::MIN })), EntryPayloadKind::Command), Ok(()));
         // Apply rejects it with an error that clients know.
-        assert_eq!(judged(&proposal(Command::RoleGrantPermission(RoleGrantPermission::default())), Carries::Command), Ok(()));
+        assert_eq!(validated(&proposal(Command::RoleGrantPermission(RoleGrantPermission::default())), EntryPayloadKind::Command), Ok(()));
         let deep = |levels| {
             let innermost = Txn::default();
             (0..levels).fold(innermost, |txn, _| Txn {
@@ -179,39 +179,39 @@ mod tests {
                 ..Txn::default()
             })
         };
-        assert_eq!(judged(&proposal(Command::Txn(deep(NESTED_MAX))), Carries::Command), Ok(()));
+        assert_eq!(validated(&proposal(Command::Txn(deep(NESTED_MAX))), EntryPayloadKind::Command), Ok(()));
         let nothing = Txn { failure: vec![Operation { operation: None }], ..Txn::default() };
         let newer = ChangeLimits { set: vec![Limit { kind: 99, ..Limit::default() }], removed: Vec::new() };
         let nowhere = ChangeMember { change: None };
         let alone = ChangeMember { change: Some(change_member::Change::KeepOnly(1)) };
         for (unfit, carries) in [
-            (Proposal::default(), Carries::Command),
-            (proposal(Command::Txn(deep(NESTED_MAX + 1))), Carries::Command),
-            (proposal(Command::Txn(nothing)), Carries::Command),
-            (proposal(Command::ChangeLimits(newer)), Carries::Command),
-            (proposal(Command::ChangeMember(nowhere)), Carries::Members),
-            (proposal(Command::ChangeMember(alone)), Carries::Members),
+            (Proposal::default(), EntryPayloadKind::Command),
+            (proposal(Command::Txn(deep(NESTED_MAX + 1))), EntryPayloadKind::Command),
+            (proposal(Command::Txn(nothing)), EntryPayloadKind::Command),
+            (proposal(Command::ChangeLimits(newer)), EntryPayloadKind::Command),
+            (proposal(Command::ChangeMember(nowhere)), EntryPayloadKind::Members),
+            (proposal(Command::ChangeMember(alone)), EntryPayloadKind::Members),
         ] {
-            assert!(matches!(judged(&unfit, carries), Err(Unfit::Unknown(_))), "{unfit:?}");
+            assert!(matches!(validated(&unfit, carries), Err(InvalidProposal::Unknown(_))), "{unfit:?}");
         }
-        assert!(Encoded::received(Bytes::from_static(b"\x01garbage"), Carries::Command).is_err());
+        assert!(EncodedProposal::received(Bytes::from_static(b"\x01garbage"), EntryPayloadKind::Command).is_err());
     }
 
     #[test]
     fn voters_and_records_change_together() {
         let change = ChangeMember { change: Some(change_member::Change::Remove(7)) };
         let change = proposal(Command::ChangeMember(change));
-        assert_eq!(judged(&change, Carries::Members), Ok(()));
-        assert!(judged(&change, Carries::Command).is_err());
-        assert!(judged(&Proposal { term: 3, ..change }, Carries::Members).is_err(), "it would be skipped in term 4");
-        assert!(judged(&proposal(Command::Compact(Compact { revision: 1 })), Carries::Members).is_err());
+        assert_eq!(validated(&change, EntryPayloadKind::Members), Ok(()));
+        assert!(validated(&change, EntryPayloadKind::Command).is_err());
+        assert!(validated(&Proposal { term: 3, ..change }, EntryPayloadKind::Members).is_err(), "it would be skipped in term 4");
+        assert!(validated(&proposal(Command::Compact(Compact { revision: 1 })), EntryPayloadKind::Members).is_err());
     }
 
     #[test]
-    fn what_no_message_holds_stays_out() {
+    fn oversized_proposals_are_rejected() {
         let put = |length| proposal(Command::Put(Put { key: "k".into(), value: vec![0; length].into(), ..Put::default() }));
         let around = put(PROPOSAL_BYTES_MAX).encoded_len() - PROPOSAL_BYTES_MAX;
-        assert_eq!(judged(&put(PROPOSAL_BYTES_MAX - around), Carries::Command), Ok(()));
-        assert_eq!(judged(&put(PROPOSAL_BYTES_MAX - around + 1), Carries::Command), Err(Unfit::TooLarge(PROPOSAL_BYTES_MAX + 1)));
+        assert_eq!(validated(&put(PROPOSAL_BYTES_MAX - around), EntryPayloadKind::Command), Ok(()));
+        assert_eq!(validated(&put(PROPOSAL_BYTES_MAX - around + 1), EntryPayloadKind::Command), Err(InvalidProposal::TooLarge(PROPOSAL_BYTES_MAX + 1)));
     }
 }

@@ -24,7 +24,7 @@ impl Image {
 }
 
 #[test]
-fn who_knows_no_limits_meets_a_change_that_it_does_not_know() {
+fn limits_are_stored_as_a_delta_that_older_releases_reject() {
     let image = Image { limits: vec![super::Limit::default()], ..Image::default() };
     let stored: Vec<_> = image.clone().stored().map(|delta| delta.delta).collect();
     let change = ChangeLimits { set: image.limits, removed: Vec::new() };

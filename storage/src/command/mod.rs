@@ -18,7 +18,7 @@ use crate::types::{KeyValue, RangeResult};
 mod generated {
     include!("generated/rusd.command.rs");
 }
-pub use encoded::{Carries, Encoded, PROPOSAL_BYTES_MAX, Unfit};
+pub use encoded::{EntryPayloadKind, EncodedProposal, PROPOSAL_BYTES_MAX, InvalidProposal};
 pub use generated::*;
 pub use hidden::Hidden;
 pub use later::Later;

@@ -14,7 +14,7 @@ pub const NESTED_MAX: usize = 128;
 
 /// Maximum depth decoded in any context, which bounds stack use. It exceeds [`NESTED_MAX`], so
 /// every proposal can be decoded.
-const READ_MAX: usize = NESTED_MAX + 32;
+const MAX_DECODE_DEPTH: usize = NESTED_MAX + 32;
 
 thread_local! {
     /// Current decoding depth on this thread.
@@ -33,7 +33,7 @@ impl<T: Message + Default> Message for Nested<T> {
     fn merge_field(&mut self, tag: u32, wire_type: WireType, buf: &mut impl Buf, ctx: DecodeContext) -> Result<(), DecodeError> {
         let level = Level::enter();
         // Past the bound the count is no longer reset, so prost soon fails.
-        let ctx = if level.0 <= READ_MAX { DecodeContext::default() } else { ctx };
+        let ctx = if level.0 <= MAX_DECODE_DEPTH { DecodeContext::default() } else { ctx };
         self.0.merge_field(tag, wire_type, buf, ctx)
     }
 
@@ -82,15 +82,15 @@ mod tests {
 
     #[test]
     fn what_may_be_proposed_can_be_read() {
-        for levels in [0, 1, 47, 48, 49, 50, 51, 95, 120, NESTED_MAX, READ_MAX] {
+        for levels in [0, 1, 47, 48, 49, 50, 51, 95, 120, NESTED_MAX, MAX_DECODE_DEPTH] {
             assert_eq!(read(levels), Ok(true), "{levels} levels");
         }
     }
 
     #[test]
-    fn what_never_ends_is_refused_and_forgotten() {
-        let error = read(2 * READ_MAX).expect_err("there is a bound");
+    fn excessive_depth_is_rejected_and_the_counter_resets() {
+        let error = read(2 * MAX_DECODE_DEPTH).expect_err("there is a bound");
         assert!(error.to_string().contains("recursion limit reached"), "{error}");
-        assert_eq!((LEVELS.get(), read(READ_MAX)), (0, Ok(true)), "the depth counter is reset");
+        assert_eq!((LEVELS.get(), read(MAX_DECODE_DEPTH)), (0, Ok(true)), "the depth counter is reset");
     }
 }

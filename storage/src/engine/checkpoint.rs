@@ -15,41 +15,41 @@ use std::time::Duration;
 /// and a killed process leaves a nearly current position.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
 /// Minimum interval between syncs, equal to etcd's backend commit interval.
-const INTERVAL: Duration = Duration::from_millis(100);
+const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(100);
 /// On a slow disk the delay is this multiple of the last sync's latency, which leaves nearly all
 /// disk time to writes.
-const PAUSE_FACTOR: u32 = 20;
+const BACKOFF_FACTOR: u32 = 20;
 /// Caps the delay, so that one long disk stall does not suspend checkpoints for minutes.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const MAX_SYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a thread is asked to do.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Due {
+struct PendingWork {
     work: bool,
     stop: bool,
 }
 
 /// Requests to one thread.
 #[derive(Default)]
-struct Requests {
-    due: Mutex<Due>,
+struct WorkSignal {
+    due: Mutex<PendingWork>,
     changed: Condvar,
 }
 
-impl Requests {
-    fn request(&self, flag: impl FnOnce(&mut Due) -> &mut bool) {
+impl WorkSignal {
+    fn request(&self, flag: impl FnOnce(&mut PendingWork) -> &mut bool) {
         if !std::mem::replace(flag(&mut self.due.lock()), true) {
             self.changed.notify_one();
         }
     }
 
     /// Waits for a request, and for at least `delay` unless the thread must stop.
-    fn next(&self, pause: Duration) -> Due {
+    fn next(&self, pause: Duration) -> PendingWork {
         let (mut due, waited) = (self.due.lock(), Stopwatch::start());
         while !due.stop {
             match pause.checked_sub(waited.elapsed()) {
                 Some(left) => drop(self.changed.wait_for(&mut due, left)),
-                None if *due == Due::default() => self.changed.wait(&mut due),
+                None if *due == PendingWork::default() => self.changed.wait(&mut due),
                 None => break,
             }
         }
@@ -78,8 +78,8 @@ impl Requests {
 /// Signals to the checkpoint threads. No method blocks.
 #[derive(Default)]
 pub struct Checkpoints {
-    commits: Requests,
-    syncs: Requests,
+    commits: WorkSignal,
+    syncs: WorkSignal,
 }
 
 impl Checkpoints {
@@ -118,7 +118,7 @@ pub fn run(shared: &Shared) {
             if !shared.options.without_sync {
                 file.sync();
             }
-            (took.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, PAUSE_MAX)
+            (took.elapsed() * BACKOFF_FACTOR).clamp(MIN_SYNC_INTERVAL, MAX_SYNC_INTERVAL)
         });
     });
 }

@@ -41,11 +41,11 @@ pub struct StateFrame {
 
 /// What the engine passes to the visitor during recovery.
 #[derive(Clone, Debug)]
-pub enum Shown {
+pub enum RecoveryEvent {
     /// A state frame.
     Frame(FrameId, StateFrame),
     /// The visitor must discard everything so far; all valid frames follow.
-    Anew,
+    Reset,
 }
 
 /// What `open` recovered, besides the state frames passed to the visitor.

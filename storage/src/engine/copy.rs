@@ -5,7 +5,7 @@ use super::Shared;
 use super::disk::{Disk, RingName};
 use super::log::LogFrame;
 use super::space::free_bytes;
-use super::state::{Incoming, Stored};
+use super::state::{IncomingDb, FrameLocation};
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use std::collections::{HashMap, HashSet};
@@ -13,32 +13,32 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Once a pass copies at most this much, the writer thread can make the final one.
-const SETTLED_BYTES: u64 = 1 << 20;
+const CUTOVER_BYTES: u64 = 1 << 20;
 /// Bounds the passes, in case clients write faster than this thread copies.
 const PASSES_MAX: usize = 12;
 /// Only this many passes are throttled.
-const PATIENT_PASSES: usize = 4;
+const THROTTLED_PASSES: usize = 4;
 /// Bytes copied between two calls of the throttle.
 const BATCH_BYTES: u64 = 2 << 20;
 /// The copy is aborted below this much free space; other processes fill the disk too.
 const FREE_BYTES_MIN: u64 = 2 << 20;
 
 /// Called after each batch with its duration. It may sleep to yield disk bandwidth.
-pub type Rest<'a> = &'a dyn Fn(Duration);
+pub type Throttle<'a> = &'a dyn Fn(Duration);
 
 /// A copy of the current Db.
-pub struct Copied {
-    pub(super) incoming: Incoming,
+pub struct DbCopy {
+    pub(super) incoming: IncomingDb,
     /// The log frames of the copy, by their ids; their slots are those of the copy.
     pub(super) log: HashMap<u64, LogFrame>,
     /// The number of the source Db.
-    pub(super) of: u64,
+    pub(super) source_db: u64,
 }
 
 /// Progress and throttling state of one pass.
 struct Pass<'a> {
     directory: &'a Path,
-    rest: Rest<'a>,
+    throttle: Throttle<'a>,
     watch: Stopwatch,
     batch: u64,
     bytes: u64,
@@ -50,9 +50,9 @@ impl Pass<'_> {
         self.batch += bytes;
         if self.batch >= BATCH_BYTES {
             if free_bytes(self.directory).is_some_and(|free| free < FREE_BYTES_MIN) {
-                return Err(full(self.directory, "the disk filled up during the copy".into()));
+                return Err(no_space_error(self.directory, "the disk filled up during the copy".into()));
             }
-            (self.rest)(self.watch.elapsed());
+            (self.throttle)(self.watch.elapsed());
             (self.batch, self.watch) = (0, Stopwatch::start());
         }
         Ok(())
@@ -60,18 +60,18 @@ impl Pass<'_> {
 }
 
 /// The error for a disk that has no space for the copy.
-pub fn full(directory: &Path, detail: String) -> StorageError {
+pub fn no_space_error(directory: &Path, detail: String) -> StorageError {
     StorageError::Io { action: "defragment", path: directory.to_path_buf(), detail }
 }
 
-impl Copied {
+impl DbCopy {
     /// Runs passes until the copy has nearly caught up. Returns the bytes copied by the last.
-    pub fn catch_up_by_passes(&mut self, shared: &Shared, disk: &Disk, rest: Rest<'_>) -> Result<u64, StorageError> {
+    pub fn catch_up_by_passes(&mut self, shared: &Shared, disk: &Disk, rest: Throttle<'_>) -> Result<u64, StorageError> {
         let mut copied = 0;
         for pass in 0..PASSES_MAX {
-            let rest = if pass < PATIENT_PASSES { rest } else { &|_| () };
+            let rest = if pass < THROTTLED_PASSES { rest } else { &|_| () };
             copied = self.catch_up(shared, disk, rest)?;
-            if copied <= SETTLED_BYTES {
+            if copied <= CUTOVER_BYTES {
                 break;
             }
         }
@@ -80,8 +80,8 @@ impl Copied {
 
     /// Copies what the copy lacks and frees what the store has freed. Returns the number
     /// of bytes copied.
-    pub fn catch_up(&mut self, shared: &Shared, disk: &Disk, rest: Rest<'_>) -> Result<u64, StorageError> {
-        let mut pass = Pass { directory: shared.directory.path(), rest, watch: Stopwatch::start(), batch: 0, bytes: 0 };
+    pub fn catch_up(&mut self, shared: &Shared, disk: &Disk, rest: Throttle<'_>) -> Result<u64, StorageError> {
+        let mut pass = Pass { directory: shared.directory.path(), throttle: rest, watch: Stopwatch::start(), batch: 0, bytes: 0 };
         self.catch_up_log(shared, disk, &mut pass)?;
         self.catch_up_state(shared, disk, &mut pass)?;
         Ok(pass.bytes)
@@ -116,7 +116,7 @@ impl Copied {
         let current: HashSet<u64> = ids.iter().copied().collect();
         let gone: Vec<u64> = self.incoming.states.keys().filter(|id| !current.contains(id)).copied().collect();
         for id in gone {
-            if let Some(Stored::Slots { slots, .. }) = self.incoming.states.remove(&id) {
+            if let Some(FrameLocation::Slots { slots, .. }) = self.incoming.states.remove(&id) {
                 self.incoming.free(RingName::State, &slots)?;
             }
         }
@@ -125,9 +125,9 @@ impl Copied {
                 continue;
             }
             // A queued frame is written by a later job, or found by the next pass.
-            let Some(Stored::Slots { slots, bytes }) = shared.state.lock().get(&id).cloned() else { continue };
+            let Some(FrameLocation::Slots { slots, bytes }) = shared.state.lock().get(&id).cloned() else { continue };
             if let Some(slots) = self.copy(disk, RingName::State, id, &slots, None)? {
-                self.incoming.states.insert(id, Stored::Slots { slots, bytes });
+                self.incoming.states.insert(id, FrameLocation::Slots { slots, bytes });
                 pass.copied(bytes)?;
             }
         }

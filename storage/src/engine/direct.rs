@@ -9,14 +9,14 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Common sector sizes; the smaller is tried first.
-const SECTORS: [usize; 2] = [512, 4096];
+const SECTOR_SIZES: [usize; 2] = [512, 4096];
 /// A buffer alignment that suits every disk.
 const ALIGNMENT: usize = 4096;
 /// A larger buffer isn't kept for the next record.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// A preallocated file that is repeatedly overwritten sequentially from its start.
-pub struct Direct {
+pub struct DirectWriter {
     file: File,
     sector: usize,
     /// The last write, at an aligned address. It starts on a sector boundary.
@@ -27,12 +27,12 @@ pub struct Direct {
     tail: Vec<u8>,
 }
 
-impl Direct {
+impl DirectWriter {
     /// Returns `None` if the file system lacks direct I/O. The file's first sector must be zeroed.
     pub fn open(path: &Path) -> Option<Self> {
         let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok()?;
         let mut direct = Self { file, sector: 0, buffer: Vec::new(), end: 0, tail: Vec::new() };
-        for sector in SECTORS {
+        for sector in SECTOR_SIZES {
             direct.sector = sector;
             if direct.write(&[0], 0).is_ok() {
                 (direct.end, direct.tail) = (0, Vec::new());
@@ -84,7 +84,7 @@ mod tests {
         let path = directory.path().join("file");
         std::fs::write(&path, [0; 1 << 16]).expect("a file");
         // Nothing to test on a file system without direct I/O.
-        let Some(mut direct) = Direct::open(&path) else { return };
+        let Some(mut direct) = DirectWriter::open(&path) else { return };
         for round in 1..=3u8 {
             let mut expected = Vec::new();
             for length in [1, 510, 1, 511, 512, 513, 4096, 9000, 3, 1024] {

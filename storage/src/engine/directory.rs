@@ -10,8 +10,8 @@
 //!
 //! `FORMAT` also contains `journal` while a journal may hold the newest writes.
 
-use super::files::{Locked, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably};
-use super::place::Place;
+use super::files::{LockedFile, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably};
+use super::place::StorePath;
 use super::space::free_bytes;
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
@@ -30,24 +30,24 @@ const JOURNAL: &str = "journal";
 
 /// The locked member directory.
 pub struct Directory {
-    path: Place,
-    _lock: Option<Locked>,
+    path: StorePath,
+    _lock: Option<LockedFile>,
     /// Numbers of the partial Dbs that are being filled, or that wait for the switch to them.
     live: Arc<Mutex<HashSet<u64>>>,
-    leaving: Arc<Leaving>,
+    removals: Arc<RecentRemovals>,
 }
 
 /// Recently removed Dbs. The file system may free their blocks some time after the unlink.
 #[derive(Default)]
-pub struct Leaving(Mutex<HashMap<PathBuf, (u64, Option<Stopwatch>)>>);
+pub struct RecentRemovals(Mutex<HashMap<PathBuf, (u64, Option<Stopwatch>)>>);
 
 /// How long reclaiming a removed Db's space may take.
-const LEAVING: Duration = Duration::from_secs(3);
+const RECLAIM_DELAY: Duration = Duration::from_secs(3);
 
-impl Leaving {
+impl RecentRemovals {
     /// Removes a Db, whose space counts as free from now on.
     pub fn remove(&self, path: &Path) -> std::io::Result<()> {
-        let bytes = blocks_of(path);
+        let bytes = allocated_bytes(path);
         self.0.lock().insert(path.to_path_buf(), (bytes, None));
         let removed = fs::remove_dir_all(path);
         self.0.lock().insert(path.to_path_buf(), (bytes, Some(Stopwatch::start())));
@@ -56,22 +56,22 @@ impl Leaving {
 
     fn bytes(&self) -> u64 {
         let mut leaving = self.0.lock();
-        leaving.retain(|_, (_, gone)| gone.is_none_or(|gone| gone.elapsed() < LEAVING));
+        leaving.retain(|_, (_, gone)| gone.is_none_or(|gone| gone.elapsed() < RECLAIM_DELAY));
         leaving.values().map(|(bytes, _)| bytes).sum()
     }
 }
 
-fn blocks_of(db: &Path) -> u64 {
+fn allocated_bytes(db: &Path) -> u64 {
     fs::metadata(db.join("db")).map_or(0, |file| file.blocks() * 512)
 }
 
 /// Keeps a partial Db from being removed as a leftover.
-pub struct Live {
+pub struct InUseGuard {
     number: u64,
     live: Arc<Mutex<HashSet<u64>>>,
 }
 
-impl Drop for Live {
+impl Drop for InUseGuard {
     fn drop(&mut self) {
         self.live.lock().remove(&self.number);
     }
@@ -96,7 +96,7 @@ impl Directory {
             restrict(path);
             Some(lock(path)?)
         };
-        let directory = Self { path: Place::new(path), _lock: lock, live: Arc::default(), leaving: Arc::default() };
+        let directory = Self { path: StorePath::new(path), _lock: lock, live: Arc::default(), removals: Arc::default() };
         let current = directory.find_current(read_only)?;
         Ok((directory, current))
     }
@@ -165,7 +165,7 @@ impl Directory {
     }
 
     fn read_pointer(&self) -> Result<u64, StorageError> {
-        let number = self.pointed()?;
+        let number = self.read_current()?;
         if !self.db(number).join("db").is_file() {
             return Err(self.damaged_pointer(format!("db-{number} holds no database")));
         }
@@ -177,7 +177,7 @@ impl Directory {
     }
 
     /// The number that CURRENT names.
-    fn pointed(&self) -> Result<u64, StorageError> {
+    fn read_current(&self) -> Result<u64, StorageError> {
         let path = self.path.join("CURRENT");
         let damaged = |detail| self.damaged_pointer(detail);
         let text = fs::read_to_string(&path).map_err(|error| damaged(error.to_string()))?;
@@ -189,7 +189,7 @@ impl Directory {
     }
 
     /// Whether CURRENT names Db `number`.
-    pub fn names(&self, number: u64) -> bool {
+    pub fn is_current(&self, number: u64) -> bool {
         self.read_pointer().is_ok_and(|named| named == number)
     }
 
@@ -208,12 +208,12 @@ impl Directory {
 
     /// Records in FORMAT that a journal may hold the newest writes. Releases without journal
     /// support then reject the directory.
-    pub fn note_journal(&self) -> Result<(), StorageError> {
+    pub fn set_journal_flag(&self) -> Result<(), StorageError> {
         write_durably(&self.path.join("FORMAT"), &format!("{FORMAT} {JOURNAL}\n"))
     }
 
     /// Clears the journal flag in FORMAT. On failure the next start clears it.
-    pub fn forget_journal(&self) {
+    pub fn clear_journal_flag(&self) {
         let path = self.path.join("FORMAT");
         let noted = fs::read_to_string(&path).is_ok_and(|text| text.contains(JOURNAL));
         if noted && let Err(error) = write_durably(&path, &format!("{FORMAT}\n")) {
@@ -222,14 +222,14 @@ impl Directory {
     }
 
     /// Marks Db `number` as being filled, until the returned guard is dropped.
-    pub fn live(&self, number: u64) -> Live {
+    pub fn live(&self, number: u64) -> InUseGuard {
         self.live.lock().insert(number);
-        Live { number, live: Arc::clone(&self.live) }
+        InUseGuard { number, live: Arc::clone(&self.live) }
     }
 
     /// The handle for removing Dbs while accounting for their space.
-    pub fn leaving(&self) -> Arc<Leaving> {
-        Arc::clone(&self.leaving)
+    pub fn removals(&self) -> Arc<RecentRemovals> {
+        Arc::clone(&self.removals)
     }
 
     /// The highest Db number in the directory, including leftovers.
@@ -239,12 +239,12 @@ impl Directory {
     }
 
     /// Bytes used by the other Dbs, which are being filled or removed.
-    pub fn bytes_beside(&self, db: &Path) -> u64 {
+    pub fn other_db_bytes(&self, db: &Path) -> u64 {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let others = entries.map(|entry| entry.path()).filter(|path| path != db);
-        let others: u64 = others.map(|path| blocks_of(&path)).sum();
+        let others: u64 = others.map(|path| allocated_bytes(&path)).sum();
         // Read second, so that a Db removed in between is not missed by both.
-        others + self.leaving.bytes()
+        others + self.removals.bytes()
     }
 
     /// Removes every Db except the one that `current` returns and those being filled: a snapshot
@@ -253,7 +253,7 @@ impl Directory {
     /// differs after a half-failed update of CURRENT.
     pub fn remove_partial(&self, current: impl FnOnce() -> u64) -> Result<(), StorageError> {
         let live = self.live.lock();
-        self.remove_all_but(&[current(), self.pointed()?], &live)
+        self.remove_all_but(&[current(), self.read_current()?], &live)
     }
 
     fn remove_all_but(&self, keep: &[u64], live: &HashSet<u64>) -> Result<(), StorageError> {
@@ -264,7 +264,7 @@ impl Directory {
             let number: Option<u64> = number.parse().ok();
             let kept = number.is_some_and(|number| keep.contains(&number) || live.contains(&number));
             if !kept {
-                match self.leaving.remove(&entry.path()) {
+                match self.removals.remove(&entry.path()) {
                     // A partial Db also removes itself when it is dropped, so it may
                     // be gone already.
                     Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

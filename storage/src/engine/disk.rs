@@ -21,7 +21,7 @@ use super::files::{allocate, failed};
 use super::frame::Header;
 use super::journal;
 use super::pages;
-use super::place::Place;
+use super::place::StorePath;
 use super::sled_reader::SEGMENT_BYTES;
 use super::{FRAME_BYTES_MAX, Faults, Options, frame};
 use crate::error::StorageError;
@@ -34,7 +34,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use stored::Stored;
+use stored::ReadOnlyDb;
 use writable::Writable;
 
 /// How many bytes may be inserted between two fdatasyncs. Beyond this sled may reuse a segment
@@ -53,12 +53,12 @@ const BLOB_CHECK_SYNCS: u64 = 4096;
 /// 16 keys, and each of sled's 256 cache shards keeps at least one leaf, whatever its budget. With
 /// every slot in use a leaf held 9 frames, and the cache took 130 MB (measured over 9,000 frames of
 /// 64 KiB: 283 MB at 1, 60 MB at 8, 42 MB at 16).
-const SPACING: u32 = 8;
+const SLOT_SPACING: u32 = 8;
 /// Number of dummy lookups after a large frame is used. A sled cache shard evicts only after 64
 /// accesses, which is seven frames written or 32 read. The lookups, about 0.4 us each, trigger
 /// eviction sooner: the 60 MB above drop to 28, and neither a LIST nor startup leaves hundreds of
 /// megabytes in the cache.
-const TOUCHES: usize = 40;
+const EVICTION_TOUCHES: usize = 40;
 /// Frames of at least this many bytes are touched.
 const LARGE_BYTES: usize = 16 << 10;
 const _: () = assert!(FRAME_BYTES_MAX <= SEGMENT_BYTES / 72);
@@ -83,9 +83,9 @@ impl RingName {
 
 /// An opened Db with its two rings.
 pub struct Disk {
-    path: Place,
+    path: StorePath,
     /// Read-only access to an existing Db until sled opens it.
-    stored: RwLock<Option<Stored>>,
+    stored: RwLock<Option<ReadOnlyDb>>,
     writable: OnceLock<Writable>,
     file: File,
     without_sync: bool,
@@ -96,13 +96,13 @@ pub struct Disk {
     data_sequence: AtomicU64,
     syncs: AtomicU64,
     /// Whether a sync has failed.
-    refused: AtomicBool,
-    ahead: Ahead,
+    sync_failed: AtomicBool,
+    ahead: Preallocation,
 }
 
 /// The blocks preallocated past the end of the file, as of the last check.
 #[derive(Default)]
-struct Ahead {
+struct Preallocation {
     /// The file's length. sled truncates it occasionally, which also frees these blocks.
     length: AtomicU64,
     /// End of the preallocation if the block count does not reflect it, as on a compressing file
@@ -128,7 +128,7 @@ impl Slots {
 
     /// Returns a slot to the free list. The spacer slots are never handed out.
     pub fn release(&mut self, slot: u32) {
-        if slot.is_multiple_of(SPACING) {
+        if slot.is_multiple_of(SLOT_SPACING) {
             self.free.push_back(slot);
         }
     }
@@ -137,7 +137,7 @@ impl Slots {
 impl Disk {
     fn new(path: &Path, file: File, options: &Options) -> Self {
         Self {
-            path: Place::new(path),
+            path: StorePath::new(path),
             stored: RwLock::default(),
             writable: OnceLock::new(),
             file,
@@ -146,8 +146,8 @@ impl Disk {
             sequence: AtomicU64::new(0),
             data_sequence: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
-            refused: AtomicBool::new(false),
-            ahead: Ahead::default(),
+            sync_failed: AtomicBool::new(false),
+            ahead: Preallocation::default(),
         }
     }
 
@@ -220,7 +220,7 @@ impl Disk {
         if let Some(slot) = slots.free.pop_front() {
             return Ok(slot);
         }
-        let first = slots.made.next_multiple_of(SPACING);
+        let first = slots.made.next_multiple_of(SLOT_SPACING);
         for slot in slots.made..first + SLOTS_STEP {
             self.mark(ring, slot)?;
             slots.found(slot, slot > first);
@@ -243,7 +243,7 @@ impl Disk {
         let tree = self.ring(ring);
         guarded(&self.path, what, || {
             tree.insert(slot.to_be_bytes(), value)?;
-            let_go(tree, slot, value.len())
+            force_eviction(tree, slot, value.len())
         })
     }
 
@@ -253,7 +253,7 @@ impl Disk {
             None => self.stored_value(ring, slot)?.map(sled::IVec::from),
             Some(_) => guarded(&self.path, "read of a frame", || {
                 let value = self.ring(ring).get(slot.to_be_bytes())?;
-                let_go(self.ring(ring), slot, value.as_ref().map_or(0, |value| value.len()))?;
+                force_eviction(self.ring(ring), slot, value.as_ref().map_or(0, |value| value.len()))?;
                 Ok(value)
             })?,
         };
@@ -315,7 +315,7 @@ impl Disk {
         if !self.without_sync {
             self.file
                 .sync_data()
-                .inspect_err(|_| self.refused.store(true, Ordering::Relaxed))
+                .inspect_err(|_| self.sync_failed.store(true, Ordering::Relaxed))
                 .map_err(failed("sync", &self.file_path()))?;
         }
         let count = self.syncs.fetch_add(1, Ordering::Relaxed) + 1;
@@ -325,20 +325,20 @@ impl Disk {
     /// Suppresses sled's final sync after a failed one, because it would panic. The process is
     /// about to exit.
     pub fn abandon(&self) {
-        if self.refused.load(Ordering::Relaxed) {
+        if self.sync_failed.load(Ordering::Relaxed) {
             std::mem::forget(self.writable().db.clone());
         }
     }
 
     /// Records a clean shutdown for the next start. Call it right after a sync.
-    pub fn note_end(&self) {
+    pub fn record_clean_shutdown(&self) {
         if !self.without_sync {
-            pages::note_end(&self.file, &self.path);
+            pages::record_clean_shutdown(&self.file, &self.path);
         }
     }
 
     /// How many bytes the file can grow without new blocks.
-    pub fn ahead_bytes(&self) -> u64 {
+    pub fn preallocated_bytes(&self) -> u64 {
         let Ok(file) = self.file.metadata() else { return 0 };
         let (length, blocks) = (file.len(), file.blocks() * 512);
         if length < self.ahead.length.swap(length, Ordering::Relaxed) {
@@ -348,7 +348,7 @@ impl Disk {
     }
 
     /// Preallocates blocks past the end of the file without changing its length.
-    pub fn allocate_ahead(&self, bytes: u64) -> std::io::Result<()> {
+    pub fn preallocate(&self, bytes: u64) -> std::io::Result<()> {
         let end = self.file.metadata()?.len();
         allocate(&self.file, end, bytes)?;
         // Counted blocks are not remembered: sled may truncate and regrow the file between checks.
@@ -358,7 +358,7 @@ impl Disk {
     }
 
     /// Frees the preallocated blocks.
-    pub fn release_ahead(&self) {
+    pub fn release_preallocated(&self) {
         if let Err(error) = self.file.metadata().and_then(|file| self.file.set_len(file.len())) {
             tracing::debug!(%error, "cannot release the headroom");
         }
@@ -372,8 +372,8 @@ impl Disk {
 
 /// Makes sled's cache evict a frame that was just used. It is rarely needed again soon, but sled
 /// keeps it until its next eviction pass.
-fn let_go(tree: &sled::Tree, slot: u32, bytes: usize) -> sled::Result<()> {
-    let touches = if bytes < LARGE_BYTES { 0 } else { TOUCHES };
+fn force_eviction(tree: &sled::Tree, slot: u32, bytes: usize) -> sled::Result<()> {
+    let touches = if bytes < LARGE_BYTES { 0 } else { EVICTION_TOUCHES };
     (0..touches).try_for_each(|_| tree.contains_key(slot.to_be_bytes()).map(drop))
 }
 

@@ -83,16 +83,16 @@ pub fn restrict(path: &Path) {
 ///
 /// Closing it is not enough: a child process inherits the descriptor between fork and exec, and
 /// would hold the lock that long.
-pub struct Locked(File);
+pub struct LockedFile(File);
 
-impl Locked {
+impl LockedFile {
     /// Wraps a file that was just locked.
     pub fn new(file: File) -> Self {
         Self(file)
     }
 }
 
-impl Deref for Locked {
+impl Deref for LockedFile {
     type Target = File;
 
     fn deref(&self) -> &File {
@@ -100,7 +100,7 @@ impl Deref for Locked {
     }
 }
 
-impl Drop for Locked {
+impl Drop for LockedFile {
     fn drop(&mut self) {
         // If this fails, closing the file releases the lock.
         let _ = self.0.unlock();
@@ -111,7 +111,7 @@ impl Drop for Locked {
 ///
 /// # Errors
 /// Another process holds the lock, or the file system does not support locks.
-pub fn lock(directory: &Path) -> Result<Locked, StorageError> {
+pub fn lock(directory: &Path) -> Result<LockedFile, StorageError> {
     let path = directory.join("LOCK");
     let is_new = fs::symlink_metadata(&path).is_err();
     let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path).map_err(failed("open", &path))?;
@@ -119,7 +119,7 @@ pub fn lock(directory: &Path) -> Result<Locked, StorageError> {
         keep_owner(&path);
     }
     match file.try_lock() {
-        Ok(()) => Ok(Locked(file)),
+        Ok(()) => Ok(LockedFile(file)),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked(directory.to_path_buf())),
         Err(TryLockError::Error(error)) => {
             let detail = format!(
@@ -132,14 +132,14 @@ pub fn lock(directory: &Path) -> Result<Locked, StorageError> {
 
 /// Keeps a member from starting in a directory while it is read, and creates nothing. Where the
 /// file is missing or can't be locked, no member can be running.
-pub fn lock_shared(directory: &Path) -> Result<Option<Locked>, StorageError> {
+pub fn lock_shared(directory: &Path) -> Result<Option<LockedFile>, StorageError> {
     let path = directory.join("LOCK");
     let file = match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(failed("read", &path))?,
     };
     match file.try_lock_shared() {
-        Ok(()) => Ok(Some(Locked(file))),
+        Ok(()) => Ok(Some(LockedFile(file))),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked(directory.to_path_buf())),
         Err(TryLockError::Error(_)) => Ok(None),
     }
@@ -180,14 +180,14 @@ pub fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// every sync while it frees blocks: about 1 ms per step, against 100 ms for a whole 200 MB file. A
 /// file with another hard link is a backup and is left intact. After a failure the removal frees
 /// the rest.
-pub fn empty_gently(file: &File) {
+pub fn truncate_gradually(file: &File) {
     const STEP_BYTES: u64 = 2 << 20;
     let Some(about) = file.metadata().ok().filter(|about| about.nlink() == 1) else { return };
     let _ = (0..about.len().div_ceil(STEP_BYTES)).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
 }
 
 /// Whether the error is ENOSPC or EDQUOT.
-pub fn is_refusal(error: &io::Error) -> bool {
+pub fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -202,7 +202,7 @@ mod tests {
         let file = File::create(&path).expect("a file");
         file.set_len(5_000_000).expect("it grows");
         let left = || {
-            empty_gently(&file);
+            truncate_gradually(&file);
             file.metadata().expect("it is there").len()
         };
         fs::hard_link(&path, &link).expect("a hard link");

@@ -15,7 +15,7 @@
 
 use super::directory::Directory;
 use super::disk::Disk;
-use super::files::{allocate, is_refusal};
+use super::files::{allocate, is_out_of_space};
 use super::space::{Space, disk_space};
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -39,7 +39,7 @@ pub fn keep_reserve(directory: &Path) {
         .and_then(|file| allocate(&file, 0, space.reserve()));
     // Keep the empty file if fallocate is unsupported, so that it is not retried.
     let outcome = match made {
-        Err(error) if is_refusal(&error) => std::fs::remove_file(&unfinished).and(Err(error)),
+        Err(error) if is_out_of_space(&error) => std::fs::remove_file(&unfinished).and(Err(error)),
         _ => std::fs::rename(&unfinished, &path),
     };
     if let Err(error) = outcome {
@@ -61,39 +61,39 @@ pub fn free_reserve(directory: &Path) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Headroom {
     /// Nothing may be written.
-    Spent,
+    Exhausted,
     /// At least a quarter of it.
-    Left,
+    Available,
 }
 
 impl Headroom {
     fn of(bytes: u64, wanted: u64) -> Self {
-        if bytes >= wanted / 4 { Self::Left } else { Self::Spent }
+        if bytes >= wanted / 4 { Self::Available } else { Self::Exhausted }
     }
 }
 
 /// Whether the disk will still be low once only one Db remains, the store or its copy.
-fn is_low_for_long(directory: &Directory, disk: &Disk) -> bool {
-    let beside = directory.bytes_beside(disk.path());
+fn is_persistently_low(directory: &Directory, disk: &Disk) -> bool {
+    let beside = directory.other_db_bytes(disk.path());
     // Read second, because the other Db may be removed in between.
     disk_space(directory.path()).is_some_and(|space| Space { free: space.free + beside, ..space }.is_low())
 }
 
 /// Replenishes the headroom if much of it is used. Returns its state, and whether it is as large as
 /// it can be.
-fn fill_up(disk: &Disk, wanted: u64, free: u64) -> (Headroom, bool) {
-    if disk.ahead_bytes() >= wanted / 4 * 3 {
-        return (Headroom::Left, true);
+fn replenish(disk: &Disk, wanted: u64, free: u64) -> (Headroom, bool) {
+    if disk.preallocated_bytes() >= wanted / 4 * 3 {
+        return (Headroom::Available, true);
     }
     for bytes in [wanted, wanted / 2, wanted / 4] {
-        match disk.allocate_ahead(bytes) {
+        match disk.preallocate(bytes) {
             Ok(()) => return (Headroom::of(bytes, wanted), bytes == wanted),
-            Err(error) if is_refusal(&error) => {}
+            Err(error) if is_out_of_space(&error) => {}
             // No preallocation on this file system, so rely on free space.
             Err(_) => return (Headroom::of(free, wanted), true),
         }
     }
-    (Headroom::of(disk.ahead_bytes(), wanted), false)
+    (Headroom::of(disk.preallocated_bytes(), wanted), false)
 }
 
 /// The shared low-disk flag.
@@ -105,13 +105,13 @@ pub struct DiskWatch {
 impl DiskWatch {
     /// Replenishes a file's headroom if necessary and returns its state. It takes microseconds.
     pub fn fill_headroom(&self, directory: &Directory, disk: &Disk) -> Headroom {
-        let Some(space) = disk_space(directory.path()) else { return Headroom::Left };
+        let Some(space) = disk_space(directory.path()) else { return Headroom::Available };
         let wanted = space.headroom();
-        let (headroom, is_whole) = fill_up(disk, wanted, space.free);
+        let (headroom, is_whole) = replenish(disk, wanted, space.free);
         let is_low = match space.is_low() {
-            true => is_low_for_long(directory, disk),
+            true => is_persistently_low(directory, disk),
             // A copy of the store may hold the missing space, and will release it.
-            false => !is_whole && directory.bytes_beside(disk.path()) < wanted,
+            false => !is_whole && directory.other_db_bytes(disk.path()) < wanted,
         };
         self.low.store(is_low, Ordering::Relaxed);
         headroom
@@ -135,19 +135,19 @@ mod tests {
         let disk = Disk::create(&directory.db(1), &crate::engine::Options::default()).expect("it opens");
         let total = disk_space(path.path()).expect("a disk").total;
         let wanted = Space { total, free: 0 }.headroom();
-        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Left);
+        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Available);
         let ahead = || {
             let file = std::fs::metadata(disk.file_path()).expect("it is there");
             (file.blocks() * 512).saturating_sub(file.len())
         };
         assert!(ahead() >= wanted, "{} bytes preallocated, expected {wanted}", ahead());
-        assert!(disk.ahead_bytes() >= wanted);
+        assert!(disk.preallocated_bytes() >= wanted);
 
         // sled truncates its file, which frees these blocks.
         let file = std::fs::OpenOptions::new().write(true).open(disk.file_path()).expect("it opens");
         file.set_len(file.metadata().expect("it is there").len() / 2).expect("it is truncated");
-        assert!(disk.ahead_bytes() < wanted / 4, "{}", disk.ahead_bytes());
-        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Left);
+        assert!(disk.preallocated_bytes() < wanted / 4, "{}", disk.preallocated_bytes());
+        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Available);
         assert!(ahead() >= wanted);
     }
 }

@@ -24,8 +24,8 @@
 //! and startup fails if the file is missing, truncated, or older than `SYNCED` records.
 
 use super::LogEntry;
-use super::direct::Direct;
-use super::files::{Locked, create_durably, disable_copy_on_write, failed, sync_directory};
+use super::direct::DirectWriter;
+use super::files::{LockedFile, create_durably, disable_copy_on_write, failed, sync_directory};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::Bytes;
@@ -55,13 +55,13 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// The Db's reference to its journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct JournalRef {
     id: u64,
     epoch: u64,
     pub(super) path: PathBuf,
 }
 
-impl Mark {
+impl JournalRef {
     fn encode(&self) -> Vec<u8> {
         [&self.id.to_le_bytes()[..], &self.epoch.to_le_bytes(), self.path.as_os_str().as_bytes()].concat()
     }
@@ -79,16 +79,16 @@ impl Mark {
 }
 
 /// Identifies a record: journal id, epoch, record number.
-pub type Record = [u64; 3];
+pub type RecordId = [u64; 3];
 
 /// The value of the key while there is no journal.
 pub const CLOSED: &[u8] = &[];
 
 /// The open journal, owned by the writer thread.
 pub struct Journal {
-    file: Locked,
+    file: LockedFile,
     /// Direct I/O on the same file, if supported.
-    direct: Option<Direct>,
+    direct: Option<DirectWriter>,
     path: PathBuf,
     id: u64,
     epoch: u64,
@@ -116,8 +116,8 @@ impl Journal {
         let filled = locked().and_then(|()| fill()).and_then(|()| file.sync_all());
         let named = || [Some(&*directory), directory.parent()].into_iter().flatten().try_for_each(sync_directory);
         filled.and_then(|()| named()).inspect_err(|_| remove(&path))?;
-        let direct = Direct::open(&path);
-        Ok(Self { file: Locked::new(file), direct, path, id, epoch: 0, records: 0, end: 0, next: vec![0; HEADER] })
+        let direct = DirectWriter::open(&path);
+        Ok(Self { file: LockedFile::new(file), direct, path, id, epoch: 0, records: 0, end: 0, next: vec![0; HEADER] })
     }
 
     /// The file's path.
@@ -141,11 +141,11 @@ impl Journal {
     }
 
     fn mark(&self, epoch: u64) -> Vec<u8> {
-        Mark { id: self.id, epoch, path: self.path.clone() }.encode()
+        JournalRef { id: self.id, epoch, path: self.path.clone() }.encode()
     }
 
     /// Starts a new epoch. The Db must have been synced with [`Self::next_mark`].
-    pub fn begin_anew(&mut self) {
+    pub fn start_epoch(&mut self) {
         (self.epoch, self.records, self.end) = (self.epoch + 1, 0, 0);
     }
 
@@ -181,7 +181,7 @@ impl Journal {
     }
 
     /// Makes the next record durable.
-    pub fn write(&mut self, committed: Option<LogPosition>, without_sync: bool) -> io::Result<Record> {
+    pub fn write(&mut self, committed: Option<LogPosition>, without_sync: bool) -> io::Result<RecordId> {
         let items = u32::try_from(self.next.len() - HEADER).map_err(|_| ErrorKind::FileTooLarge)?;
         let (term, index) = committed.map_or((0, 0), |at| (at.term, at.index + 1));
         self.next[4..8].copy_from_slice(&items.to_le_bytes());
@@ -230,7 +230,7 @@ impl Journal {
 
 /// Removes orphaned journals next to the Db, left by an interrupted startup. The directory is
 /// locked, so they cannot belong to another process.
-pub fn remove_unnamed(directory: &Path) {
+pub fn remove_orphans(directory: &Path) {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_journal = |name: &std::ffi::OsStr| {
         let id = name.to_str().and_then(|name| name.strip_prefix("rusd-")?.strip_suffix(SUFFIX));
@@ -258,7 +258,7 @@ pub fn remove(path: &Path) {
 
 /// The contents of a journal.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct JournalContents {
     records: u64,
     pub(super) vote: Option<Bytes>,
     pub(super) entries: Vec<LogEntry>,
@@ -268,10 +268,10 @@ pub struct Found {
 }
 
 /// The five integers of a record's header, and its items.
-type Whole = ([u64; 5], Bytes);
+type RawRecord = ([u64; 5], Bytes);
 
 /// Returns the record that begins at `at`, if one does.
-fn record_at(file: &Bytes, at: usize) -> Option<Whole> {
+fn record_at(file: &Bytes, at: usize) -> Option<RawRecord> {
     let header = file.get(at..at + HEADER)?;
     let length = u32::from_le_bytes(header[4..8].try_into().expect("four bytes")) as usize;
     let end = (at + HEADER).checked_add(length).filter(|end| *end <= file.len())?;
@@ -283,8 +283,8 @@ fn record_at(file: &Bytes, at: usize) -> Option<Whole> {
 /// Reads the records of an epoch, and returns them with their end offset. The first incomplete
 /// record is a torn write and was never acknowledged, since the next starts only once it is
 /// durable. So if a later one exists, this one is corrupt or the Db was rolled back.
-fn read(file: &Bytes, id: u64, epoch: u64) -> (Found, usize) {
-    let (mut at, mut found) = (0, Found::default());
+fn read(file: &Bytes, id: u64, epoch: u64) -> (JournalContents, usize) {
+    let (mut at, mut found) = (0, JournalContents::default());
     while let Some(([of, during, number, term, next], items)) = record_at(file, at) {
         if (of, during, number) != (id, epoch, found.records) || !found.take(&items) {
             break;
@@ -298,14 +298,14 @@ fn read(file: &Bytes, id: u64, epoch: u64) -> (Found, usize) {
 }
 
 /// Whether the file has a newer record at or after offset `end`.
-fn goes_on(file: &Bytes, end: usize, [id, epoch, records]: Record) -> bool {
+fn has_later_records(file: &Bytes, end: usize, [id, epoch, records]: RecordId) -> bool {
     let (bytes, name) = (&file[..], id.to_le_bytes());
     // The journal id is at offset 8 of each record.
     let ids = (end + 8..bytes.len()).filter(|at| bytes[*at] == name[0] && bytes[*at..].starts_with(&name));
     ids.filter_map(|at| record_at(file, at - 8)).any(|([_, during, number, ..], _)| (during, number) >= (epoch, records))
 }
 
-impl Found {
+impl JournalContents {
     /// Decodes a record's items. Returns false if they are malformed.
     fn take(&mut self, items: &Bytes) -> bool {
         let mut at = 0;
@@ -332,13 +332,13 @@ impl Found {
 }
 
 /// Decodes the Db's key, which references the previous run's journal, if any.
-pub fn left_behind(key: Option<Vec<u8>>, damaged: impl FnOnce() -> StorageError) -> Result<Option<Mark>, StorageError> {
-    key.map_or(Ok(None), |bytes| Mark::decode(&bytes).ok_or_else(damaged))
+pub fn decode_key(key: Option<Vec<u8>>, damaged: impl FnOnce() -> StorageError) -> Result<Option<JournalRef>, StorageError> {
+    key.map_or(Ok(None), |bytes| JournalRef::decode(&bytes).ok_or_else(damaged))
 }
 
 /// Whether the file predates the given record. Since that was written, the file has started with a
 /// record of the same or a later epoch.
-fn predates(file: &Bytes, [id, epoch, _]: Record) -> bool {
+fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
     match record_at(file, 0) {
         Some(([of, during, ..], _)) => of != id || during < epoch,
         None => file.iter().all(|byte| *byte == 0),
@@ -346,14 +346,14 @@ fn predates(file: &Bytes, [id, epoch, _]: Record) -> bool {
 }
 
 /// Reads the previous run's journal at `path` and checks that it is complete.
-pub fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_sync: bool) -> Result<Found, StorageError> {
+pub fn read_file(path: &Path, mark: &JournalRef, promised: Option<RecordId>, without_sync: bool) -> Result<JournalContents, StorageError> {
     let opened = File::open(path).and_then(|file| match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
         _ => Ok(file),
     });
     let file = match opened {
         Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found { lost: Some(error.to_string()), ..Found::default() }),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(JournalContents { lost: Some(error.to_string()), ..JournalContents::default() }),
         // In use by another process, or not accessible.
         Err(error) => return Err(failed("read the journal", path)(error)),
     };
@@ -364,7 +364,7 @@ pub fn look_into(path: &Path, mark: &Mark, promised: Option<Record>, without_syn
     let (mut found, end) = read(&bytes, mark.id, mark.epoch);
     let had_more = promised.is_some_and(|[id, epoch, number]| (id, epoch) == (mark.id, mark.epoch) && number >= found.records);
     // Without syncs, writes may reach the disk out of order.
-    if had_more || !without_sync && goes_on(&bytes, end, [mark.id, mark.epoch, found.records]) {
+    if had_more || !without_sync && has_later_records(&bytes, end, [mark.id, mark.epoch, found.records]) {
         found.lost = Some(format!("{} records can be read, and there were more", found.records));
     } else if let Some(error) = failure {
         found.lost = Some(error.to_string());

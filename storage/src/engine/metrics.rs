@@ -23,28 +23,28 @@ pub struct EngineMetrics {
     pub inserts: Histogram,
     /// Seconds for which each defragmentation's cutover blocked writes.
     pub moves: Histogram,
-    recent: Mutex<Recent>,
+    recent: Mutex<RecentSyncs>,
 }
 
 /// A slower fdatasync is logged, as in etcd.
-const SLOW_SYNC: Duration = Duration::from_secs(1);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(1);
 /// This many consecutive slow syncs indicate a slow disk.
-const HABIT: usize = 3;
+const SLOW_SYNC_STREAK: usize = 3;
 
 /// The last syncs, and the one that is running.
 #[derive(Debug, Default)]
-struct Recent {
+struct RecentSyncs {
     running: Option<Instant>,
     /// When each sync began and how long it took, the oldest first.
     last: std::collections::VecDeque<(Instant, Duration)>,
 }
 
-impl Recent {
-    fn is_sick(&self, now: Instant, slow: Duration, long: Duration) -> bool {
+impl RecentSyncs {
+    fn is_slow(&self, now: Instant, slow: Duration, long: Duration) -> bool {
         if self.running.is_some_and(|began| now - began >= long) {
             return true;
         }
-        let habit = self.last.len() == HABIT && self.last.iter().all(|(_, took)| *took >= slow);
+        let habit = self.last.len() == SLOW_SYNC_STREAK && self.last.iter().all(|(_, took)| *took >= slow);
         // Ignore slow syncs from long ago.
         let fresh = self.last.back().is_some_and(|(began, took)| now - (*began + *took) < long);
         habit && fresh
@@ -59,15 +59,15 @@ impl EngineMetrics {
 
     /// Whether the disk is slow: the last three syncs each took at least `slow` and the newest
     /// ended less than `stall` ago, or one sync has been running for `stall`.
-    pub fn is_sick(&self, slow: Duration, long: Duration) -> bool {
-        self.recent.lock().is_sick(Instant::now(), slow, long)
+    pub fn is_slow(&self, slow: Duration, long: Duration) -> bool {
+        self.recent.lock().is_slow(Instant::now(), slow, long)
     }
 
     /// Records the end of the running fdatasync and logs it if slow, with etcd's message, which
     /// operators search for.
     pub fn fdatasynced(&self, took: Duration) {
-        if took > SLOW_SYNC {
-            tracing::warn!(?took, expected_duration = ?SLOW_SYNC, "slow fdatasync");
+        if took > SLOW_SYNC_THRESHOLD {
+            tracing::warn!(?took, expected_duration = ?SLOW_SYNC_THRESHOLD, "slow fdatasync");
         }
         self.synced(took);
     }
@@ -77,7 +77,7 @@ impl EngineMetrics {
         let mut recent = self.recent.lock();
         if let Some(began) = recent.running.take() {
             recent.last.push_back((began, took));
-            if recent.last.len() > HABIT {
+            if recent.last.len() > SLOW_SYNC_STREAK {
                 recent.last.pop_front();
             }
         }
@@ -106,20 +106,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_sick_by_habit_or_when_it_hangs() {
+    fn a_disk_is_slow_after_a_streak_or_a_stall() {
         let (slow, long) = (Duration::from_secs(1), Duration::from_secs(5));
         let begin = Instant::now();
         let at = |secs: u64| begin + Duration::from_secs(secs);
-        let took = |last: &[(u64, u64)], running: Option<u64>| Recent {
+        let took = |last: &[(u64, u64)], running: Option<u64>| RecentSyncs {
             running: running.map(at),
             last: last.iter().map(|(began, took)| (at(*began), Duration::from_secs(*took))).collect(),
         };
-        assert!(!took(&[], None).is_sick(at(9), slow, long));
-        assert!(!took(&[(0, 2), (2, 2)], None).is_sick(at(4), slow, long), "two are not a streak");
-        assert!(took(&[(0, 2), (2, 2), (4, 2)], None).is_sick(at(6), slow, long));
-        assert!(!took(&[(0, 2), (2, 0), (4, 2)], None).is_sick(at(6), slow, long), "one was quick");
-        assert!(!took(&[(0, 2), (2, 2), (4, 2)], None).is_sick(at(60), slow, long), "long ago");
-        assert!(!took(&[], Some(0)).is_sick(at(4), slow, long));
-        assert!(took(&[], Some(0)).is_sick(at(5), slow, long));
+        assert!(!took(&[], None).is_slow(at(9), slow, long));
+        assert!(!took(&[(0, 2), (2, 2)], None).is_slow(at(4), slow, long), "two are not a streak");
+        assert!(took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(6), slow, long));
+        assert!(!took(&[(0, 2), (2, 0), (4, 2)], None).is_slow(at(6), slow, long), "one was quick");
+        assert!(!took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(60), slow, long), "long ago");
+        assert!(!took(&[], Some(0)).is_slow(at(4), slow, long));
+        assert!(took(&[], Some(0)).is_slow(at(5), slow, long));
     }
 }

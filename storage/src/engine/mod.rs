@@ -45,27 +45,27 @@ mod start;
 mod state;
 mod writer;
 
-pub use content::{FrameId, LogEntry, Recovered, Shown, Span, StateFrame};
+pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
 pub use files::{lock, sync_directory, write_synced};
 pub use metrics::EngineMetrics;
 pub use options::{Faults, Options};
-pub use space::{Space, disk_space, free_bytes, megabytes};
-pub use start::Verified;
-pub use state::Incoming;
+pub use space::{Space, disk_space, free_bytes, format_mib};
+pub use start::VerifiedStore;
+pub use state::IncomingDb;
 
 use crate::error::StorageError;
 use crate::measure::Measures;
 use crate::types::LogPosition;
 use bytes::Bytes;
-use copy::Copied;
+use copy::DbCopy;
 use directory::Directory;
 use disk::Disk;
 use frame::REPLACED_MAX;
 use headroom::DiskWatch;
 use log::{LogFrame, LogView};
 use parking_lot::{Mutex, RwLock};
-use queue::{Job, Queue, Switched};
-use state::{States, Stored};
+use queue::{Job, Queue, SwitchPositions};
+use state::{FrameLocations, FrameLocation};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -98,7 +98,7 @@ struct Shared {
     options: Options,
     disk: RwLock<Arc<Disk>>,
     log: Mutex<LogView>,
-    state: Mutex<States>,
+    state: Mutex<FrameLocations>,
     queue: Queue,
     next_id: Arc<AtomicU64>,
     next_job: AtomicU64,
@@ -123,13 +123,13 @@ struct Shared {
 impl Shared {
     /// Replaces the Db, the state frames and the log frames at once, so that a reader sees either
     /// all of the old or all of the new.
-    fn become_current(&self, number: u64, disk: Arc<Disk>, mut state: States, frames: VecDeque<LogFrame>, purged: Option<LogPosition>) {
+    fn swap_db(&self, number: u64, disk: Arc<Disk>, mut state: FrameLocations, frames: VecDeque<LogFrame>, purged: Option<LogPosition>) {
         let mut current = self.disk.write();
         self.current_db.store(number, Ordering::Release);
         let mut states = self.state.lock();
         let mut log = self.log.lock();
         // Frames that were queued for the new state after the switch stay listed.
-        state.extend(states.drain().filter(|(_, stored)| matches!(stored, Stored::Queued(_))));
+        state.extend(states.drain().filter(|(_, stored)| matches!(stored, FrameLocation::Queued(_))));
         *states = state;
         log.frames = frames.into();
         purged.into_iter().for_each(|upto| log.purge(upto));
@@ -276,7 +276,7 @@ impl Engine {
 
     fn register(&self, frame: &StateFrame) -> FrameId {
         let id = self.shared().next_id.fetch_add(1, Ordering::Relaxed);
-        self.shared().state.lock().insert(id, Stored::Queued(frame.body.clone()));
+        self.shared().state.lock().insert(id, FrameLocation::Queued(frame.body.clone()));
         FrameId(id)
     }
 
@@ -326,8 +326,8 @@ impl Engine {
         };
         match stored {
             None => Ok(None),
-            Some(Stored::Queued(body)) => Ok(Some(body)),
-            Some(Stored::Slots { slots, .. }) => disk.read_run(disk::RingName::State, id.0, &slots),
+            Some(FrameLocation::Queued(body)) => Ok(Some(body)),
+            Some(FrameLocation::Slots { slots, .. }) => disk.read_run(disk::RingName::State, id.0, &slots),
         }
     }
 
@@ -379,18 +379,18 @@ impl Engine {
 
     /// Creates a partial Db beside the current one, to be filled while a snapshot is received. What
     /// an earlier attempt left is removed first.
-    pub fn begin_install(&self) -> Result<Incoming, StorageError> {
+    pub fn begin_install(&self) -> Result<IncomingDb, StorageError> {
         let shared = self.shared();
         shared.directory.remove_partial(|| shared.current_db.load(Ordering::Acquire))?;
         let number = shared.last_db.fetch_add(1, Ordering::Relaxed) + 1;
-        Incoming::create(&shared.directory, number, &shared.options, Arc::clone(&shared.next_id))
+        IncomingDb::create(&shared.directory, number, &shared.options, Arc::clone(&shared.next_id))
     }
 
     /// Preallocates the headroom of `incoming` while the current Db still exists.
     ///
     /// # Errors
     /// The disk is too full for both.
-    pub fn reserve_for(&self, incoming: &Incoming) -> Result<(), StorageError> {
+    pub fn reserve_for(&self, incoming: &IncomingDb) -> Result<(), StorageError> {
         incoming.reserve(self.shared())
     }
 
@@ -398,18 +398,18 @@ impl Engine {
     /// (`last`) and the log entries after `last`, syncs, durably renames the pointer file,
     /// and removes the old Db. From then on the frame ids of `incoming` are valid and all
     /// older ones aren't.
-    pub fn switch(&self, incoming: Incoming, last: LogPosition, done: Completion) {
+    pub fn switch(&self, incoming: IncomingDb, last: LogPosition, done: Completion) {
         self.switch_behind(incoming, last, last, done);
     }
 
     /// Like [`Self::switch`] for a state up to `applied`, but the log begins after `floor`,
     /// which may be older.
-    pub fn switch_behind(&self, incoming: Incoming, applied: LogPosition, floor: LogPosition, done: Completion) {
-        self.push(Job::Switch(Box::new(incoming), Switched { applied, floor }, done));
+    pub fn switch_behind(&self, incoming: IncomingDb, applied: LogPosition, floor: LogPosition, done: Completion) {
+        self.push(Job::Switch(Box::new(incoming), SwitchPositions { applied, floor }, done));
     }
 
     /// Makes a copy the current Db, and blocks until it is.
-    fn go_on_in(&self, copy: Copied) -> Result<(), StorageError> {
+    fn cut_over_to(&self, copy: DbCopy) -> Result<(), StorageError> {
         let (done, moved) = mpsc::sync_channel(1);
         self.push(Job::Move(Box::new(copy), Box::new(move |result| drop(done.send(result)))));
         moved.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
@@ -431,9 +431,9 @@ impl Engine {
     }
 
     /// Bytes that will be free once only one Db remains, the store or its copy.
-    pub fn free_bytes_for_long(&self) -> Option<u64> {
+    pub fn eventual_free_bytes(&self) -> Option<u64> {
         let directory = &self.shared().directory;
-        let beside = directory.bytes_beside(self.shared().disk.read().path());
+        let beside = directory.other_db_bytes(self.shared().disk.read().path());
         Some(directory.free_bytes()? + beside)
     }
 

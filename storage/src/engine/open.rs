@@ -19,12 +19,12 @@ use super::journal;
 use super::log::{LogFrame, LogView};
 use super::queue::Queue;
 use super::replay::replay;
-use super::start::Verified;
-use super::state::Stored;
+use super::start::VerifiedStore;
+use super::state::FrameLocation;
 use super::writer::{Writer, decode_position};
-use super::{Engine, FrameId, Inner, Options, Recovered, Shared, Shown, StateFrame};
+use super::{Engine, FrameId, Inner, Options, Recovered, Shared, RecoveryEvent, StateFrame};
 use crate::error::StorageError;
-use crate::headway::Headway;
+use crate::headway::ProgressTracker;
 use crate::types::LogPosition;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -33,7 +33,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-type Visit<'a> = &'a mut dyn FnMut(Shown) -> Result<(), StorageError>;
+type Visit<'a> = &'a mut dyn FnMut(RecoveryEvent) -> Result<(), StorageError>;
 
 /// A frame or run, as its slots describe it.
 struct Run {
@@ -69,7 +69,7 @@ impl Engine {
     /// Locks the member directory, verifies every frame of the current Db, and passes each complete
     /// state frame to `visit` in no particular order. If a frame turns out to be replaced by
     /// another, the visit restarts without it. An existing store is not modified.
-    pub fn verify(directory: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, StorageError> {
+    pub fn verify(directory: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedStore, StorageError> {
         verify(directory, options, visit)
     }
 }
@@ -93,18 +93,18 @@ fn open_disk(directory: &Directory, current: &Current, options: &Options) -> Res
     }
 }
 
-fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, StorageError> {
+fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedStore, StorageError> {
     let (directory, current) = Directory::open(path, options.read_only)?;
-    let headway = Arc::clone(&options.headway);
+    let headway = Arc::clone(&options.progress);
     headway.begin("opening the data file", 0, 0);
     let (number, disk) = open_disk(&directory, &current, &options)?;
     let floor = floor_of(&disk)?;
     let vote = disk.get_meta("vote")?.map(Bytes::from);
-    let journal = journal::left_behind(disk.get_meta(journal::KEY)?, || damaged(&disk, "journal key", "it can't be decoded"))?;
+    let journal = journal::decode_key(disk.get_meta(journal::KEY)?, || damaged(&disk, "journal key", "it can't be decoded"))?;
     let mut log = load(&disk, RingName::Log, floor, &headway, &mut |_, _| Ok(()))?;
-    let mut runs = Runs { visit: &mut *visit, parts: HashMap::new(), bytes: 0, bytes_max: options.run_bytes_max, later: HashSet::new() };
+    let mut runs = RunAssembler { visit: &mut *visit, parts: HashMap::new(), bytes: 0, bytes_max: options.run_bytes_max, deferred: HashSet::new() };
     let mut state = load(&disk, RingName::State, None, &headway, &mut |header, body| runs.part(header, body))?;
-    let later = runs.later;
+    let later = runs.deferred;
     disk.check_watermark()?;
     let synced = disk.synced();
     headway.begin("checking the data", 0, 0);
@@ -114,12 +114,12 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, S
     let frame_bytes = log.runs.values().chain(state.runs.values()).map(Run::bytes).sum();
     let state_upto = state.runs.values().map(|run| run.header.span.last).max();
     if voided {
-        visit(Shown::Anew)?;
-        show(&disk, &state, &mut |_| true, visit)?;
+        visit(RecoveryEvent::Reset)?;
+        replay_frames(&disk, &state, &mut |_| true, visit)?;
     } else {
-        show(&disk, &state, &mut |id| later.contains(&id), visit)?;
+        replay_frames(&disk, &state, &mut |id| later.contains(&id), visit)?;
     }
-    let states = state.runs.iter().map(|(id, run)| (*id, Stored::Slots { slots: run.slots(), bytes: run.bytes() })).collect();
+    let states = state.runs.iter().map(|(id, run)| (*id, FrameLocation::Slots { slots: run.slots(), bytes: run.bytes() })).collect();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
     let mut recovered = Recovered { vote: vote.clone(), purged: floor, last: view.last, committed: recovered_log.committed };
     let disk = Arc::new(disk);
@@ -148,13 +148,13 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<Verified, S
     });
     let writer = Writer::new(Arc::clone(&shared), disk, [log.slots, state.slots], vote, floor, state_upto);
     let engine = Engine { inner: Arc::new(Inner { shared, thread: Mutex::default() }) };
-    let journal = journal.map(|mark| replay(&engine, &mark, synced.promised, &mut recovered)).transpose()?;
+    let journal = journal.map(|mark| replay(&engine, &mark, synced.journal_record, &mut recovered)).transpose()?;
     if engine.shared().options.read_only || engine.shared().options.newest_commit {
         recovered.committed = recovered.committed.max(committed_part(&engine, synced.committed, recovered.last)?);
         // Otherwise the next checkpoint would record the journal's older position.
         *engine.shared().committed.lock() = recovered.committed;
     }
-    Ok(Verified { engine, recovered, writer, wiped, journal })
+    Ok(VerifiedStore { engine, recovered, writer, wiped, journal })
 }
 
 /// The committed prefix of the log, given that `known` is committed. A leader never overwrites its
@@ -179,26 +179,26 @@ fn damaged(disk: &Disk, what: &str, detail: impl Into<String>) -> StorageError {
 /// Reassembles runs while a ring is scanned and passes each complete body to the visitor; a second
 /// read of a large state would double the time. A run's parts may be far apart, so one that would
 /// exceed the memory budget is deferred to a second pass.
-struct Runs<'a> {
+struct RunAssembler<'a> {
     visit: Visit<'a>,
     /// The parts found so far of runs that are incomplete, by the id of the run.
     parts: HashMap<u64, Vec<(u32, Bytes)>>,
     /// Bytes of these parts.
     bytes: usize,
     bytes_max: usize,
-    later: HashSet<u64>,
+    deferred: HashSet<u64>,
 }
 
-impl Runs<'_> {
+impl RunAssembler<'_> {
     fn part(&mut self, header: &Header, part: Bytes) -> Result<(), StorageError> {
         let body = if header.parts == 1 { Some(part) } else { self.gather(header, part) };
         let Some(body) = body else { return Ok(()) };
-        (self.visit)(Shown::Frame(FrameId(header.id), StateFrame { span: header.span, body }))
+        (self.visit)(RecoveryEvent::Frame(FrameId(header.id), StateFrame { span: header.span, body }))
     }
 
     /// Adds a part, and returns the body of the run if this was the last missing part.
     fn gather(&mut self, header: &Header, part: Bytes) -> Option<Bytes> {
-        if self.later.contains(&header.id) {
+        if self.deferred.contains(&header.id) {
             return None;
         }
         let parts = self.parts.entry(header.id).or_default();
@@ -211,7 +211,7 @@ impl Runs<'_> {
         let mut parts = self.parts.remove(&header.id).unwrap_or_default();
         self.bytes -= parts.iter().map(|(_, part)| part.len()).sum::<usize>();
         if !whole {
-            self.later.insert(header.id);
+            self.deferred.insert(header.id);
             return None;
         }
         parts.sort_unstable_by_key(|(part, _)| *part);
@@ -219,10 +219,10 @@ impl Runs<'_> {
     }
 }
 
-type See<'a> = &'a mut dyn FnMut(&Header, Bytes) -> Result<(), StorageError>;
+type FrameVisitor<'a> = &'a mut dyn FnMut(&Header, Bytes) -> Result<(), StorageError>;
 
 /// Verifies the frames of a ring and passes the unpurged ones to `on_frame`.
-fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &Headway, see: See<'_>) -> Result<Ring, StorageError> {
+fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &ProgressTracker, see: FrameVisitor<'_>) -> Result<Ring, StorageError> {
     let doing = if name == RingName::Log { "reading the log" } else { "reading the data and building the index of keys" };
     headway.begin(doing, 0, disk.last_slot(name)?.into());
     let mut ring = Ring { runs: BTreeMap::new(), slots: Slots::default(), max_id: 0 };
@@ -321,7 +321,7 @@ fn recover_log(disk: &Disk, log: &mut Ring, floor: Option<LogPosition>) -> Resul
 }
 
 /// Rereads the `wanted` runs and passes them to the visitor.
-fn show(disk: &Disk, state: &Ring, wanted: &mut dyn FnMut(u64) -> bool, visit: Visit<'_>) -> Result<(), StorageError> {
+fn replay_frames(disk: &Disk, state: &Ring, wanted: &mut dyn FnMut(u64) -> bool, visit: Visit<'_>) -> Result<(), StorageError> {
     let mut in_slot_order: Vec<(u32, u64)> =
         state.runs.iter().filter(|(id, _)| wanted(**id)).map(|(id, run)| (run.parts[0].1, *id)).collect();
     in_slot_order.sort_unstable();
@@ -330,7 +330,7 @@ fn show(disk: &Disk, state: &Ring, wanted: &mut dyn FnMut(u64) -> bool, visit: V
         let body = disk
             .read_run(RingName::State, id, &run.slots())?
             .ok_or_else(|| disk.damaged(RingName::State, slot, "it changed while being read".into()))?;
-        visit(Shown::Frame(FrameId(id), StateFrame { span: run.header.span, body }))?;
+        visit(RecoveryEvent::Frame(FrameId(id), StateFrame { span: run.header.span, body }))?;
     }
     Ok(())
 }

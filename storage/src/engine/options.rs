@@ -1,12 +1,12 @@
 //! Engine configuration and fault-injection hooks.
 
-use crate::headway::Headway;
+use crate::headway::ProgressTracker;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Default time that the writer waits for more entries to share an fdatasync.
-const COALESCE: Duration = Duration::from_micros(1000);
+const GROUP_COMMIT_DELAY: Duration = Duration::from_micros(1000);
 
 /// Options for opening the engine.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub struct Options {
     /// serve before it learns that position from a leader.
     pub newest_commit: bool,
     /// Receives the startup progress.
-    pub headway: Arc<Headway>,
+    pub progress: Arc<ProgressTracker>,
     /// Lets tests make syncs fail.
     pub faults: Option<Arc<dyn Faults>>,
 }
@@ -65,7 +65,7 @@ impl Default for Options {
         Self {
             cache_bytes: 4 << 20,
             tail_bytes_max: 4 << 20,
-            coalesce: COALESCE,
+            coalesce: GROUP_COMMIT_DELAY,
             any_order: false,
             memory_bytes: 1 << 30,
             run_bytes_max: 16 << 20,
@@ -74,7 +74,7 @@ impl Default for Options {
             without_journal: false,
             read_only: false,
             newest_commit: false,
-            headway: Arc::default(),
+            progress: Arc::default(),
             faults: None,
         }
     }

@@ -23,7 +23,7 @@ const CLOSED: &str = "CLOSED";
 ///
 /// # Errors
 /// The sync keeps failing.
-pub fn settle(file: &File, directory: &Path) -> io::Result<()> {
+pub fn sync_and_invalidate(file: &File, directory: &Path) -> io::Result<()> {
     let mut synced = file.sync_all();
     if synced.is_ok() && was_closed(file, directory) {
         return Ok(());
@@ -31,17 +31,17 @@ pub fn settle(file: &File, directory: &Path) -> io::Result<()> {
     if let Err(error) = &synced {
         tracing::warn!(path = %directory.display(), %error, "a disk write failed before this start; continuing with the data on disk");
         // Some file systems keep the failed pages dirty and retry them.
-        drop_from_memory(file);
+        drop_cache(file);
         synced = file.sync_all();
     }
     synced?;
-    drop_from_memory(file);
+    drop_cache(file);
     Ok(())
 }
 
 /// Records that the whole file is durable. Call it right after a sync, and only if every sync since
 /// [`sync_and_invalidate`] succeeded.
-pub fn note_end(file: &File, directory: &Path) {
+pub fn record_clean_shutdown(file: &File, directory: &Path) {
     let path = directory.join(CLOSED);
     match fingerprint(file).and_then(|text| fs::write(&path, text)) {
         Ok(()) => keep_owner(&path),
@@ -51,7 +51,7 @@ pub fn note_end(file: &File, directory: &Path) {
 
 /// Removes that record before the first write. The mtime may not reveal a write, since its
 /// granularity is up to two seconds.
-pub fn forget_end(directory: &Path) -> io::Result<()> {
+pub fn clear_clean_shutdown(directory: &Path) -> io::Result<()> {
     match fs::remove_file(directory.join(CLOSED)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -69,7 +69,7 @@ fn fingerprint(file: &File) -> io::Result<String> {
     Ok(format!("{} {} {}.{:09}\n", now.ino(), now.len(), now.mtime(), now.mtime_nsec()))
 }
 
-fn drop_from_memory(file: &File) {
+fn drop_cache(file: &File) {
     // SAFETY: `file` owns the descriptor and keeps it open. The call affects only the page cache.
     #[allow(unsafe_code)]
     let code = unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
@@ -84,7 +84,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn only_an_orderly_end_is_believed() {
+    fn the_cache_is_trusted_only_after_a_clean_shutdown() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("db");
         let mut file = File::create(&path).expect("a file");
@@ -92,17 +92,17 @@ mod tests {
         assert!(!was_closed(&file, directory.path()), "no shutdown was recorded");
         for end in 0..3 {
             file.sync_all().expect("synced");
-            note_end(&file, directory.path());
+            record_clean_shutdown(&file, directory.path());
             assert!(was_closed(&file, directory.path()), "end {end}");
             // Neither the mtime nor the length need change between the two.
-            forget_end(directory.path()).expect("removed");
+            clear_clean_shutdown(directory.path()).expect("removed");
             let again = File::options().write(true).open(&path).expect("a file");
             std::os::unix::fs::FileExt::write_all_at(&again, b"more", 0).expect("written");
             assert!(!was_closed(&file, directory.path()), "end {end}: written since");
-            settle(&file, directory.path()).expect("a healthy disk");
+            sync_and_invalidate(&file, directory.path()).expect("a healthy disk");
             assert_eq!(fs::read(&path).expect("it is there"), b"more");
         }
-        note_end(&file, directory.path());
+        record_clean_shutdown(&file, directory.path());
         let (copy, modified) = (directory.path().join("copy"), file.metadata().expect("open").modified().expect("a time"));
         fs::copy(&path, &copy).expect("copied");
         let copy = File::options().write(true).open(&copy).expect("a file");

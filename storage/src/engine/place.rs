@@ -7,32 +7,32 @@ use std::sync::OnceLock;
 
 /// A path that may change once.
 #[derive(Debug)]
-pub struct Place {
-    first: PathBuf,
-    now: OnceLock<PathBuf>,
+pub struct StorePath {
+    original: PathBuf,
+    renamed: OnceLock<PathBuf>,
 }
 
-impl Place {
+impl StorePath {
     /// Starts at `path`.
     pub fn new(path: &Path) -> Self {
-        Self { first: path.to_path_buf(), now: OnceLock::new() }
+        Self { original: path.to_path_buf(), renamed: OnceLock::new() }
     }
 
     /// Records the rename. A second call is ignored.
     pub fn moved_to(&self, path: &Path) {
-        let _ = self.now.set(path.to_path_buf());
+        let _ = self.renamed.set(path.to_path_buf());
     }
 }
 
-impl Deref for Place {
+impl Deref for StorePath {
     type Target = Path;
 
     fn deref(&self) -> &Path {
-        self.now.get().unwrap_or(&self.first)
+        self.renamed.get().unwrap_or(&self.original)
     }
 }
 
-impl AsRef<Path> for Place {
+impl AsRef<Path> for StorePath {
     fn as_ref(&self) -> &Path {
         self
     }

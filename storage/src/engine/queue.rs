@@ -6,9 +6,9 @@
 //! no lock. So the queue is bounded in bytes, except for frames started before it filled.
 #![allow(clippy::disallowed_methods)]
 
-use super::copy::Copied;
+use super::copy::DbCopy;
 use super::journal::{self, Journal};
-use super::{Completion, FrameId, Incoming, LogEntry, StateFrame};
+use super::{Completion, FrameId, IncomingDb, LogEntry, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ const STATE_BYTES_MAX: usize = 16 << 20;
 
 /// The log positions after a snapshot is installed.
 #[derive(Clone, Copy)]
-pub struct Switched {
+pub struct SwitchPositions {
     /// The last entry that the snapshot contains.
     pub applied: LogPosition,
     /// The entry before the first one that the log still has.
@@ -47,9 +47,9 @@ pub enum Job {
     /// Changes nothing, and is complete when everything before it is durable.
     Sync(Completion),
     /// Makes an installed snapshot the current Db.
-    Switch(Box<Incoming>, Switched, Completion),
+    Switch(Box<IncomingDb>, SwitchPositions, Completion),
     /// Makes a copy of the current Db the current one.
-    Move(Box<Copied>, Completion),
+    Move(Box<DbCopy>, Completion),
     /// Switches to this journal, or to none.
     Journal(Option<Box<Journal>>, Completion),
 }
@@ -90,7 +90,7 @@ impl Default for Queue {
 }
 
 /// The jobs that the writer takes at once.
-pub struct Drain {
+pub struct Batch {
     /// The jobs, in the order in which they were queued.
     pub jobs: VecDeque<Job>,
     /// Number of log entries in these jobs.
@@ -116,7 +116,7 @@ impl Queue {
             self.set_full(true);
         }
         let wake = match inner.wanted {
-            Some(wanted) => !job.is_patient() || inner.entries >= wanted,
+            Some(wanted) => !job.can_wait() || inner.entries >= wanted,
             None => inner.jobs.is_empty(),
         };
         if wake {
@@ -133,7 +133,7 @@ impl Queue {
     /// Waits for work and takes all of it. With `group_commit`, it also waits until that deadline
     /// for more entries, unless `enough` entries or an urgent job arrive first. Returns `None` when
     /// the queue is closed and empty.
-    pub fn drain(&self, company: Option<(Instant, usize)>) -> Option<Drain> {
+    pub fn take_batch(&self, company: Option<(Instant, usize)>) -> Option<Batch> {
         let mut inner = self.inner.lock();
         while inner.jobs.is_empty() {
             if inner.closed {
@@ -143,13 +143,13 @@ impl Queue {
         }
         if let Some((until, enough)) = company
             && inner.entries < enough
-            && inner.jobs.iter().all(Job::is_patient)
+            && inner.jobs.iter().all(Job::can_wait)
         {
             inner.wanted = Some(enough);
             while inner.wanted.is_some() && !inner.closed && !self.work.wait_until(&mut inner, until).timed_out() {}
             inner.wanted = None;
         }
-        let batch = Drain { jobs: std::mem::take(&mut inner.jobs), entries: inner.entries };
+        let batch = Batch { jobs: std::mem::take(&mut inner.jobs), entries: inner.entries };
         inner.entries = 0;
         self.entry_bytes.store(0, Relaxed);
         inner.state_bytes = 0;
@@ -221,13 +221,13 @@ pub fn take_moves(jobs: &mut VecDeque<Job>) -> Vec<Job> {
 
 impl Job {
     /// Whether the job may wait for more entries to share its sync with.
-    fn is_patient(&self) -> bool {
+    fn can_wait(&self) -> bool {
         matches!(self, Self::Append(..) | Self::State(..) | Self::Replace(..))
     }
 
     /// Whether the job only appends, or needs no acknowledgement. The journal suffices for such
     /// jobs.
-    pub fn is_addition(&self) -> bool {
+    pub fn is_append_only(&self) -> bool {
         matches!(self, Self::Append(..) | Self::Vote(..) | Self::State(..) | Self::Replace(..))
     }
 
@@ -250,7 +250,7 @@ impl Job {
     }
 
     /// Takes the completion of a job that the journal has made durable.
-    pub fn take_promised(&mut self) -> Option<Completion> {
+    pub fn take_completion(&mut self) -> Option<Completion> {
         match self {
             Self::Append(_, _, done) | Self::Vote(_, done) => Some(std::mem::replace(done, Box::new(|_| ()))),
             _ => None,

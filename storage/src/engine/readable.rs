@@ -14,11 +14,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
 /// The read size. It fits in a core's cache.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Linux's `FS_IOC_FIEMAP`, which returns a file's extents.
 const FIEMAP: u32 = 0xC020_660B;
 /// Linux's `FIEMAP_EXTENT_UNKNOWN`: the extent has no location on disk.
-const NOWHERE: u32 = 0x2;
+const EXTENT_UNKNOWN: u32 = 0x2;
 
 /// Reads all of a file that has just been synced.
 ///
@@ -27,15 +27,15 @@ const NOWHERE: u32 = 0x2;
 pub fn check(file: &File) -> io::Result<()> {
     let length = file.metadata()?.len();
     let Err(error) = read_all(file) else { return Ok(()) };
-    let nowhere: Vec<Range<u64>> = extents(file, length).filter(|(_, flags)| flags & NOWHERE != 0).map(|(bytes, _)| bytes).collect();
+    let nowhere: Vec<Range<u64>> = extents(file, length).filter(|(_, flags)| flags & EXTENT_UNKNOWN != 0).map(|(bytes, _)| bytes).collect();
     if nowhere.is_empty() {
         return Err(error);
     }
     tracing::warn!(%error, nowhere = ?nowhere, "a disk write of these byte ranges failed before this start; continuing without them");
-    let zeros = vec![0; PIECE_BYTES];
+    let zeros = vec![0; CHUNK_BYTES];
     for bytes in nowhere {
-        for at in bytes.clone().step_by(PIECE_BYTES) {
-            file.write_all_at(&zeros[..(bytes.end - at).min(PIECE_BYTES as u64) as usize], at)?;
+        for at in bytes.clone().step_by(CHUNK_BYTES) {
+            file.write_all_at(&zeros[..(bytes.end - at).min(CHUNK_BYTES as u64) as usize], at)?;
         }
     }
     file.sync_all()?;
@@ -43,7 +43,7 @@ pub fn check(file: &File) -> io::Result<()> {
 }
 
 fn read_all(file: &File) -> io::Result<()> {
-    let (mut piece, mut at) = (vec![0; PIECE_BYTES], 0);
+    let (mut piece, mut at) = (vec![0; CHUNK_BYTES], 0);
     loop {
         match file.read_at(&mut piece, at) {
             Ok(0) => return Ok(()),
@@ -57,15 +57,15 @@ fn read_all(file: &File) -> io::Result<()> {
 /// Linux's `struct fiemap`, followed by one `struct fiemap_extent`.
 #[derive(Default)]
 #[repr(C)]
-struct Question {
+struct Fiemap {
     start: u64,
     length: u64,
     flags: u32,
-    found: u32,
-    places: u32,
+    mapped_extents: u32,
+    extent_count: u32,
     reserved: u32,
     extent_start: u64,
-    extent_place: u64,
+    extent_physical: u64,
     extent_length: u64,
     extent_reserved: [u64; 2],
     extent_flags: u32,
@@ -76,21 +76,21 @@ struct Question {
 fn extents(file: &File, length: u64) -> impl Iterator<Item = (Range<u64>, u32)> {
     let mut start = 0;
     std::iter::from_fn(move || {
-        let mut question = Question { start, length: length.checked_sub(start)?, places: 1, ..Question::default() };
+        let mut question = Fiemap { start, length: length.checked_sub(start)?, extent_count: 1, ..Fiemap::default() };
         // SAFETY: `file` keeps the descriptor open, and the struct has the kernel's layout, with
         // the one extent that it declares.
         #[allow(unsafe_code)]
         let code = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP as _, &raw mut question) };
         let bytes = question.extent_start.max(start)..question.extent_start.saturating_add(question.extent_length).min(length);
         start = bytes.end;
-        (code == 0 && question.found == 1 && !bytes.is_empty()).then_some((bytes, question.extent_flags))
+        (code == 0 && question.mapped_extents == 1 && !bytes.is_empty()).then_some((bytes, question.extent_flags))
     })
 }
 
 #[test]
 fn what_can_not_be_read_is_refused_and_left_alone() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (path, content) = (directory.path().join("db"), vec![7; 3 * PIECE_BYTES + 5]);
+    let (path, content) = (directory.path().join("db"), vec![7; 3 * CHUNK_BYTES + 5]);
     super::files::write_synced(&path, &content).expect("a file");
     check(&File::open(&path).expect("it is there")).expect("a healthy disk");
     let unreadable = File::options().write(true).open(&path).expect("it is there");

@@ -8,8 +8,8 @@
 //! harmless.
 
 use super::Engine;
-use super::copy::{Copied, Rest, full};
-use super::files::empty_gently;
+use super::copy::{DbCopy, Throttle, no_space_error};
+use super::files::truncate_gradually;
 use super::headroom::free_reserve;
 use crate::error::StorageError;
 use std::collections::HashMap;
@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// If the last pass copied more than this, the cutover would block writes for too long.
-const MISSING_BYTES_MAX: u64 = 16 << 20;
+const MAX_CUTOVER_BYTES: u64 = 16 << 20;
 /// Approximate overhead of a new file beyond its frames.
-const LOOSE_BYTES: u64 = 16 << 20;
+const FILE_OVERHEAD_BYTES: u64 = 16 << 20;
 
 impl Engine {
     /// Copies the live data into a new file, switches to it and removes the old one. It blocks only
@@ -28,31 +28,31 @@ impl Engine {
     /// # Errors
     /// There is not enough disk space, or an I/O error. The store continues unchanged, unless
     /// [`Engine::failure`] reports otherwise.
-    pub fn relocate(&self, rest: Rest<'_>) -> Result<(), StorageError> {
+    pub fn relocate(&self, rest: Throttle<'_>) -> Result<(), StorageError> {
         let shared = self.shared();
         let before = shared.current_db.load(Ordering::Acquire);
         let _alone = shared.relocating.lock();
-        if shared.current_db.load(Ordering::Acquire) != before && !self.is_loose() {
+        if shared.current_db.load(Ordering::Acquire) != before && !self.is_fragmented() {
             // The previous holder of the lock has just done it.
             return Ok(());
         }
-        self.make_room_for_a_copy()?;
+        self.ensure_space_for_copy()?;
         let (of, old) = {
             // Both change with this lock held.
             let disk = shared.disk.read();
             (shared.current_db.load(Ordering::Acquire), Arc::clone(&disk))
         };
-        let mut copy = Copied { incoming: self.begin_install()?, log: HashMap::new(), of };
+        let mut copy = DbCopy { incoming: self.begin_install()?, log: HashMap::new(), source_db: of };
         let missing = copy.catch_up_by_passes(shared, &old, rest)?;
-        if missing > MISSING_BYTES_MAX {
+        if missing > MAX_CUTOVER_BYTES {
             return Err(StorageError::Abandoned("the copy cannot keep up with the write rate"));
         }
         copy.incoming.finish()?;
-        let moved = self.go_on_in(copy);
+        let moved = self.cut_over_to(copy);
         // Closing and removing a large file is slow, so it happens here rather than on the writer
         // thread. The file must stay intact while it has readers.
         if let Some(old) = Arc::into_inner(old).filter(|_| moved.is_ok()) {
-            empty_gently(&old.into_file());
+            truncate_gradually(&old.into_file());
         }
         moved.and(shared.directory.remove_partial(|| shared.current_db.load(Ordering::Acquire)))
     }
@@ -60,26 +60,26 @@ impl Engine {
 
 impl Engine {
     /// Additional bytes of free space needed for a copy of the store.
-    pub fn lacks_for_a_copy(&self) -> u64 {
+    pub fn missing_space_for_copy(&self) -> u64 {
         let used = self.usage().frame_bytes;
-        self.space().map_or(0, |space| (used + used / 4 + space.beside_a_copy()).saturating_sub(space.free))
+        self.space().map_or(0, |space| (used + used / 4 + space.copy_overhead()).saturating_sub(space.free))
     }
 
     /// Whether a copy would be much smaller.
-    fn is_loose(&self) -> bool {
+    fn is_fragmented(&self) -> bool {
         let usage = self.usage();
-        usage.file_bytes > usage.frame_bytes / 4 * 5 + LOOSE_BYTES
+        usage.file_bytes > usage.frame_bytes / 4 * 5 + FILE_OVERHEAD_BYTES
     }
 
-    fn make_room_for_a_copy(&self) -> Result<(), StorageError> {
+    fn ensure_space_for_copy(&self) -> Result<(), StorageError> {
         let reserve = self.space().map_or(0, |space| space.reserve());
         let directory = self.shared().directory.path();
-        if (1..=reserve).contains(&self.lacks_for_a_copy()) {
+        if (1..=reserve).contains(&self.missing_space_for_copy()) {
             free_reserve(directory);
         }
-        match self.lacks_for_a_copy() {
+        match self.missing_space_for_copy() {
             0 => Ok(()),
-            bytes => Err(full(directory, format!("not enough disk space: the copy needs {} MiB more", (bytes >> 20) + 1))),
+            bytes => Err(no_space_error(directory, format!("not enough disk space: the copy needs {} MiB more", (bytes >> 20) + 1))),
         }
     }
 }

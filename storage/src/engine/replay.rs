@@ -1,8 +1,8 @@
 //! WAL replay: at startup, queues the entries and the vote that the previous run's journal holds
 //! and the Db lacks. Also hands the writer thread the journal for this run.
 
-use super::files::{failed, is_refusal};
-use super::journal::{Found, Journal, Mark, Record, look_into, remove};
+use super::files::{failed, is_out_of_space};
+use super::journal::{JournalContents, Journal, JournalRef, RecordId, read_file, remove};
 use super::queue::Job;
 use super::{Engine, LogEntry, Recovered};
 use crate::error::StorageError;
@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 /// A previous run's journal whose content is queued for the writer.
-pub struct Replayed {
+pub struct ReplayedJournal {
     /// The file to remove, unless it must be kept.
     obsolete: Option<PathBuf>,
 }
 
-impl Replayed {
+impl ReplayedJournal {
     /// Waits until the content is durable in the Db, then removes the file.
     pub fn retire(self, engine: &Engine) -> Result<(), StorageError> {
         use_journal(engine, None)?;
@@ -27,13 +27,13 @@ impl Replayed {
 /// Reads the previous run's journal and adds what the Db lacks to `recovered` and to the engine's
 /// queue. The file may have been moved, so `--wal-dir` and the member directory are searched first.
 /// `last_durable` is the newest record noted in `SYNCED`.
-pub fn replay(engine: &Engine, mark: &Mark, promised: Option<Record>, recovered: &mut Recovered) -> Result<Replayed, StorageError> {
+pub fn replay(engine: &Engine, mark: &JournalRef, promised: Option<RecordId>, recovered: &mut Recovered) -> Result<ReplayedJournal, StorageError> {
     let (options, beside) = (&engine.shared().options, engine.shared().directory.path());
     let directories = [options.journal_dir.as_deref(), Some(beside)];
     let mut moved = directories.into_iter().flatten().filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
     let moved = moved.find(|path| path.exists());
     let path = moved.as_ref().unwrap_or(&mark.path);
-    let found = look_into(path, mark, promised, options.without_sync)?;
+    let found = read_file(path, mark, promised, options.without_sync)?;
     if let Some(detail) = &found.lost {
         let error = StorageError::JournalLost { path: path.clone(), detail: detail.clone() };
         if !options.without_journal {
@@ -44,12 +44,12 @@ pub fn replay(engine: &Engine, mark: &Mark, promised: Option<Record>, recovered:
     // Keep a file found only at its recorded path: this store may be a copy of the one that owns
     // it. Keep an incomplete one too, in case the matching disk turns up.
     let obsolete = moved.filter(|_| found.lost.is_none());
-    take_in(engine, found, recovered)?;
-    Ok(Replayed { obsolete })
+    queue_missing(engine, found, recovered)?;
+    Ok(ReplayedJournal { obsolete })
 }
 
 /// Queues what the Db lacks.
-fn take_in(engine: &Engine, found: Found, recovered: &mut Recovered) -> Result<(), StorageError> {
+fn queue_missing(engine: &Engine, found: JournalContents, recovered: &mut Recovered) -> Result<(), StorageError> {
     let next = recovered.last.map(|last| last.index + 1).or(found.entries.first().map(|first| first.position.index)).unwrap_or(0);
     let lacking: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
     if let Some((expected, entry)) = (next..).zip(&lacking).find(|(expected, entry)| entry.position.index != *expected) {
@@ -86,10 +86,10 @@ impl Engine {
     ///
     /// # Errors
     /// The directory is unusable, or an I/O error.
-    pub fn keep_journal(&self, directory: &Path, id: u64) -> Result<(), StorageError> {
+    pub fn enable_journal(&self, directory: &Path, id: u64) -> Result<(), StorageError> {
         match Journal::create(directory, id) {
             Ok(journal) => use_journal(self, Some(journal)),
-            Err(error) if is_refusal(&error) => {
+            Err(error) if is_out_of_space(&error) => {
                 let path = directory.display();
                 tracing::warn!(%path, %error, "no space for the journal; syncing the database on every write until restart");
                 Ok(())

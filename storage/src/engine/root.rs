@@ -10,12 +10,12 @@ use std::sync::LazyLock;
 const CAP_SYS_RESOURCE: u32 = 24;
 
 /// Whether this process may use reserved blocks. The result is cached.
-pub fn may_use_reserve() -> bool {
-    static ANSWER: LazyLock<bool> = LazyLock::new(|| {
+pub fn may_use_reserved_blocks() -> bool {
+    static ALLOWED: LazyLock<bool> = LazyLock::new(|| {
         let read = |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         is_root(&read("status"), &read("uid_map"))
     });
-    *ANSWER
+    *ALLOWED
 }
 
 /// `status` lists the real, effective, saved and file system user ids. The initial namespace's
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_is_who_the_system_takes_for_root() {
+    fn root_is_detected_as_the_kernel_does() {
         let status =
             |user: u32, capabilities: &str| format!("Name:\trusd\nUid:\t7\t7\t7\t{user}\nGid:\t0\t0\t0\t0\nCapEff:\t{capabilities}\n");
         let first = "         0          0 4294967295\n";

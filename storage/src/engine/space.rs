@@ -1,6 +1,6 @@
 //! Free disk space, and the thresholds derived from the disk's size.
 
-use super::root::may_use_reserve;
+use super::root::may_use_reserved_blocks;
 use std::path::Path;
 
 /// The headroom is an eighth of the disk, within these bounds.
@@ -43,13 +43,13 @@ impl Space {
 
     /// The space that a copy of the store needs beyond its own size: the minimum headroom, plus an
     /// allowance for log written meanwhile.
-    pub fn beside_a_copy(self) -> u64 {
+    pub fn copy_overhead(self) -> u64 {
         self.headroom() / 4 + HEADROOM_MIN / 2
     }
 }
 
 /// Formats a size in MiB, with one decimal below 10.
-pub fn megabytes(bytes: u64) -> String {
+pub fn format_mib(bytes: u64) -> String {
     let tenths = bytes.saturating_mul(10).saturating_add(1 << 19) >> 20;
     if tenths < 100 { format!("{}.{} MiB", tenths / 10, tenths % 10) } else { format!("{} MiB", bytes.saturating_add(1 << 19) >> 20) }
 }
@@ -65,7 +65,7 @@ pub fn disk_space(path: &Path) -> Option<Space> {
     let bytes = |blocks: u64| blocks.saturating_mul(answer.f_frsize as u64);
     // On other file systems root cannot use the difference between the two counts.
     let keeps_for_root = answer.f_type as u64 == libc::EXT4_SUPER_MAGIC as u64;
-    let free = if keeps_for_root && may_use_reserve() { answer.f_bfree } else { answer.f_bavail };
+    let free = if keeps_for_root && may_use_reserved_blocks() { answer.f_bfree } else { answer.f_bavail };
     Some(Space { total: bytes(answer.f_blocks), free: bytes(free) })
 }
 
@@ -86,9 +86,9 @@ mod tests {
     }
 
     #[test]
-    fn megabytes_are_those_of_people() {
+    fn sizes_are_formatted_in_mib() {
         assert_eq!(
-            [0, 52_428, 1_310_720, 10_433_331, 10_433_332, 2 << 30].map(megabytes),
+            [0, 52_428, 1_310_720, 10_433_331, 10_433_332, 2 << 30].map(format_mib),
             ["0.0 MiB", "0.0 MiB", "1.3 MiB", "9.9 MiB", "10 MiB", "2048 MiB"]
         );
     }

@@ -4,7 +4,7 @@
 use super::disk::{INSERTED_BYTES_MIN, RingName, UNSYNCED_BYTES_MAX};
 use super::headroom::free_reserve;
 use super::journal;
-use super::replay::Replayed;
+use super::replay::ReplayedJournal;
 use super::writer::Writer;
 use super::{Engine, Recovered, checkpoint};
 use crate::error::StorageError;
@@ -19,7 +19,7 @@ const OPEN_BYTES: u64 = 8 << 20;
 const FULL_BYTES: u64 = 1 << 20;
 
 /// A store that was read and found intact. If this is dropped, its files stay as they are.
-pub struct Verified {
+pub struct VerifiedStore {
     /// Readable already; queued jobs wait for [`Self::start`].
     pub engine: Engine,
     /// What was recovered, including the journal.
@@ -27,10 +27,10 @@ pub struct Verified {
     pub(super) writer: Writer,
     /// The slots that hold a crash's partial writes.
     pub(super) wiped: Vec<(RingName, u32)>,
-    pub(super) journal: Option<Replayed>,
+    pub(super) journal: Option<ReplayedJournal>,
 }
 
-impl Verified {
+impl VerifiedStore {
     /// Repairs partial writes, removes leftovers and starts the writer. With
     /// [`super::Options::read_only`] it does none of that.
     ///
@@ -39,7 +39,7 @@ impl Verified {
     pub fn start(self) -> Result<(Engine, Recovered), StorageError> {
         let Self { engine, recovered, writer, wiped, journal } = self;
         let shared = engine.shared();
-        let (directory, headway) = (&shared.directory, &shared.options.headway);
+        let (directory, headway) = (&shared.directory, &shared.options.progress);
         if shared.options.read_only {
             shared.queue.close();
             headway.end();
@@ -52,7 +52,7 @@ impl Verified {
             free_reserve(directory.path());
         }
         if directory.free_bytes().is_some_and(|free| free < FULL_BYTES) {
-            writer.disk.release_ahead();
+            writer.disk.release_preallocated();
         }
         writer.disk.make_writable(&shared.options)?;
         for slots in wiped.chunks(UNSYNCED_BYTES_MAX / INSERTED_BYTES_MIN) {
@@ -63,9 +63,9 @@ impl Verified {
         *engine.inner.thread.lock() = Some(spawn(writer)?);
         match journal {
             Some(journal) => journal.retire(&engine)?,
-            None => directory.forget_journal(),
+            None => directory.clear_journal_flag(),
         }
-        journal::remove_unnamed(directory.path());
+        journal::remove_orphans(directory.path());
         shared.is_open.store(true, Ordering::Relaxed);
         headway.end();
         Ok((engine, recovered))

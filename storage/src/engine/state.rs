@@ -1,6 +1,6 @@
 //! The index of state frames, and the staging Db that a snapshot or a defragmentation fills.
 
-use super::directory::{Directory, Leaving, Live};
+use super::directory::{Directory, RecentRemovals, InUseGuard};
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
 use super::frame::{FrameKind, HEADER, Header};
 use super::headroom::{DiskWatch, Headroom};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Where a state frame is.
 #[derive(Clone, Debug)]
-pub enum Stored {
+pub enum FrameLocation {
     /// The frame is still in the writer's queue.
     Queued(Bytes),
     /// The frame is in these slots, one per part.
@@ -26,7 +26,7 @@ pub enum Stored {
     },
 }
 
-impl Stored {
+impl FrameLocation {
     /// Bytes of the body.
     pub fn bytes(&self) -> u64 {
         match self {
@@ -37,33 +37,33 @@ impl Stored {
 }
 
 /// All state frames by id.
-pub type States = HashMap<u64, Stored>;
+pub type FrameLocations = HashMap<u64, FrameLocation>;
 
 /// A staging Db. If it is dropped without a switch, its directory is removed. It waits for each of
 /// its syncs, which bounds the dirty data and so the stalls of the disk's other users.
-pub struct Incoming {
+pub struct IncomingDb {
     disk: Arc<Disk>,
     number: u64,
     slots: Slots,
     log_slots: Slots,
-    pub(super) states: States,
+    pub(super) states: FrameLocations,
     next_id: Arc<AtomicU64>,
     unsynced: usize,
     /// Whether a sync has failed. The kernel reports a write error only once, so nothing may
     /// succeed here afterwards.
     failed: bool,
     // Declared after the Db, so that the Db is closed before its directory is removed.
-    partial: Partial,
+    partial: PartialDirGuard,
     // Declared last, so that no other thread removes the directory before this does.
-    live: Live,
+    live: InUseGuard,
 }
 
 /// What the writer takes over from an `Incoming` when it switches to it.
-pub struct Ready {
+pub struct ReadyDb {
     /// The Db.
     pub disk: Arc<Disk>,
     /// Its frames.
-    pub states: States,
+    pub states: FrameLocations,
     /// Number of its directory.
     pub number: u64,
     /// Free slots of its state ring.
@@ -73,28 +73,28 @@ pub struct Ready {
     /// Bytes that were inserted since the last sync.
     pub unsynced: usize,
     /// Must be kept until the Db is current, so that its directory isn't removed.
-    pub live: Live,
+    pub live: InUseGuard,
 }
 
 /// Removes a directory on drop unless `keep` is set.
-struct Partial {
+struct PartialDirGuard {
     path: PathBuf,
-    leaving: Arc<Leaving>,
+    removals: Arc<RecentRemovals>,
     keep: bool,
 }
 
-impl Drop for Partial {
+impl Drop for PartialDirGuard {
     fn drop(&mut self) {
         // If the directory can't be removed now, the next install or the next open removes it.
         if !self.keep
-            && let Err(error) = self.leaving.remove(&self.path)
+            && let Err(error) = self.removals.remove(&self.path)
         {
             tracing::debug!(path = %self.path.display(), %error, "partial snapshot not removed");
         }
     }
 }
 
-impl Incoming {
+impl IncomingDb {
     pub(super) fn create(directory: &Directory, number: u64, options: &Options, next_id: Arc<AtomicU64>) -> Result<Self, StorageError> {
         let live = directory.live(number);
         let path = directory.db(number);
@@ -102,9 +102,9 @@ impl Incoming {
             // Leftover frames would be recovered as valid.
             return Err(StorageError::Occupied(format!("{} already exists and cannot be removed", path.display())));
         }
-        let partial = Partial { path, leaving: directory.leaving(), keep: false };
+        let partial = PartialDirGuard { path, removals: directory.removals(), keep: false };
         let disk = Arc::new(Disk::create(&partial.path, options)?);
-        let (slots, log_slots, states) = (Slots::default(), Slots::default(), States::new());
+        let (slots, log_slots, states) = (Slots::default(), Slots::default(), FrameLocations::new());
         Ok(Self { disk, number, slots, log_slots, states, next_id, unsynced: 0, failed: false, partial, live })
     }
 
@@ -122,7 +122,7 @@ impl Incoming {
             header.part = count(part);
             slots.push(self.insert(RingName::State, &header, body)?);
         }
-        self.states.insert(id, Stored::Slots { slots, bytes: frame.body.len() as u64 });
+        self.states.insert(id, FrameLocation::Slots { slots, bytes: frame.body.len() as u64 });
         Ok(FrameId(id))
     }
 
@@ -164,7 +164,7 @@ impl Incoming {
     /// Preallocates this Db's headroom while the current Db still exists.
     pub(super) fn reserve(&self, shared: &Shared) -> Result<(), StorageError> {
         match DiskWatch::default().fill_headroom(&shared.directory, &self.disk) {
-            Headroom::Left => Ok(()),
+            Headroom::Available => Ok(()),
             _ => Err(StorageError::DiskFull("not enough disk space for both database files")),
         }
     }
@@ -182,11 +182,11 @@ impl Incoming {
         Ok(())
     }
 
-    pub(super) fn into_ready(mut self) -> Result<Ready, StorageError> {
+    pub(super) fn into_ready(mut self) -> Result<ReadyDb, StorageError> {
         self.check()?;
         self.partial.keep = true;
         let Self { disk, number, slots, log_slots, states, unsynced, live, .. } = self;
-        Ok(Ready { disk, states, number, slots, log_slots, unsynced, live })
+        Ok(ReadyDb { disk, states, number, slots, log_slots, unsynced, live })
     }
 }
 
@@ -196,11 +196,11 @@ mod tests {
 
     /// Old frames would be recovered and resurrect deleted data.
     #[test]
-    fn nothing_is_filled_where_something_is_left() {
+    fn a_leftover_directory_is_not_reused() {
         let path = tempfile::tempdir().expect("a directory");
         let (directory, _) = Directory::open(path.path(), false).expect("it opens");
         std::fs::create_dir_all(directory.db(7)).expect("made");
-        let create = |number| Incoming::create(&directory, number, &Options::default(), Arc::new(AtomicU64::new(1)));
+        let create = |number| IncomingDb::create(&directory, number, &Options::default(), Arc::new(AtomicU64::new(1)));
         assert_eq!(directory.highest(), 7);
         assert!(create(7).is_err());
         assert!(directory.db(7).exists(), "it isn't ours to remove");

@@ -37,10 +37,10 @@ use std::time::Instant;
 
 /// The writer stops waiting for more entries once this many are queued. In measurements a longer
 /// wait cost more than the larger batch saved.
-const COMPANY_ENTRIES: usize = 24;
+const GROUP_COMMIT_ENTRIES: usize = 24;
 /// It does not wait at all if the previous batch had fewer entries than this, which indicates few
 /// concurrent clients.
-const COMPANY_LAST_MIN: usize = 4;
+const GROUP_COMMIT_MIN_LAST_BATCH: usize = 4;
 
 /// The state of the writer thread.
 pub struct Writer {
@@ -68,7 +68,7 @@ pub struct Writer {
     /// The WAL, which makes entries and votes durable ahead of the Db.
     pub(super) journal: Option<Journal>,
     /// Whether this batch was acknowledged before its insertion.
-    pub(super) answered: bool,
+    pub(super) acknowledged: bool,
     /// Jobs of the current batch that have not started.
     pub(super) pending: VecDeque<Job>,
     /// Completions to be called after the next sync.
@@ -100,7 +100,7 @@ impl Writer {
             appending: 0,
             framed: VecDeque::new(),
             journal: None,
-            answered: false,
+            acknowledged: false,
             pending: VecDeque::new(),
             waiting: VecDeque::new(),
         }
@@ -110,8 +110,8 @@ impl Writer {
     pub fn run(mut self) {
         let mut last_drain = (Instant::now(), 0);
         loop {
-            let company = (last_drain.1 >= COMPANY_LAST_MIN).then(|| (last_drain.0 + self.shared.options.coalesce, COMPANY_ENTRIES));
-            let Some(drain) = self.shared.queue.drain(company) else { return self.end() };
+            let company = (last_drain.1 >= GROUP_COMMIT_MIN_LAST_BATCH).then(|| (last_drain.0 + self.shared.options.coalesce, GROUP_COMMIT_ENTRIES));
+            let Some(drain) = self.shared.queue.take_batch(company) else { return self.shut_down() };
             last_drain = (Instant::now(), drain.entries);
             let failed = self.shared.failure.borrow().clone();
             if let Some(error) = failed {
@@ -119,7 +119,7 @@ impl Writer {
                 continue;
             }
             self.pending = drain.jobs;
-            let error = match catch_unwind(AssertUnwindSafe(|| self.work())) {
+            let error = match catch_unwind(AssertUnwindSafe(|| self.write_batch())) {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error,
                 Err(_) => StorageError::Assertion("the writer thread failed an assertion".into()),
@@ -129,7 +129,7 @@ impl Writer {
     }
 
     /// Syncs the remaining writes and records a clean shutdown.
-    fn end(&mut self) {
+    fn shut_down(&mut self) {
         if self.shared.failure.borrow().is_some() {
             return;
         }
@@ -137,7 +137,7 @@ impl Writer {
         match ended {
             Ok(()) => {
                 self.raise_watermark();
-                self.disk.note_end();
+                self.disk.record_clean_shutdown();
             }
             Err(error) => self.fail(&error),
         }
@@ -152,10 +152,10 @@ impl Writer {
         self.pending.drain(..).for_each(|job| job.fail(error));
     }
 
-    fn work(&mut self) -> Result<(), StorageError> {
+    fn write_batch(&mut self) -> Result<(), StorageError> {
         self.wait_for_disk_space()?;
         let begun = Instant::now();
-        self.answered = self.promise()?;
+        self.acknowledged = self.commit_to_journal()?;
         let mut last = None;
         while let Some(job) = self.pending.pop_front() {
             if let Job::Append(_, number, _) = &job {
@@ -166,7 +166,7 @@ impl Writer {
             }
             self.job(job)?;
         }
-        if !self.answered {
+        if !self.acknowledged {
             self.flush_packed()?;
         }
         self.publish();
@@ -176,7 +176,7 @@ impl Writer {
             log.evict(self.shared.options.tail_bytes_max);
         }
         self.shared.metrics.inserts.took(begun.elapsed());
-        if self.answered {
+        if self.acknowledged {
             // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
             if self.unsynced + self.packed.len() < UNSYNCED_BYTES_MAX / 2 { Ok(()) } else { self.sync_all() }
         } else if self.waiting.is_empty() {
@@ -193,10 +193,10 @@ impl Writer {
     /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if
     /// that is impossible: the Db then holds all earlier acknowledged writes, and must be synced
     /// for this batch too.
-    fn promise(&mut self) -> Result<bool, StorageError> {
+    fn commit_to_journal(&mut self) -> Result<bool, StorageError> {
         let Some(journal) = &mut self.journal else { return Ok(false) };
         let (fits, would_fit) = journal.fits(self.pending.iter().map(Job::journal_bytes).sum());
-        let by_journal = would_fit && self.pending.iter().all(Job::is_addition);
+        let by_journal = would_fit && self.pending.iter().all(Job::is_append_only);
         if !(by_journal && fits) && journal.has_records() {
             // Only appends can be replayed after a crash regardless of how many the Db has.
             self.sync_all()?;
@@ -205,7 +205,7 @@ impl Writer {
         self.pending.iter().for_each(|job| job.add_to(journal));
         if !journal.has_next() {
             // Earlier writes are durable, and these jobs have nothing to log.
-            self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_promised));
+            self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_completion));
             self.complete_waiting();
             return Ok(true);
         }
@@ -215,10 +215,10 @@ impl Writer {
         self.shared.metrics.fdatasynced(begun.elapsed());
         match written {
             Ok(record) => {
-                self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_promised));
+                self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_completion));
                 self.shared.metrics.commits.took(begun.elapsed());
                 self.complete_waiting();
-                self.disk.note_promised(record);
+                self.disk.note_journal_record(record);
                 self.shared.checkpoints.written();
                 Ok(true)
             }
@@ -239,7 +239,7 @@ impl Writer {
         self.journal = new;
         old.into_iter().for_each(Journal::remove);
         if self.journal.is_none() {
-            self.shared.directory.forget_journal();
+            self.shared.directory.clear_journal_flag();
         }
         Ok(())
     }
@@ -254,7 +254,7 @@ impl Writer {
 
     /// Calls `done` after the Db's next sync, unless the batch is already acknowledged.
     fn wait(&mut self, done: Completion) {
-        if !self.answered {
+        if !self.acknowledged {
             self.waiting.push_back(done);
         }
     }
@@ -291,7 +291,7 @@ impl Writer {
                 self.wait(done);
                 self.switch(*incoming, to)
             }
-            Job::Journal(new, done) => match new.as_ref().map_or(Ok(()), |_| self.shared.directory.note_journal()) {
+            Job::Journal(new, done) => match new.as_ref().map_or(Ok(()), |_| self.shared.directory.set_journal_flag()) {
                 Ok(()) => {
                     self.wait(done);
                     self.replace_journal(new.map(|new| *new))
@@ -307,7 +307,7 @@ impl Writer {
                 // Everything is durable, so complete at once: the caller removes the old file,
                 // whose space may be needed next.
                 let begun = Instant::now();
-                let moved = self.move_to(*copy)?;
+                let moved = self.cut_over(*copy)?;
                 self.shared.metrics.moves.took(begun.elapsed());
                 done(moved);
                 Ok(())
@@ -342,7 +342,7 @@ impl Writer {
             self.disk.put_meta(journal::KEY, &journal.next_mark())?;
         }
         self.sync()?;
-        self.journal.iter_mut().for_each(Journal::begin_anew);
+        self.journal.iter_mut().for_each(Journal::start_epoch);
         match self.journal.as_ref().and_then(Journal::lost) {
             None => Ok(()),
             Some(new) => {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const TTL_SECS_MAX: i64 = 9_000_000_000;
 
 #[derive(Debug, Default)]
-struct Held {
+struct LeaseEntry {
     lease: Lease,
     keys: BTreeSet<Bytes>,
 }
@@ -20,7 +20,7 @@ struct Held {
 /// All leases of the cluster.
 #[derive(Debug, Default)]
 pub struct Lessor {
-    leases: BTreeMap<i64, Held>,
+    leases: BTreeMap<i64, LeaseEntry>,
 }
 
 impl Lessor {

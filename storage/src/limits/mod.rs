@@ -11,7 +11,7 @@
 
 mod prefixes;
 
-pub use prefixes::Prefixes;
+pub use prefixes::PrefixMap;
 
 use crate::command::limit::Kind;
 use crate::command::{ChangeLimits, Limit};
@@ -31,7 +31,7 @@ pub const NAME_BYTES_MAX: usize = 1024;
 #[derive(Clone, Debug, Default)]
 pub struct LimitsView {
     all: BTreeMap<(i32, Bytes), u64>,
-    sizes: Prefixes<u64>,
+    sizes: PrefixMap<u64>,
 }
 
 impl LimitsView {
@@ -41,7 +41,7 @@ impl LimitsView {
     }
 
     /// The size limits in bytes, by prefix.
-    pub(crate) fn sizes(&self) -> &Prefixes<u64> {
+    pub(crate) fn sizes(&self) -> &PrefixMap<u64> {
         &self.sizes
     }
 
@@ -60,13 +60,13 @@ impl LimitsView {
             return Err(LimitRejection::NameTooLong);
         }
         let mut after = self.clone();
-        after.take(change);
+        after.apply(change);
         if after.all.len() > LIMITS_MAX.max(self.all.len()) { Err(LimitRejection::TooMany) } else { Ok(()) }
     }
 
     /// Applies a validated change. Names are copied: a decoded `Bytes` keeps its whole entry or
     /// frame alive.
-    pub(crate) fn take(&mut self, change: &ChangeLimits) {
+    pub(crate) fn apply(&mut self, change: &ChangeLimits) {
         for limit in &change.removed {
             self.all.remove(&(limit.kind, limit.name.clone()));
         }
@@ -81,12 +81,12 @@ pub struct Limits {
     view: RwLock<Arc<LimitsView>>,
     /// Number of changes; monotonic.
     changes: AtomicU64,
-    edition: AtomicU64,
+    generation: AtomicU64,
 }
 
 impl Limits {
     pub(crate) fn new(view: LimitsView) -> Self {
-        let limits = Self { view: RwLock::default(), changes: AtomicU64::new(0), edition: AtomicU64::new(0) };
+        let limits = Self { view: RwLock::default(), changes: AtomicU64::new(0), generation: AtomicU64::new(0) };
         limits.replace(&Arc::new(view));
         limits
     }
@@ -97,15 +97,15 @@ impl Limits {
     }
 
     /// 0 while there are no limits; otherwise a number that differs after each change.
-    pub fn edition(&self) -> u64 {
-        self.edition.load(Ordering::Relaxed)
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// Validates and applies a change. Apply thread only.
     pub(crate) fn change(&self, change: &ChangeLimits) -> Result<(), LimitRejection> {
         let mut view = LimitsView::clone(&self.view());
         view.check(change)?;
-        view.take(change);
+        view.apply(change);
         self.replace(&Arc::new(view));
         Ok(())
     }
@@ -115,7 +115,7 @@ impl Limits {
         let mut current = self.view.write();
         *current = Arc::clone(view);
         let changes = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
-        self.edition.store(if view.all.is_empty() { 0 } else { changes }, Ordering::Relaxed);
+        self.generation.store(if view.all.is_empty() { 0 } else { changes }, Ordering::Relaxed);
     }
 }
 
@@ -134,13 +134,13 @@ mod tests {
     #[test]
     fn there_are_never_too_many() {
         let limits = Limits::new(LimitsView::default());
-        assert_eq!(limits.edition(), 0);
+        assert_eq!(limits.generation(), 0);
         let many = (0..LIMITS_MAX).map(|number| limit(Kind::Size, &format!("/{number}/"), 1)).collect();
         assert_eq!(limits.change(&set(many)), Ok(()));
-        let edition = limits.edition();
+        let edition = limits.generation();
         assert_eq!(limits.change(&set(vec![limit(Kind::Writes, "/1/", 1)])), Err(LimitRejection::TooMany));
         assert_eq!(limits.change(&set(vec![limit(Kind::Size, "/1/", 2)])), Ok(()), "it replaces an existing limit");
-        assert_ne!(limits.edition(), edition);
+        assert_ne!(limits.generation(), edition);
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         assert_eq!(limits.change(&set(vec![limit(Kind::User, &long, 2)])), Err(LimitRejection::NameTooLong));
         let remove = |name| ChangeLimits { set: Vec::new(), removed: vec![limit(Kind::Size, name, 0), limit(Kind::Writes, name, 0)] };
@@ -148,6 +148,6 @@ mod tests {
         assert_eq!(limits.change(&remove("/1/")), Err(LimitRejection::NotFound));
         let rest = limits.view().all();
         assert_eq!((rest.len(), limits.change(&ChangeLimits { set: Vec::new(), removed: rest })), (LIMITS_MAX - 1, Ok(())));
-        assert_eq!(limits.edition(), 0);
+        assert_eq!(limits.generation(), 0);
     }
 }

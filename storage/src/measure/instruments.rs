@@ -32,13 +32,13 @@ impl Counter {
 pub struct Inflight(AtomicU64);
 
 /// An operation in progress. It ends when this is dropped.
-pub struct Begun<'a>(&'a Inflight);
+pub struct InflightGuard<'a>(&'a Inflight);
 
 impl Inflight {
     /// Counts an operation until the returned value is dropped.
-    pub fn begin(&self) -> Begun<'_> {
+    pub fn begin(&self) -> InflightGuard<'_> {
         self.0.fetch_add(1, Relaxed);
-        Begun(self)
+        InflightGuard(self)
     }
     /// The current number.
     pub fn get(&self) -> u64 {
@@ -46,7 +46,7 @@ impl Inflight {
     }
 }
 
-impl Drop for Begun<'_> {
+impl Drop for InflightGuard<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Relaxed);
     }
@@ -65,7 +65,7 @@ pub struct Histogram {
 
 /// The content of a histogram.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Observed {
+pub struct HistogramSnapshot {
     /// Each upper bound, and how many numbers are not above it.
     pub buckets: Vec<(f64, u64)>,
     /// How many numbers were observed.
@@ -106,7 +106,7 @@ impl Histogram {
     }
 
     /// Everything observed so far.
-    pub fn observed(&self) -> Observed {
+    pub fn observed(&self) -> HistogramSnapshot {
         let counts: Vec<u64> = self.counts.iter().map(|count| count.load(Relaxed)).collect();
         let mut count = 0;
         let buckets = self
@@ -119,7 +119,7 @@ impl Histogram {
             })
             .collect();
         let beyond = counts.last().copied().unwrap_or(0);
-        Observed { buckets, count: count + beyond, sum: self.sum.load(Relaxed) as f64 / self.scale }
+        HistogramSnapshot { buckets, count: count + beyond, sum: self.sum.load(Relaxed) as f64 / self.scale }
     }
 }
 
@@ -145,20 +145,20 @@ impl Stopwatch {
 /// Tracks when the oldest unread revision was published. It is lock-free, for one publisher and one
 /// reader, and reuses the publisher's clock reading.
 #[derive(Debug)]
-pub struct Unread {
+pub struct PublishTimer {
     begin: Instant,
     /// 0 while the reader is caught up.
     revision: AtomicI64,
     micros: AtomicU64,
 }
 
-impl Default for Unread {
+impl Default for PublishTimer {
     fn default() -> Self {
         Self { begin: Instant::now(), revision: AtomicI64::new(0), micros: AtomicU64::new(0) }
     }
 }
 
-impl Unread {
+impl PublishTimer {
     /// Records that a revision was published `took` after `watch` was started.
     pub fn published(&self, revision: i64, watch: Stopwatch, took: Duration) {
         if self.revision.load(Acquire) == 0 {
@@ -217,8 +217,8 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_revision_that_nobody_has_read_is_timed() {
-        let (unread, watch) = (Unread::default(), Stopwatch::start());
+    fn the_oldest_unread_revision_is_timed() {
+        let (unread, watch) = (PublishTimer::default(), Stopwatch::start());
         let publish = |revision, millis| unread.published(revision, watch, Duration::from_millis(millis));
         assert_eq!(unread.since(1), None);
         publish(7, 10);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 const KEYS: usize = 20_000;
 const VALUE_BYTES: usize = 400;
 /// A memory budget for a few hundred of the values.
-const LITTLE: u64 = 100_000;
+const SMALL_BUDGET: u64 = 100_000;
 
 fn key(number: usize) -> String {
     format!("key{number:07}")
@@ -33,14 +33,14 @@ fn all() -> Range {
     Range { key: "key".into(), range_end: "kez".into(), ..Range::default() }
 }
 
-struct Bench {
+struct Fixture {
     frames: Arc<FakeFrames>,
     log: Arc<StateLog>,
     store: Arc<Store>,
     index: u64,
 }
 
-impl Bench {
+impl Fixture {
     /// A store after this many rounds of puts to all keys. As after a restart, only as many values
     /// are cached as the budget allows.
     fn filled(memory: u64, rounds: usize) -> Self {
@@ -48,7 +48,7 @@ impl Bench {
         for round in 0..rounds {
             scattered().for_each(|number| drop(bench.put(&key(number), value(number, round))));
         }
-        bench.log.hand_over();
+        bench.log.flush();
         bench.frames.reads();
         bench
     }
@@ -56,7 +56,7 @@ impl Bench {
     fn new(memory: u64) -> Self {
         let frames = Arc::new(FakeFrames::default());
         let log = Arc::new(StateLog::with_frames(frames.clone(), FrameTable::default(), None));
-        let store = Arc::new(Builder::new(memory).finish(log.clone(), -1));
+        let store = Arc::new(StoreBuilder::new(memory).finish(log.clone(), -1));
         Self { frames, log, store, index: 0 }
     }
 
@@ -70,7 +70,7 @@ impl Bench {
         done
     }
 
-    fn put(&mut self, key: &str, value: Bytes) -> Option<Replaced> {
+    fn put(&mut self, key: &str, value: Bytes) -> Option<ReplacedKv> {
         let put = Put { key: key.to_string().into(), value, prev_kv: true, ..Put::default() };
         self.write(|txn| txn.put(&put).expect("storage").expect("accepted"))
     }
@@ -89,7 +89,7 @@ fn check(kvs: &[KeyValue], from: usize, round: usize) {
 
 #[test]
 fn a_range_reads_each_frame_once() {
-    let bench = Bench::filled(LITTLE, 2);
+    let bench = Fixture::filled(SMALL_BUDGET, 2);
     let frames = bench.frame_count();
     assert!(frames > 250, "{frames} frames");
     let now = bench.store.range(&all()).expect("readable");
@@ -104,15 +104,15 @@ fn a_range_reads_each_frame_once() {
 
 #[test]
 fn a_listing_reads_each_frame_once_for_a_large_piece() {
-    let bench = Bench::filled(LITTLE, 2);
+    let bench = Fixture::filled(SMALL_BUDGET, 2);
     let frames = bench.frame_count();
     // A key counts with its value, its own bytes, and an overhead for each key.
-    let pieces = KEYS * (VALUE_BYTES + 200) / PIECE_BYTES_MIN + 1;
+    let pieces = KEYS * (VALUE_BYTES + 200) / MIN_READ_BATCH_BYTES + 1;
     assert!(pieces > 1, "more than one piece");
     for (round, revision) in [(0, 1 + KEYS as i64), (1, 0)] {
         let (mut shown, mut bytes) = (0, 0);
         let range = Range { revision, ..all() };
-        let mut show = |shape: Shape| (shown, bytes) = (shown + 1, bytes + shape.value);
+        let mut show = |shape: KvShape| (shown, bytes) = (shown + 1, bytes + shape.value);
         let mut listing = bench.store.listing(&range, &mut show).expect("readable");
         assert_eq!((shown, bytes), (KEYS, (0..KEYS).map(|number| value(number, 0).len()).sum()));
         let mut from = 0;
@@ -137,7 +137,7 @@ fn a_listing_reads_each_frame_once_for_a_large_piece() {
 /// the first page.
 #[test]
 fn pages_read_each_frame_a_few_times_in_all() {
-    let bench = Bench::filled(1 << 30, 1);
+    let bench = Fixture::filled(1 << 30, 1);
     let frames = bench.frame_count();
     let (mut page, mut from, mut pages) = (Range { limit: 500, ..all() }, 0, 0);
     loop {
@@ -157,8 +157,8 @@ fn pages_read_each_frame_a_few_times_in_all() {
 }
 
 #[test]
-fn what_is_read_keeps_no_frames() {
-    let bench = Bench::filled(LITTLE, 1);
+fn results_keep_no_frames_alive() {
+    let bench = Fixture::filled(SMALL_BUDGET, 1);
     let few = Range { limit: 300, ..all() };
     for kv in bench.store.range(&few).expect("readable").kvs {
         assert!(!bench.frames.hold(&kv.value) && !bench.frames.hold(&kv.key));
@@ -171,8 +171,8 @@ fn what_is_read_keeps_no_frames() {
 /// The apply thread reads nothing from disk. Previous values are read later, as of the time of the
 /// write.
 #[test]
-fn what_was_there_before_a_write_is_read_later() {
-    let mut bench = Bench::filled(LITTLE, 1);
+fn previous_values_are_read_lazily() {
+    let mut bench = Fixture::filled(SMALL_BUDGET, 1);
     let replaced = bench.put(&key(7), "new".into()).expect("it was there");
     let delete = DeleteRange { key: all().key, range_end: all().range_end, prev_kv: true };
     let (before, inside, deleted) = bench.write(|txn| {
@@ -185,16 +185,16 @@ fn what_was_there_before_a_write_is_read_later() {
     bench.put(&key(9), "newest".into());
     bench.store.compact(bench.store.revision()).expect("valid");
     while bench.store.compact_step().expect("storage") {}
-    let Some(Finding::Later(question)) = replaced.kv else { panic!("it must be read from disk") };
-    check(&bench.store.answer(&question).expect("readable").kvs, 7, 0);
-    let later = |found: Finding<RangeResult>| match found {
-        Finding::Later(question) => bench.store.answer(&question).expect("readable"),
-        Finding::Here(_) => panic!("it is too much to be read at once"),
+    let Some(MaybeDeferred::Deferred(question)) = replaced.kv else { panic!("it must be read from disk") };
+    check(&bench.store.read_pinned(&question).expect("readable").kvs, 7, 0);
+    let later = |found: MaybeDeferred<RangeResult>| match found {
+        MaybeDeferred::Deferred(question) => bench.store.read_pinned(&question).expect("readable"),
+        MaybeDeferred::Ready(_) => panic!("it is too much to be read at once"),
     };
     let (before, inside) = (later(before), later(inside));
     assert_eq!((before.count, inside.count), (KEYS as i64, KEYS as i64));
-    let Finding::Later(question) = &deleted.kvs else { panic!("it must be read from disk") };
-    let deleted = bench.store.answer(question).expect("readable").kvs;
+    let MaybeDeferred::Deferred(question) = &deleted.kvs else { panic!("it must be read from disk") };
+    let deleted = bench.store.read_pinned(question).expect("readable").kvs;
     assert_eq!((&before.kvs[8].value, &inside.kvs[8].value, &deleted[8].value), (&value(8, 0), &"newer".into(), &"newer".into()));
     assert_eq!((before.kvs.len(), inside.kvs.len(), inside.more, deleted.len()), (KEYS, 600, true, KEYS));
     assert_eq!(deleted[7].value, "new");
@@ -206,7 +206,7 @@ fn what_was_there_before_a_write_is_read_later() {
 /// read from disk.
 #[test]
 fn the_last_of_many_is_read_alone() {
-    let bench = Bench::filled(LITTLE, 1);
+    let bench = Fixture::filled(SMALL_BUDGET, 1);
     let last = Range { limit: 1, sort_order: SortOrder::Descend.into(), sort_target: SortTarget::Key.into(), ..all() };
     for range in
         [last.clone(), Range { sort_target: SortTarget::Create.into(), ..last.clone() }, Range { min_mod_revision: KEYS as i64, ..last }]
@@ -220,8 +220,8 @@ fn the_last_of_many_is_read_alone() {
 /// Values that were only written are evicted, and those that were read stay cached. A full scan
 /// that doesn't fit evicts nothing.
 #[test]
-fn what_is_asked_for_stays_in_memory() {
-    let bench = Bench::filled(6 << 20, 1);
+fn read_values_stay_cached() {
+    let bench = Fixture::filled(6 << 20, 1);
     assert!(bench.store.resident_bytes() <= 9 << 17, "{} bytes", bench.store.resident_bytes());
     let part = Range { range_end: key(5000).into(), ..all() };
     assert_eq!(bench.store.range(&part).expect("readable").kvs.len(), 5000);
@@ -239,7 +239,7 @@ fn what_is_asked_for_stays_in_memory() {
 #[test]
 fn a_listing_that_fits_admits_its_values_batch_by_batch() {
     for memory in [16 << 20, 1 << 30] {
-        let bench = Bench::filled(memory, 1);
+        let bench = Fixture::filled(memory, 1);
         for is_first in [true, false] {
             let mut listing = bench.store.listing(&all(), &mut |_| {}).expect("readable");
             let pieces = std::iter::repeat_with(|| listing.next(50_000).expect("readable"));
@@ -255,8 +255,8 @@ fn a_listing_that_fits_admits_its_values_batch_by_batch() {
 }
 
 #[test]
-fn a_read_that_fails_among_admissions_is_told_and_leaves_nothing_wrong() {
-    let bench = Bench::filled(1 << 30, 1);
+fn a_read_error_during_cache_fill_is_returned_and_leaves_the_cache_consistent() {
+    let bench = Fixture::filled(1 << 30, 1);
     let before = bench.store.resident_bytes();
     bench.frames.fail_after(bench.frame_count() / 2);
     let failed = bench.store.listing(&all(), &mut |_| {}).expect("the index alone is read").next(50_000);
@@ -270,8 +270,8 @@ fn a_read_that_fails_among_admissions_is_told_and_leaves_nothing_wrong() {
 }
 
 #[test]
-fn no_more_is_in_use_than_there_is_while_the_store_grows() {
-    let mut bench = Bench::new(LITTLE);
+fn size_in_use_never_exceeds_db_size() {
+    let mut bench = Fixture::new(SMALL_BUDGET);
     let log = bench.log.clone();
     let writer = std::thread::spawn(move || scattered().for_each(|number| drop(bench.put(&key(number), value(number, 0)))));
     while !writer.is_finished() {
@@ -285,13 +285,13 @@ fn no_more_is_in_use_than_there_is_while_the_store_grows() {
 /// A key's changes are sorted once, at the end. Frames may be replayed newest first, and each may
 /// hold changes of the same key.
 #[test]
-fn a_key_with_very_many_changes_is_put_together_at_once() {
+fn a_key_with_many_revisions_is_sorted_once() {
     let changes = 600_000i64;
     let record = |main: i64| {
         let kv = KeyValue { key: "often".into(), mod_revision: main, version: main - 1, create_revision: 2, ..KeyValue::default() };
         Record { revision: Revision::new(main, 0), tombstone: false, kv }
     };
-    let mut builder = Builder::new(0);
+    let mut builder = StoreBuilder::new(0);
     (2..2 + changes).rev().for_each(|main| builder.add(&record(main)));
     // These records come twice, as after a crash that left a frame beside the one that replaces it.
     (2..1000).for_each(|main| builder.add(&record(main)));
@@ -307,14 +307,14 @@ fn a_key_with_very_many_changes_is_put_together_at_once() {
     while store.compact_step().expect("storage") {}
     let index = store.index.read();
     let entry = index.tree.get(b"often").expect("it is there");
-    assert!(entry.knows(Revision::new(changes, 0)) && !entry.knows(Revision::new(changes - 1, 0)));
+    assert!(entry.has_revision(Revision::new(changes, 0)) && !entry.has_revision(Revision::new(changes - 1, 0)));
 }
 
 /// A restart at this size recovers the same keys and values.
 #[test]
-fn all_is_there_after_a_start() {
-    let bench = Bench::filled(1 << 30, 2);
-    let (mut recovery, mut builder) = (Recovery::new(), Builder::new(1 << 30));
+fn everything_is_recovered_after_a_restart() {
+    let bench = Fixture::filled(1 << 30, 2);
+    let (mut recovery, mut builder) = (Recovery::new(), StoreBuilder::new(1 << 30));
     for (id, frame) in bench.frames.all() {
         recovery.frame(id, frame, &mut |record| builder.add(&record)).expect("sound");
     }
@@ -331,15 +331,15 @@ fn all_is_there_after_a_start() {
 
 /// Runs a search to its end, and returns the keys whose values contain `part`, with their
 /// positions.
-fn seek(search: &mut Search, part: &str) -> Vec<(usize, String)> {
+fn seek(search: &mut RangeSearch, part: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
-    let mut see = |sight: &Sight<'_>| {
+    let mut see = |sight: &SearchHit<'_>| {
         if sight.value.windows(part.len()).any(|window| window == part.as_bytes()) {
             found.push((sight.place, String::from_utf8_lossy(sight.key).into_owned()));
         }
     };
     while search.rest().is_some() {
-        search.look(&mut |key| key.ends_with(b"7"), &mut see);
+        search.scan_next(&mut |key| key.ends_with(b"7"), &mut see);
     }
     assert!(search.read(&mut see, &mut || true).expect("readable"));
     found.sort_unstable();
@@ -348,7 +348,7 @@ fn seek(search: &mut Search, part: &str) -> Vec<(usize, String)> {
 
 #[test]
 fn a_search_reads_each_frame_once_and_keeps_nothing() {
-    let mut bench = Bench::filled(LITTLE, 2);
+    let mut bench = Fixture::filled(SMALL_BUDGET, 2);
     let (frames, resident) = (bench.frame_count(), bench.store.resident_bytes());
     let expected: Vec<_> = (0..KEYS).filter(|number| number % 10 == 7).map(|number| (number, key(number))).collect();
     let mut now = bench.store.search(&all()).expect("readable");
@@ -370,11 +370,11 @@ fn a_search_reads_each_frame_once_and_keeps_nothing() {
 }
 
 #[test]
-fn a_search_can_be_broken_off_before_any_frame() {
-    let bench = Bench::filled(LITTLE, 1);
+fn a_search_can_be_cancelled_before_any_frame() {
+    let bench = Fixture::filled(SMALL_BUDGET, 1);
     let mut search = bench.store.search(&all()).expect("readable");
     while search.rest().is_some() {
-        search.look(&mut |_| true, &mut |_| {});
+        search.scan_next(&mut |_| true, &mut |_| {});
     }
     assert!(search.waiting() > KEYS / 2, "most values are on disk");
     let mut frames = 3;

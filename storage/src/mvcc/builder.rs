@@ -1,12 +1,12 @@
 //! Index bulk load: builds the store at startup from records in any order.
 
 use super::Store;
-use super::entry::{Entry, Older, Pruned};
-use super::index::Index;
-use super::item::Item;
-use super::order::{self, Headed};
-use super::resident::{Budget, Resident};
-use super::tree::Tree;
+use super::entry::{IndexEntry, ChangeRef, PruneOutcome};
+use super::index::KeyIndex;
+use super::item::PackedKv;
+use super::order::{self, HeadedKv};
+use super::resident::{CacheBudget, CacheUsage};
+use super::tree::KeyTree;
 use crate::statelog::StateLog;
 use crate::types::Record;
 use std::sync::Arc;
@@ -16,37 +16,37 @@ const CHUNK_KEYS: usize = 1000;
 
 /// Batch limits, in changes and in bytes of keys and values. Batches are inserted in key order:
 /// each tree descent costs a dozen CPU cache misses, which adjacent keys share.
-const GATHERED: usize = if cfg!(test) { 20 } else { 128 << 10 };
-const GATHERED_BYTES: usize = 32 << 20;
+const BATCH_CHANGES: usize = if cfg!(test) { 20 } else { 128 << 10 };
+const BATCH_BYTES: usize = 32 << 20;
 /// Number of changes of the previous batch that are inserted per added change. Inserting all at
 /// once would stall the threads that read the next frames.
-const SETTLED_MEANWHILE: usize = 2;
+const INSERTS_PER_ADD: usize = 2;
 
 /// Collects records in any order while the store is opened.
-pub struct Builder {
-    tree: Tree,
+pub struct StoreBuilder {
+    tree: KeyTree,
     /// The current batch, unsorted.
-    gathered: Vec<Headed>,
+    batch: Vec<HeadedKv>,
     /// The rest of the previous batch, in key order, still to be inserted.
-    settling: std::vec::IntoIter<Headed>,
-    gathered_bytes: usize,
+    sorted: std::vec::IntoIter<HeadedKv>,
+    batch_bytes: usize,
     /// The cached values, in the tree or in a batch.
-    resident: Resident,
-    budget: Budget,
+    resident: CacheUsage,
+    budget: CacheBudget,
     last: i64,
     leased: bool,
 }
 
-impl Builder {
+impl StoreBuilder {
     /// Creates an empty builder; `memory_bytes` is the value cache budget.
     pub fn new(memory_bytes: u64) -> Self {
         Self {
-            tree: Tree::default(),
-            gathered: Vec::new(),
-            settling: Vec::new().into_iter(),
-            gathered_bytes: 0,
-            resident: Resident::default(),
-            budget: Budget::new(memory_bytes),
+            tree: KeyTree::default(),
+            batch: Vec::new(),
+            sorted: Vec::new().into_iter(),
+            batch_bytes: 0,
+            resident: CacheUsage::default(),
+            budget: CacheBudget::new(memory_bytes),
             last: 0,
             leased: false,
         }
@@ -57,31 +57,31 @@ impl Builder {
         let kv = &record.kv;
         self.last = self.last.max(record.revision.main);
         self.leased |= kv.lease != 0;
-        let item = Item::new(record, self.resident.fits(kv.value.len(), self.budget));
+        let item = PackedKv::new(record, self.resident.fits(kv.value.len(), self.budget));
         self.resident.add(&item);
-        self.gathered_bytes += item.as_ref().len();
-        self.gathered.push((0, item));
-        self.settle(SETTLED_MEANWHILE);
-        if self.gathered.len() >= GATHERED || self.gathered_bytes >= GATHERED_BYTES {
+        self.batch_bytes += item.as_ref().len();
+        self.batch.push((0, item));
+        self.insert_sorted(INSERTS_PER_ADD);
+        if self.batch.len() >= BATCH_CHANGES || self.batch_bytes >= BATCH_BYTES {
             self.sort();
         }
     }
 
     /// Sorts the current batch and queues it for insertion.
     fn sort(&mut self) {
-        self.settle(usize::MAX);
-        let mut gathered = std::mem::replace(&mut self.gathered, Vec::with_capacity(GATHERED));
-        self.gathered_bytes = 0;
+        self.insert_sorted(usize::MAX);
+        let mut gathered = std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_CHANGES));
+        self.batch_bytes = 0;
         order::sort(&mut gathered);
-        self.settling = gathered.into_iter();
+        self.sorted = gathered.into_iter();
     }
 
     /// Inserts up to `count` sorted changes into the tree.
-    fn settle(&mut self, count: usize) {
-        for (_, item) in self.settling.by_ref().take(count) {
+    fn insert_sorted(&mut self, count: usize) {
+        for (_, item) in self.sorted.by_ref().take(count) {
             let hidden = self.tree.upsert(item.key(), |entry| match entry {
                 Some(entry) => (Some(entry.join(item.clone())), None),
-                None => (None, Some(Entry::new(item.clone()))),
+                None => (None, Some(IndexEntry::new(item.clone()))),
             });
             hidden.iter().for_each(|item| self.resident.remove(item));
         }
@@ -97,33 +97,33 @@ impl Builder {
     /// is -1 if the store was never compacted.
     pub fn finish(mut self, log: Arc<StateLog>, compact_revision: i64) -> Store {
         self.sort();
-        self.settle(usize::MAX);
-        (self.gathered, self.settling) = (Vec::new(), Vec::new().into_iter());
+        self.insert_sorted(usize::MAX);
+        (self.batch, self.sorted) = (Vec::new(), Vec::new().into_iter());
         let mut next = Vec::new();
         loop {
             let mut keys: Vec<Vec<u8>> = Vec::new();
             let mut last = None;
             for entry in self.tree.iter_from(&next).take(CHUNK_KEYS) {
                 last = Some(entry.key());
-                if entry.has_past() {
+                if entry.has_history() {
                     keys.push(entry.key().to_vec());
                 }
             }
             let Some(last) = last else { break };
             next = super::txn::successor(last);
             for key in &keys {
-                let mut dead: Vec<Older> = Vec::new();
+                let mut dead: Vec<ChangeRef> = Vec::new();
                 let pruned = self.tree.update(key, |entry| {
-                    entry.settle();
+                    entry.sort_history();
                     entry.prune(compact_revision, usize::MAX, |older| dead.push(older))
                 });
-                if pruned == Some(Pruned::Gone) {
+                if pruned == Some(PruneOutcome::Gone) {
                     self.tree.remove(key);
                 }
-                log.died_all(dead.iter().map(|older| (&key[..], older.revision(), older.tombstone())));
+                log.mark_all_dead(dead.iter().map(|older| (&key[..], older.revision(), older.tombstone())));
             }
         }
         let revision = self.last.max(compact_revision).max(1);
-        Store::new(log, Index::new(self.tree, self.resident, self.budget, revision), revision, compact_revision)
+        Store::new(log, KeyIndex::new(self.tree, self.resident, self.budget, revision), revision, compact_revision)
     }
 }

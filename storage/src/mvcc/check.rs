@@ -20,18 +20,18 @@
 mod tests;
 
 use super::Store;
-use super::entry::Entry;
+use super::entry::IndexEntry;
 use crate::error::StorageError;
 use crate::types::Record;
 
 /// Leaves checked per step. The lock is released between them.
-const LEAVES: usize = 16;
+const LEAVES_PER_STEP: usize = 16;
 /// Records looked up per index lock acquisition.
-const RECORDS: usize = 64;
+const RECORDS_PER_LOCK: usize = 64;
 
 /// The progress of a self-check pass.
 #[derive(Debug, Default)]
-pub struct Check {
+pub struct CheckProgress {
     /// The key at which the next leaf is looked up.
     leaf: Vec<u8>,
     /// Whether every leaf was checked in this pass. While frames remain, the leaves are rechecked,
@@ -52,7 +52,7 @@ impl Store {
     ///
     /// # Errors
     /// The store is corrupt or inconsistent, and must stop serving.
-    pub fn check_step(&self, check: &mut Check) -> Result<bool, StorageError> {
+    pub fn check_step(&self, check: &mut CheckProgress) -> Result<bool, StorageError> {
         let round = self.work.lock().round.clone();
         let _compaction_rests = round.lock();
         let found = if self.log.retired() { Ok(false) } else { self.check(check) };
@@ -60,16 +60,16 @@ impl Store {
         found.or_else(|error| if self.log.retired() { Ok(false) } else { Err(error) })
     }
 
-    fn check(&self, check: &mut Check) -> Result<bool, StorageError> {
-        for _ in 0..LEAVES {
-            if !self.look_at_leaf(&mut check.leaf)? {
+    fn check(&self, check: &mut CheckProgress) -> Result<bool, StorageError> {
+        for _ in 0..LEAVES_PER_STEP {
+            if !self.check_leaf(&mut check.leaf)? {
                 check.leaves = true;
                 break;
             }
         }
         let (from, last) = check.frames.get_or_insert_with(|| (0, self.log.last_frame()));
         if *from <= *last {
-            *from = self.look_at_frame(*from)?;
+            *from = self.check_frame(*from)?;
         }
         if *from <= *last || !check.leaves {
             return Ok(false);
@@ -80,14 +80,14 @@ impl Store {
         if alive != known {
             return Err(contradiction(format!("{alive} live records on disk, but {known} changes in the index")));
         }
-        *check = Check::default();
+        *check = CheckProgress::default();
         self.log.measures().checks.passed();
         Ok(true)
     }
 
     /// Checks the leaf that `from` belongs to, and moves `from` to the next leaf. Returns false
     /// after the last one.
-    fn look_at_leaf(&self, from: &mut Vec<u8>) -> Result<bool, StorageError> {
+    fn check_leaf(&self, from: &mut Vec<u8>) -> Result<bool, StorageError> {
         let index = self.index.read();
         let leaf = index.tree.checked_leaf(from).map_err(contradiction)?;
         self.log.measures().checks.keys.add(leaf.entries.len() as u64);
@@ -97,15 +97,15 @@ impl Store {
     }
 
     /// Checks the first frame at or after a log index, and returns the index to continue from.
-    fn look_at_frame(&self, from: u64) -> Result<u64, StorageError> {
+    fn check_frame(&self, from: u64) -> Result<u64, StorageError> {
         let Some((info, records)) = self.log.frame_from(from)? else { return Ok(u64::MAX) };
         let mut unknown = 0;
-        for records in records.chunks(RECORDS) {
+        for records in records.chunks(RECORDS_PER_LOCK) {
             let index = self.index.read();
             for record in records {
-                match index.tree.get(&record.kv.key).filter(|entry| entry.knows(record.revision)) {
+                match index.tree.get(&record.kv.key).filter(|entry| entry.has_revision(record.revision)) {
                     None => unknown += 1,
-                    Some(entry) if describes(entry, record) => {}
+                    Some(entry) if matches_record(entry, record) => {}
                     Some(_) => {
                         let revision = record.revision;
                         return Err(contradiction(format!("the index entry for revision {}.{} differs from the record on disk", revision.main, revision.sub)));
@@ -129,7 +129,7 @@ impl Store {
 
 /// Whether the index entry matches the record on disk. Only a key's newest change can be compared:
 /// of older ones the index has just the revision.
-fn describes(entry: &Entry, record: &Record) -> bool {
+fn matches_record(entry: &IndexEntry, record: &Record) -> bool {
     let (item, kv) = (&entry.item, &record.kv);
     let meta = item.meta();
     if meta.revision != record.revision {

@@ -3,8 +3,8 @@
 //! changes that superseded records, and finally garbage-collects the frames.
 
 use super::Store;
-use super::entry::{Older, Pruned};
-use super::hash::{CACHED_MAX, Hashing};
+use super::entry::{ChangeRef, PruneOutcome};
+use super::hash::{MAX_CACHED_HASHES, HashState};
 use crate::error::{Rejection, StorageError};
 use crate::measure::Stopwatch;
 use crate::types::Record;
@@ -25,16 +25,16 @@ pub(super) type Pins = BTreeMap<i64, usize>;
 
 /// A logical compaction that still has to be done physically.
 #[derive(Clone, Copy)]
-struct Pending {
+struct PendingCompaction {
     revision: i64,
     /// The compact revision before this compaction.
     before: i64,
 }
 
-enum Phase {
+enum CompactionPhase {
     Idle,
     NextHash,
-    Hash(Hashing),
+    Hash(HashState),
     Prune(Vec<u8>),
     Settle,
     Sweep,
@@ -42,28 +42,28 @@ enum Phase {
 
 /// The physical compaction state. One background thread works on `round`; `compact` only adds to
 /// `queue`.
-pub(super) struct Work {
-    queue: VecDeque<Pending>,
-    pub(super) round: Arc<Mutex<Round>>,
+pub(super) struct CompactionWork {
+    queue: VecDeque<PendingCompaction>,
+    pub(super) round: Arc<Mutex<CompactionRound>>,
 }
 
-pub(super) struct Round {
-    phase: Phase,
+pub(super) struct CompactionRound {
+    phase: CompactionPhase,
     /// The compact revision of this round; -1 if it only collects obsolete lease deltas.
     target: i64,
     /// The compactions merged into this round. Each is hashed before anything is pruned, so that
     /// its hash is the same on all members regardless of their progress.
-    hashes: VecDeque<Pending>,
+    hashes: VecDeque<PendingCompaction>,
     /// Times the round; `None` for the GC of an earlier process's leftovers.
     watch: Option<Stopwatch>,
 }
 
-impl Work {
+impl CompactionWork {
     /// The state after startup. The index is already pruned up to `compact_revision`, and the first
     /// round collects the dead frames.
     pub(super) fn new(compact_revision: i64) -> Self {
-        let phase = if compact_revision < 0 { Phase::Idle } else { Phase::Settle };
-        let round = Round { phase, target: compact_revision, hashes: VecDeque::new(), watch: None };
+        let phase = if compact_revision < 0 { CompactionPhase::Idle } else { CompactionPhase::Settle };
+        let round = CompactionRound { phase, target: compact_revision, hashes: VecDeque::new(), watch: None };
         Self { queue: VecDeque::new(), round: Arc::new(Mutex::new(round)) }
     }
 
@@ -88,7 +88,7 @@ impl Store {
         let mut work = self.work.lock();
         let _pins = self.pins.lock();
         self.compacted.store(revision, Ordering::Release);
-        work.queue.push_back(Pending { revision, before });
+        work.queue.push_back(PendingCompaction { revision, before });
         Ok(())
     }
 
@@ -108,44 +108,44 @@ impl Store {
         }
         let step = Stopwatch::start();
         let compactions = &self.log.measures().compactions;
-        let phase = std::mem::replace(&mut round.phase, Phase::Idle);
-        let swept = matches!(phase, Phase::Sweep);
+        let phase = std::mem::replace(&mut round.phase, CompactionPhase::Idle);
+        let swept = matches!(phase, CompactionPhase::Sweep);
         let pause = match phase {
-            Phase::Prune(_) => Some(&compactions.index_step),
-            Phase::Hash(_) | Phase::Sweep => Some(&compactions.step),
-            Phase::Idle | Phase::NextHash | Phase::Settle => None,
+            CompactionPhase::Prune(_) => Some(&compactions.index_step),
+            CompactionPhase::Hash(_) | CompactionPhase::Sweep => Some(&compactions.step),
+            CompactionPhase::Idle | CompactionPhase::NextHash | CompactionPhase::Settle => None,
         };
         round.phase = match phase {
-            Phase::Idle => {
+            CompactionPhase::Idle => {
                 round.hashes = self.next_targets();
                 match round.hashes.back().map(|last| last.revision) {
                     Some(revision) => {
                         (round.target, round.watch) = (revision, Some(step));
-                        Phase::NextHash
+                        CompactionPhase::NextHash
                     }
                     // Nothing to prune, but obsolete lease deltas may justify a GC pass of their
                     // own.
-                    None if self.log.wants_sweep() => {
+                    None if self.log.wants_gc() => {
                         round.target = -1;
-                        Phase::Settle
+                        CompactionPhase::Settle
                     }
                     None => return Ok(false),
                 }
             }
-            Phase::NextHash => match round.hashes.pop_front() {
-                None => Phase::Prune(Vec::new()),
-                Some(pending) => Phase::Hash(self.begin_hash(pending.revision, pending.before, true)),
+            CompactionPhase::NextHash => match round.hashes.pop_front() {
+                None => CompactionPhase::Prune(Vec::new()),
+                Some(pending) => CompactionPhase::Hash(self.begin_hash(pending.revision, pending.before, true)),
             },
-            Phase::Hash(hashing) => self.hash_step(hashing)?,
-            Phase::Prune(from) => self.prune(&from, round.target, keys).map_or(Phase::Settle, Phase::Prune),
-            Phase::Settle if !self.log.settle() => Phase::Settle,
-            Phase::Settle => Phase::Sweep,
-            Phase::Sweep => self.sweep()?,
+            CompactionPhase::Hash(hashing) => self.hash_step(hashing)?,
+            CompactionPhase::Prune(from) => self.prune(&from, round.target, keys).map_or(CompactionPhase::Settle, CompactionPhase::Prune),
+            CompactionPhase::Settle if !self.log.try_flush() => CompactionPhase::Settle,
+            CompactionPhase::Settle => CompactionPhase::Sweep,
+            CompactionPhase::Sweep => self.sweep()?,
         };
         if let Some(pause) = pause {
             pause.observe(step.millis());
         }
-        if swept && matches!(round.phase, Phase::Idle) {
+        if swept && matches!(round.phase, CompactionPhase::Idle) {
             let watch = round.watch.take();
             if round.target >= 0 {
                 let took = watch.map(|watch| tracing::field::debug(watch.elapsed()));
@@ -156,19 +156,19 @@ impl Store {
             }
         }
         // A GC pass requested during another runs after it.
-        Ok(!matches!(round.phase, Phase::Idle) || !self.work.lock().queue.is_empty() || self.log.wants_thorough_sweep())
+        Ok(!matches!(round.phase, CompactionPhase::Idle) || !self.work.lock().queue.is_empty() || self.log.wants_thorough_gc())
     }
 
-    fn sweep(&self) -> Result<Phase, StorageError> {
+    fn sweep(&self) -> Result<CompactionPhase, StorageError> {
         if self.log.compact_step(&|record| self.alive(record))? {
-            return Ok(Phase::Sweep);
+            return Ok(CompactionPhase::Sweep);
         }
-        Ok(Phase::Idle)
+        Ok(CompactionPhase::Idle)
     }
 
     /// Dequeues the logical compactions that neither a pin nor the watch dispatcher holds back. If
     /// there are more than the hash cache holds, only the newest run; they subsume the older ones.
-    fn next_targets(&self) -> VecDeque<Pending> {
+    fn next_targets(&self) -> VecDeque<PendingCompaction> {
         let mut work = self.work.lock();
         let pins = self.pins.lock();
         let pinned = pins.first_key_value().map_or(i64::MAX, |(compact_revision, _)| *compact_revision);
@@ -176,8 +176,8 @@ impl Store {
         // it must stay below the dispatcher's next revision.
         let limit = pinned.min(self.retained.wanted() - 1);
         let ready = work.queue.partition_point(|pending| pending.revision <= limit);
-        let mut targets: VecDeque<Pending> = work.queue.drain(..ready).collect();
-        targets.drain(..targets.len().saturating_sub(CACHED_MAX));
+        let mut targets: VecDeque<PendingCompaction> = work.queue.drain(..ready).collect();
+        targets.drain(..targets.len().saturating_sub(MAX_CACHED_HASHES));
         if let Some(last) = targets.back() {
             self.retained.erasing(last.revision);
         }
@@ -185,12 +185,12 @@ impl Store {
     }
 
     /// Hashes a part of the history before it is pruned.
-    fn hash_step(&self, mut hashing: Hashing) -> Result<Phase, StorageError> {
+    fn hash_step(&self, mut hashing: HashState) -> Result<CompactionPhase, StorageError> {
         if !self.hash_some(&mut hashing)? {
-            return Ok(Phase::Hash(hashing));
+            return Ok(CompactionPhase::Hash(hashing));
         }
         self.cache_hash(hashing);
-        Ok(Phase::NextHash)
+        Ok(CompactionPhase::NextHash)
     }
 
     /// Prunes some keys from `from` on, and returns the key to continue from.
@@ -211,31 +211,31 @@ impl Store {
                 }
             }
         }
-        let mut dead: Vec<(usize, Older)> = Vec::new();
+        let mut dead: Vec<(usize, ChangeRef)> = Vec::new();
         if !keys.is_empty() {
             let mut index = self.index.write();
             for (at, key) in keys.iter().enumerate() {
                 let most = changes.saturating_sub(dead.len());
                 match index.tree.update(key, |entry| entry.prune(target, most, |older| dead.push((at, older)))) {
-                    Some(Pruned::Gone) => drop(index.tree.remove(key)),
-                    Some(Pruned::More) => {
+                    Some(PruneOutcome::Gone) => drop(index.tree.remove(key)),
+                    Some(PruneOutcome::More) => {
                         last = Some(key.clone());
                         break;
                     }
-                    Some(Pruned::Done) | None => {}
+                    Some(PruneOutcome::Done) | None => {}
                 }
             }
             // A wrong count would be reported by the self-check.
             index.changes = index.changes.wrapping_sub(dead.len());
         }
         self.log.measures().compactions.keys.add(dead.len() as u64);
-        self.log.died_all(dead.iter().map(|(at, older)| (&keys[*at][..], older.revision(), older.tombstone())));
+        self.log.mark_all_dead(dead.iter().map(|(at, older)| (&keys[*at][..], older.revision(), older.tombstone())));
         last
     }
 
     /// Whether a record must stay on disk. Called by the frame GC.
     pub fn alive(&self, record: &Record) -> bool {
-        self.index.read().tree.get(&record.kv.key).is_some_and(|entry| entry.knows(record.revision))
+        self.index.read().tree.get(&record.kv.key).is_some_and(|entry| entry.has_revision(record.revision))
     }
 
     /// Pins history at the current revision and compact revision: nothing that is visible now is

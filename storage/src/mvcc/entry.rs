@@ -1,14 +1,14 @@
 //! The index entry of one key (etcd's `keyIndex`): 24 bytes in its leaf, plus one allocated item.
 
-use super::item::Item;
-use super::sum::Sum;
+use super::item::PackedKv;
+use super::sum::KeyTotals;
 use crate::types::{Revision, SUB_MAX};
 use std::collections::VecDeque;
 use std::ops::Deref;
 
 /// A reference to one change of a key, in 16 bytes. The index keeps older changes in this form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Older {
+pub struct ChangeRef {
     main: i64,
     /// Packed, from the highest bit down: the sub revision, the value length, and the tombstone
     /// flag.
@@ -21,14 +21,14 @@ const LENGTH_BITS: u32 = 27;
 const LENGTH_MAX: usize = (1 << LENGTH_BITS) - 1;
 const _: () = assert!(SUB_MAX.leading_zeros() == LENGTH_BITS + 1, "sub revision, length and kind fill 64 bits");
 
-impl Older {
+impl ChangeRef {
     /// A change at this revision.
     pub fn new(revision: Revision, tombstone: bool, value_len: usize) -> Self {
         let rest = revision.sub.cast_unsigned() << LENGTH_BITS | value_len.min(LENGTH_MAX) as u64;
         Self { main: revision.main, rest: rest << 1 | u64::from(tombstone) }
     }
 
-    fn of(item: &Item) -> Self {
+    fn of(item: &PackedKv) -> Self {
         Self::new(item.revision(), item.tombstone(), item.value_len())
     }
 
@@ -51,51 +51,51 @@ impl Older {
 /// One key: its newest change in full, and only the revisions, kinds and value
 /// lengths of older ones.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct IndexEntry {
     /// The newest change.
-    pub item: Item,
+    pub item: PackedKv,
     /// The earlier changes; takes 8 bytes if there are none.
-    older: Option<Box<Past>>,
+    older: Option<Box<KeyHistory>>,
 }
 
 /// A key's earlier changes in ascending order (unsorted during the bulk load). A deque, because
 /// compaction removes from the front, and a key may have millions.
 #[derive(Clone, Debug, Default)]
-struct Past {
-    changes: VecDeque<Older>,
+struct KeyHistory {
+    changes: VecDeque<ChangeRef>,
     /// Total length of their values, cached to avoid a scan. Used only for statistics, so it wraps
     /// rather than failing a write.
     value_bytes: u64,
 }
 
-impl Past {
-    fn push(&mut self, older: Older) {
+impl KeyHistory {
+    fn push(&mut self, older: ChangeRef) {
         self.value_bytes = self.value_bytes.wrapping_add(older.value_len() as u64);
         self.changes.push_back(older);
     }
 }
 
-impl Deref for Past {
-    type Target = VecDeque<Older>;
+impl Deref for KeyHistory {
+    type Target = VecDeque<ChangeRef>;
 
-    fn deref(&self) -> &VecDeque<Older> {
+    fn deref(&self) -> &VecDeque<ChangeRef> {
         &self.changes
     }
 }
 
-const _: () = assert!(size_of::<Entry>() == 24, "a million keys have a million of these");
+const _: () = assert!(size_of::<IndexEntry>() == 24, "a million keys have a million of these");
 
 /// A key as of some revision: its item, or the change that must be read from disk.
-pub enum Seen<'a> {
+pub enum KeyVersion<'a> {
     /// The newest change, possibly without its value.
-    Current(&'a Item),
+    Current(&'a PackedKv),
     /// An older put, which must be read from disk.
-    Older(Older),
+    ChangeRef(ChangeRef),
 }
 
 /// The result of pruning a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pruned {
+pub enum PruneOutcome {
     /// Nothing is left of the key, so its entry must be removed.
     Gone,
     /// Everything hidden is removed.
@@ -104,9 +104,9 @@ pub enum Pruned {
     More,
 }
 
-impl Entry {
+impl IndexEntry {
     /// A key with a single change.
-    pub fn new(item: Item) -> Self {
+    pub fn new(item: PackedKv) -> Self {
         Self { item, older: None }
     }
 
@@ -121,10 +121,10 @@ impl Entry {
     }
 
     /// The key's count and size statistics.
-    pub fn sum(&self) -> Sum {
+    pub fn sum(&self) -> KeyTotals {
         let (key, value) = (self.item.key().len() as u64, self.item.value_len() as u64);
         let (older, older_bytes) = self.older.as_ref().map_or((0, 0), |past| (past.len() as u64, past.value_bytes));
-        Sum {
+        KeyTotals {
             keys: usize::from(self.live()),
             bytes: if self.live() { key + value } else { 0 },
             revisions: 1 + older,
@@ -141,7 +141,7 @@ impl Entry {
     }
 
     /// Whether the entry holds more than a single put.
-    pub fn has_past(&self) -> bool {
+    pub fn has_history(&self) -> bool {
         self.older.is_some() || self.item.tombstone()
     }
 
@@ -153,14 +153,14 @@ impl Entry {
     }
 
     /// The newest change at or below the main revision `main`.
-    pub fn change_at(&self, main: i64) -> Option<Older> {
+    pub fn change_at(&self, main: i64) -> Option<ChangeRef> {
         self.change(Revision::new(main, i64::MAX))
     }
 
     /// The newest change at or below `at`.
-    fn change(&self, at: Revision) -> Option<Older> {
+    fn change(&self, at: Revision) -> Option<ChangeRef> {
         if self.is_newest_at(at) {
-            return Some(Older::of(&self.item));
+            return Some(ChangeRef::of(&self.item));
         }
         let older = self.older.as_ref()?;
         older.partition_point(|older| older.revision() <= at).checked_sub(1).map(|last| older[last])
@@ -172,41 +172,41 @@ impl Entry {
     }
 
     /// The key as readers at the main revision `main` see it; `None` if it didn't exist then.
-    pub fn seen_at(&self, main: i64) -> Option<Seen<'_>> {
+    pub fn seen_at(&self, main: i64) -> Option<KeyVersion<'_>> {
         self.seen(Revision::new(main, i64::MAX))
     }
 
     /// The key as it was after the change with revision `at`, which may be in the middle of an
     /// entry; `None` if it didn't exist then.
-    pub fn seen(&self, at: Revision) -> Option<Seen<'_>> {
+    pub fn seen(&self, at: Revision) -> Option<KeyVersion<'_>> {
         if self.is_newest_at(at) {
-            return (!self.item.tombstone()).then_some(Seen::Current(&self.item));
+            return (!self.item.tombstone()).then_some(KeyVersion::Current(&self.item));
         }
-        self.change(at).filter(|change| !change.tombstone()).map(Seen::Older)
+        self.change(at).filter(|change| !change.tombstone()).map(KeyVersion::ChangeRef)
     }
 
     /// Whether the entry has the change with this revision.
-    pub fn knows(&self, revision: Revision) -> bool {
-        let older = || self.older.as_ref().is_some_and(|older| older.binary_search_by_key(&revision, Older::revision).is_ok());
+    pub fn has_revision(&self, revision: Revision) -> bool {
+        let older = || self.older.as_ref().is_some_and(|older| older.binary_search_by_key(&revision, ChangeRef::revision).is_ok());
         self.item.revision() == revision || older()
     }
 
     /// Makes `item` the newest change, and returns the previous item.
-    pub fn supersede(&mut self, item: Item) -> Item {
-        let newest = Older::of(&self.item);
+    pub fn supersede(&mut self, item: PackedKv) -> PackedKv {
+        let newest = ChangeRef::of(&self.item);
         self.older.get_or_insert_default().push(newest);
         std::mem::replace(&mut self.item, item)
     }
 
     /// Evicts the value from the cache, and returns the item that still has it.
-    pub fn evict(&mut self) -> Item {
+    pub fn evict(&mut self) -> PackedKv {
         let bare = self.item.without_value();
         std::mem::replace(&mut self.item, bare)
     }
 
     /// Caches a value again. Returns false if `item` is no longer the newest change, or if the
     /// value is already cached.
-    pub fn admit(&mut self, item: &Item) -> bool {
+    pub fn admit(&mut self, item: &PackedKv) -> bool {
         let admitted = self.live() && self.item.resident().is_none() && self.item.revision() == item.revision();
         if admitted {
             self.item = item.clone();
@@ -216,7 +216,7 @@ impl Entry {
 
     /// Adds a change during the bulk load. Changes may come in any order and more than once; call
     /// [`Self::sort_history`] after the last. Returns the item that isn't the newest.
-    pub fn join(&mut self, item: Item) -> Item {
+    pub fn join(&mut self, item: PackedKv) -> PackedKv {
         let (newest, revision) = (self.item.revision(), item.revision());
         if newest < revision {
             return self.supersede(item);
@@ -224,19 +224,19 @@ impl Entry {
         if newest > revision {
             // `sort_history` sorts once at the end. A key may have hundreds of thousands of
             // changes, possibly newest first, so sorted insertion would be too slow.
-            self.older.get_or_insert_default().push(Older::of(&item));
+            self.older.get_or_insert_default().push(ChangeRef::of(&item));
         }
         item
     }
 
     /// Sorts and deduplicates the changes added by [`Self::join`].
-    pub fn settle(&mut self) {
+    pub fn sort_history(&mut self) {
         let Some(older) = self.older.as_deref_mut() else { return };
-        let ascending = |(left, right): (&Older, &Older)| left.revision() < right.revision();
+        let ascending = |(left, right): (&ChangeRef, &ChangeRef)| left.revision() < right.revision();
         if !older.iter().zip(older.iter().skip(1)).all(ascending) {
             let mut changes = Vec::from(std::mem::take(&mut older.changes));
             // Frames yield ascending sequences, which this sort exploits.
-            changes.sort_by_key(Older::revision);
+            changes.sort_by_key(ChangeRef::revision);
             changes.dedup_by_key(|older| older.revision());
             older.value_bytes = changes.iter().map(|older| older.value_len() as u64).sum();
             older.changes = changes.into();
@@ -245,16 +245,16 @@ impl Entry {
 
     /// Whether the existing change `revision` survives a compaction at `compact`. The result is the
     /// same before and after pruning.
-    pub fn outlives(&self, revision: Revision, compact: i64) -> bool {
-        let is_base = |base: Older| base.revision() == revision && !(base.tombstone() && base.main < compact);
+    pub fn survives_compaction(&self, revision: Revision, compact: i64) -> bool {
+        let is_base = |base: ChangeRef| base.revision() == revision && !(base.tombstone() && base.main < compact);
         revision.main > compact || self.change_at(compact).is_some_and(is_base)
     }
 
     /// Removes what compaction at `compact` hides: all changes below the newest one at or below
     /// `compact`, and that one too if it is a tombstone below `compact`. Removes at most
     /// `max_changes` per call, since the index is locked.
-    pub fn prune(&mut self, compact: i64, most: usize, mut died: impl FnMut(Older)) -> Pruned {
-        let Some(base) = self.change_at(compact) else { return Pruned::Done };
+    pub fn prune(&mut self, compact: i64, most: usize, mut died: impl FnMut(ChangeRef)) -> PruneOutcome {
+        let Some(base) = self.change_at(compact) else { return PruneOutcome::Done };
         let base_dies = base.tombstone() && base.main < compact;
         if let Some(older) = &mut self.older {
             let before = older.partition_point(|older| older.revision() < base.revision());
@@ -264,7 +264,7 @@ impl Entry {
                 died(gone);
             }
             if hidden > most {
-                return Pruned::More;
+                return PruneOutcome::More;
             }
             if older.is_empty() {
                 self.older = None;
@@ -274,8 +274,8 @@ impl Entry {
         }
         if base_dies && self.item.revision() == base.revision() {
             died(base);
-            return Pruned::Gone;
+            return PruneOutcome::Gone;
         }
-        Pruned::Done
+        PruneOutcome::Done
     }
 }

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_holds_a_revision_has_no_value() {
+    fn a_placeholder_record_has_no_value() {
         let kv = KeyValue { mod_revision: 1003, ..KeyValue::default() };
         let (record, mut out) = (Record { revision: Revision::new(1003, 0), tombstone: false, kv }, Vec::new());
         put_value(&record, &mut out);

@@ -6,7 +6,7 @@ use crate::measure::{Histogram, Stopwatch};
 use crate::types::Record;
 
 /// Number of compaction hashes that are cached.
-pub(super) const CACHED_MAX: usize = 10;
+pub(super) const MAX_CACHED_HASHES: usize = 10;
 /// Bytes of history that are read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Keys scanned per lock acquisition.
@@ -15,7 +15,7 @@ const CHUNK_KEYS: usize = 1000;
 /// A hash in progress, or the finished hash of a compaction. The latter is based on the previous
 /// compact revision.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Hashing {
+pub(super) struct HashState {
     /// The last revision that is hashed. For a compaction this is its compact revision.
     pub(super) revision: i64,
     /// The compact revision that decides which records count. For a compaction this is
@@ -38,17 +38,17 @@ impl Store {
         // used.
         match self.compaction_hash(revision).filter(|_| revision != 0) {
             Some((hash, compact_revision)) => Ok((hash, compact_revision, revision)),
-            None => self.measured(&self.log.measures().compactions.hash_revision, revision),
+            None => self.timed_hash(&self.log.measures().compactions.hash_revision, revision),
         }
     }
 
     /// etcd's Hash: the same hash over the whole history.
     pub fn hash(&self) -> Result<u32, ReadError> {
-        let (hash, _, _) = self.measured(&self.log.measures().compactions.hash, 0)?;
+        let (hash, _, _) = self.timed_hash(&self.log.measures().compactions.hash, 0)?;
         Ok(hash)
     }
 
-    fn measured(&self, histogram: &Histogram, revision: i64) -> Result<(u32, i64, i64), ReadError> {
+    fn timed_hash(&self, histogram: &Histogram, revision: i64) -> Result<(u32, i64, i64), ReadError> {
         let watch = Stopwatch::start();
         let answer = self.hash_kv_in_steps(revision, &mut || {})?;
         histogram.took(watch.elapsed());
@@ -91,10 +91,10 @@ impl Store {
         Ok((hashing.hash, hashing.compact_revision, at))
     }
 
-    pub(super) fn cache_hash(&self, done: Hashing) {
+    pub(super) fn cache_hash(&self, done: HashState) {
         let mut hashes = self.hashes.lock();
         hashes.push_back(done);
-        if hashes.len() > CACHED_MAX {
+        if hashes.len() > MAX_CACHED_HASHES {
             hashes.pop_front();
         }
     }
@@ -107,13 +107,13 @@ impl Store {
     /// `revision` are hashed. If no key is live then, etcd skips nothing; after a compaction that
     /// leaves the newest record of each key live at the compact revision. A compaction also keeps
     /// tombstones of its own revision, so one of those suffices for it to skip the rest.
-    pub(super) fn begin_hash(&self, revision: i64, compact_revision: i64, compacting: bool) -> Hashing {
+    pub(super) fn begin_hash(&self, revision: i64, compact_revision: i64, compacting: bool) -> HashState {
         let kept_at = if self.keeps_any(revision, compacting) { revision } else { compact_revision };
-        Hashing { revision, compact_revision, kept_at, next: 1, hash: crc32c::crc32c(b"key") }
+        HashState { revision, compact_revision, kept_at, next: 1, hash: crc32c::crc32c(b"key") }
     }
 
     /// Hashes the next chunk; returns true when done.
-    pub(super) fn hash_some(&self, hashing: &mut Hashing) -> Result<bool, StorageError> {
+    pub(super) fn hash_some(&self, hashing: &mut HashState) -> Result<bool, StorageError> {
         if hashing.next > hashing.revision {
             return Ok(true);
         }

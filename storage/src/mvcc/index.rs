@@ -1,11 +1,11 @@
 //! The in-memory key index, behind the index lock: the B+tree, the count deltas, and the value
 //! cache with its clock eviction.
 
-use super::entry::Entry;
-use super::item::Item;
-use super::resident::{Budget, Resident};
-use super::tree::Tree;
-use super::turns::Turns;
+use super::entry::IndexEntry;
+use super::item::PackedKv;
+use super::resident::{CacheBudget, CacheUsage};
+use super::tree::KeyTree;
+use super::turns::CountDeltas;
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 
@@ -13,32 +13,32 @@ use bytes::Bytes;
 const CLOCK_LEAVES: usize = 64;
 
 /// The key index and its value cache.
-pub struct Index {
-    pub tree: Tree,
+pub struct KeyIndex {
+    pub tree: KeyTree,
     /// Total number of indexed changes.
     pub changes: usize,
-    pub resident: Resident,
-    pub budget: Budget,
+    pub resident: CacheUsage,
+    pub budget: CacheBudget,
     /// The clock hand: the last key that eviction has scanned.
-    clock: Option<Item>,
-    turns: Turns,
+    clock: Option<PackedKv>,
+    count_deltas: CountDeltas,
 }
 
-impl Index {
+impl KeyIndex {
     /// An index of a finished tree, as of `revision`.
-    pub fn new(tree: Tree, resident: Resident, budget: Budget, revision: i64) -> Self {
-        Self { tree, changes: 0, resident, budget, clock: None, turns: Turns::new(revision) }
+    pub fn new(tree: KeyTree, resident: CacheUsage, budget: CacheBudget, revision: i64) -> Self {
+        Self { tree, changes: 0, resident, budget, clock: None, count_deltas: CountDeltas::new(revision) }
     }
 
     /// Applies a change of a key. Only the writer calls this.
     pub fn apply(&mut self, record: &Record) {
-        let item = Item::new(record, true);
+        let item = PackedKv::new(record, true);
         let key = &record.kv.key[..];
         let resident = &mut self.resident;
         let was = self.tree.upsert(key, |entry| match entry {
             Some(entry) => {
                 // A value that was read will probably be read again after an update.
-                let item = if entry.item.is_asked_for() { item.asked_for() } else { item };
+                let item = if entry.item.was_read() { item.mark_read() } else { item };
                 resident.add(&item);
                 let was = entry.live();
                 resident.remove(&entry.supersede(item));
@@ -46,21 +46,21 @@ impl Index {
             }
             None => {
                 resident.add(&item);
-                (false, Some(Entry::new(item)))
+                (false, Some(IndexEntry::new(item)))
             }
         });
         self.changes += 1;
         if was == record.tombstone {
-            self.turns.record(record.revision.main, key, !record.tombstone);
+            self.count_deltas.record(record.revision.main, key, !record.tombstone);
         }
         self.evict();
     }
 
     /// Applies a put. Returns the new record, and the previous item if the key existed. Only the
     /// writer calls this.
-    pub fn put(&mut self, revision: Revision, key: &Bytes, value: &Bytes, lease: i64) -> (Record, Option<Item>) {
+    pub fn put(&mut self, revision: Revision, key: &Bytes, value: &Bytes, lease: i64) -> (Record, Option<PackedKv>) {
         let before = self.tree.get(key).map(|entry| &entry.item).filter(|item| !item.tombstone()).cloned();
-        let meta = before.as_ref().map(Item::meta);
+        let meta = before.as_ref().map(PackedKv::meta);
         let kv = KeyValue {
             key: key.clone(),
             value: value.clone(),
@@ -75,7 +75,7 @@ impl Index {
     }
 
     /// Caches a value that a reader has loaded from disk, if it is its key's newest.
-    pub fn admit(&mut self, item: &Item) {
+    pub fn admit(&mut self, item: &PackedKv) {
         let resident = &mut self.resident;
         self.tree.update(item.key(), |entry| {
             if entry.admit(item) {
@@ -99,11 +99,11 @@ impl Index {
     /// Advances the clock through the rest of one leaf, evicting until the budget is met.
     fn evict_some(&mut self) {
         let after = self.clock.take();
-        let after = after.as_ref().map_or(&[][..], Item::key);
+        let after = after.as_ref().map_or(&[][..], PackedKv::key);
         let next = self.tree.iter_from(after).find(|entry| entry.key() != after).map(|entry| entry.item.clone());
         let Some(next) = next else { return };
         let (resident, budget, clock) = (&mut self.resident, self.budget, &mut self.clock);
-        self.tree.pass(next.key(), |entry| {
+        self.tree.for_each_in_leaf(next.key(), |entry| {
             if resident.should_evict(&entry.item, budget) {
                 resident.remove(&entry.evict());
             }
@@ -121,7 +121,7 @@ impl Index {
         if end != [0] && end <= start {
             return Some(0);
         }
-        let grown = self.turns.since(start, end, at)?;
+        let grown = self.count_deltas.since(start, end, at)?;
         let upto = if end == [0] { self.tree.live() } else { self.tree.rank(end) };
         let now = i64::try_from(upto - self.tree.rank(start)).unwrap_or(i64::MAX);
         Some(now - grown)

@@ -18,10 +18,10 @@ use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use std::cell::RefCell;
 use std::sync::Arc;
 
-const KEY: usize = 13;
+const KEY_OFFSET: usize = 13;
 const TOMBSTONE: u8 = 1;
 const VALUE: u8 = 2;
-const ASKED: u8 = 4;
+const WAS_READ: u8 = 4;
 /// Capacity of the buffer that each thread keeps for encoding items.
 const SCRATCH_BYTES: usize = 4096;
 
@@ -31,11 +31,11 @@ thread_local! {
 
 /// An item: immutable, and shared with readers.
 #[derive(Clone, Debug)]
-pub struct Item(Arc<[u8]>);
+pub struct PackedKv(Arc<[u8]>);
 
 /// Everything in an item except key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Meta {
+pub struct KvMeta {
     /// The revision of the change.
     pub revision: Revision,
     /// As in [`KeyValue`].
@@ -47,58 +47,58 @@ pub struct Meta {
 }
 
 /// What an item holds of a value.
-enum Value<'a> {
-    Here(&'a [u8]),
+enum ValueSlot<'a> {
+    Cached(&'a [u8]),
     /// The length of a value that is only on disk.
     OnDisk(u64),
     /// A tombstone has no value.
     None,
 }
 
-impl<'a> Value<'a> {
+impl<'a> ValueSlot<'a> {
     fn of(value: &'a [u8], resident: bool) -> Self {
-        if resident { Self::Here(value) } else { Self::OnDisk(value.len() as u64) }
+        if resident { Self::Cached(value) } else { Self::OnDisk(value.len() as u64) }
     }
 
     fn encoded_len(&self) -> usize {
         match self {
-            Self::Here(value) => value.len(),
+            Self::Cached(value) => value.len(),
             Self::OnDisk(length) => encoded_len_varint(*length),
             Self::None => 0,
         }
     }
 }
 
-impl Item {
+impl PackedKv {
     /// Encodes a record. The value is included only if it is to be `resident` (cached). A tombstone
     /// has none.
     pub fn new(record: &Record, resident: bool) -> Self {
         let kv = &record.kv;
-        let value = if record.tombstone { Value::None } else { Value::of(&kv.value, resident) };
-        let meta = Meta { revision: record.revision, create_revision: kv.create_revision, version: kv.version, lease: kv.lease };
+        let value = if record.tombstone { ValueSlot::None } else { ValueSlot::of(&kv.value, resident) };
+        let meta = KvMeta { revision: record.revision, create_revision: kv.create_revision, version: kv.version, lease: kv.lease };
         Self::encode(&kv.key, record.tombstone, &meta, value)
     }
 
     /// The item of a put, with its value.
-    pub fn put(key: &[u8], meta: &Meta, value: &[u8]) -> Self {
-        Self::encode(key, false, meta, Value::Here(value))
+    pub fn put(key: &[u8], meta: &KvMeta, value: &[u8]) -> Self {
+        Self::encode(key, false, meta, ValueSlot::Cached(value))
     }
 
-    fn encode(key: &[u8], tombstone: bool, meta: &Meta, value: Value<'_>) -> Self {
+    fn encode(key: &[u8], tombstone: bool, meta: &KvMeta, value: ValueSlot<'_>) -> Self {
         let numbers = [meta.revision.sub, meta.revision.main.wrapping_sub(meta.create_revision), meta.version, meta.lease];
         let numbers = numbers.map(i64::cast_unsigned);
-        let length = KEY + key.len() + numbers.iter().map(|number| encoded_len_varint(*number)).sum::<usize>() + value.encoded_len();
+        let length = KEY_OFFSET + key.len() + numbers.iter().map(|number| encoded_len_varint(*number)).sum::<usize>() + value.encoded_len();
         SCRATCH.with_borrow_mut(|bytes| {
             bytes.reserve(length);
             bytes.extend_from_slice(&u32::try_from(key.len()).expect("a key is far below 4 GiB").to_le_bytes());
             bytes.extend_from_slice(&meta.revision.main.to_le_bytes());
-            bytes.push(if tombstone { TOMBSTONE } else { 0 } | if matches!(value, Value::Here(_)) { VALUE } else { 0 });
+            bytes.push(if tombstone { TOMBSTONE } else { 0 } | if matches!(value, ValueSlot::Cached(_)) { VALUE } else { 0 });
             bytes.extend_from_slice(key);
             numbers.into_iter().for_each(|number| encode_varint(number, bytes));
             match value {
-                Value::Here(value) => bytes.extend_from_slice(value),
-                Value::OnDisk(length) => encode_varint(length, bytes),
-                Value::None => {}
+                ValueSlot::Cached(value) => bytes.extend_from_slice(value),
+                ValueSlot::OnDisk(length) => encode_varint(length, bytes),
+                ValueSlot::None => {}
             }
             let item = Self(Arc::from(&bytes[..]));
             bytes.clear();
@@ -108,12 +108,12 @@ impl Item {
     }
 
     fn key_end(&self) -> usize {
-        KEY + u32::from_le_bytes(self.0[..4].try_into().expect("four bytes")) as usize
+        KEY_OFFSET + u32::from_le_bytes(self.0[..4].try_into().expect("four bytes")) as usize
     }
 
     /// The key.
     pub fn key(&self) -> &[u8] {
-        &self.0[KEY..self.key_end()]
+        &self.0[KEY_OFFSET..self.key_end()]
     }
 
     /// The main revision of the change.
@@ -127,30 +127,30 @@ impl Item {
     }
 
     /// Marks a new item as read, which keeps its value cached longer.
-    pub fn asked_for(mut self) -> Self {
+    pub fn mark_read(mut self) -> Self {
         if let Some(bytes) = Arc::get_mut(&mut self.0) {
-            bytes[12] |= ASKED;
+            bytes[12] |= WAS_READ;
         }
         self
     }
 
     /// Whether the value was read while it was cached.
-    pub fn is_asked_for(&self) -> bool {
-        self.0[12] & ASKED != 0
+    pub fn was_read(&self) -> bool {
+        self.0[12] & WAS_READ != 0
     }
 
     /// The decoded numbers, and the offset at which the value or its length begins.
-    fn numbers(&self) -> (Meta, usize) {
+    fn numbers(&self) -> (KvMeta, usize) {
         let mut rest = &self.0[self.key_end()..];
         let mut number = || decode_varint(&mut rest).expect("written by encode").cast_signed();
         let (sub, age, version, lease) = (number(), number(), number(), number());
         let main = self.main();
-        let meta = Meta { revision: Revision::new(main, sub), create_revision: main.wrapping_sub(age), version, lease };
+        let meta = KvMeta { revision: Revision::new(main, sub), create_revision: main.wrapping_sub(age), version, lease };
         (meta, self.0.len() - rest.remaining())
     }
 
     /// Everything except key and value.
-    pub fn meta(&self) -> Meta {
+    pub fn meta(&self) -> KvMeta {
         self.numbers().0
     }
 
@@ -181,7 +181,7 @@ impl Item {
 
     /// A copy of the item without the value.
     pub fn without_value(&self) -> Self {
-        let value = if self.tombstone() { Value::None } else { Value::OnDisk(self.value_len() as u64) };
+        let value = if self.tombstone() { ValueSlot::None } else { ValueSlot::OnDisk(self.value_len() as u64) };
         Self::encode(self.key(), self.tombstone(), &self.meta(), value)
     }
 
@@ -192,7 +192,7 @@ impl Item {
         let value = if self.0[12] & VALUE != 0 { value } else { self.0.len() };
         let whole = Bytes::from_owner(self.clone());
         KeyValue {
-            key: whole.slice(KEY..self.key_end()),
+            key: whole.slice(KEY_OFFSET..self.key_end()),
             value: whole.slice(value..),
             create_revision: meta.create_revision,
             mod_revision: meta.revision.main,
@@ -216,7 +216,7 @@ impl Item {
     }
 }
 
-impl AsRef<[u8]> for Item {
+impl AsRef<[u8]> for PackedKv {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -233,10 +233,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_in_comes_out() {
+    fn items_round_trip() {
         for (tombstone, lease, value) in [(false, 0, "value"), (false, -7, ""), (false, i64::MAX, "v"), (true, 0, "")] {
             let record = record(tombstone, lease, value);
-            let item = Item::new(&record, true);
+            let item = PackedKv::new(&record, true);
             assert_eq!((item.key(), item.main(), item.tombstone()), (&b"key"[..], 9, tombstone));
             assert_eq!((item.revision(), item.kv()), (record.revision, record.kv.clone()));
             assert_eq!(item.resident(), (!tombstone).then_some(value.len()));
@@ -244,13 +244,13 @@ mod tests {
             assert_eq!((bare.meta(), bare.resident(), bare.key()), (item.meta(), None, item.key()));
             assert_eq!((item.value_len(), bare.value_len()), (value.len(), value.len()));
             assert_eq!(item.kv_without_value(), bare.kv());
-            assert_eq!(Item::new(&record, false).kv(), bare.kv());
+            assert_eq!(PackedKv::new(&record, false).kv(), bare.kv());
         }
     }
 
     #[test]
-    fn little_is_added_to_key_and_value() {
-        let item = Item::new(&record(false, 0, "value"), true);
+    fn overhead_is_small() {
+        let item = PackedKv::new(&record(false, 0, "value"), true);
         assert_eq!(item.as_ref().len(), "key".len() + "value".len() + 18);
     }
 }

@@ -5,7 +5,7 @@
 //! shared by all keys. A search runs over the contiguous heads, then compares one or two full keys
 //! to confirm. Heads are only a hint; the keys decide.
 
-use super::entry::Entry;
+use super::entry::IndexEntry;
 
 /// How many entries a leaf holds at most.
 pub const LEAF_ENTRIES: usize = 64;
@@ -13,7 +13,7 @@ pub const LEAF_ENTRIES: usize = 64;
 /// The entries in key order.
 #[derive(Default)]
 pub struct Leaf {
-    entries: Vec<Entry>,
+    entries: Vec<IndexEntry>,
     /// The head of each entry's key.
     heads: Vec<u64>,
     /// A lower bound on the length of the keys' common prefix.
@@ -30,43 +30,43 @@ pub fn head(key: &[u8], at: usize) -> u64 {
 }
 
 /// Length of the common prefix of two keys.
-pub fn common(left: &[u8], right: &[u8]) -> usize {
+pub fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(a, b)| a == b).count()
 }
 
 impl Leaf {
-    fn of(entries: Vec<Entry>) -> Self {
+    fn of(entries: Vec<IndexEntry>) -> Self {
         let mut leaf = Self { entries, ..Self::default() };
-        leaf.survey();
+        leaf.rebuild_heads();
         leaf
     }
 
     /// The entries in key order.
-    pub fn entries(&self) -> &[Entry] {
+    pub fn entries(&self) -> &[IndexEntry] {
         &self.entries
     }
 
     /// Mutable access to an entry. Its key must not change.
-    pub fn entry(&mut self, at: usize) -> &mut Entry {
+    pub fn entry(&mut self, at: usize) -> &mut IndexEntry {
         &mut self.entries[at]
     }
 
-    fn common(&self) -> usize {
+    fn common_prefix_len(&self) -> usize {
         let ends = self.entries.first().zip(self.entries.last());
-        ends.map_or(0, |(first, last)| common(first.key(), last.key()))
+        ends.map_or(0, |(first, last)| common_prefix_len(first.key(), last.key()))
     }
 
     /// Updates the heads after a split, but only if the remaining keys share a longer prefix,
     /// because that reads every key.
     fn narrow(&mut self) {
-        if self.common() > self.shared {
-            self.survey();
+        if self.common_prefix_len() > self.shared {
+            self.rebuild_heads();
         }
     }
 
     /// Recomputes the shared prefix and all heads.
-    fn survey(&mut self) {
-        self.shared = self.common();
+    fn rebuild_heads(&mut self) {
+        self.shared = self.common_prefix_len();
         self.heads.clear();
         self.heads.extend(self.entries.iter().map(|entry| head(entry.key(), self.shared)));
     }
@@ -76,7 +76,7 @@ impl Leaf {
         let wanted = head(key, self.shared);
         let first = self.heads.partition_point(|head| *head < wanted);
         let alike = self.heads[first..].iter().take_while(|head| **head == wanted).count();
-        let by_key = |entry: &Entry| entry.key().cmp(key);
+        let by_key = |entry: &IndexEntry| entry.key().cmp(key);
         let place = self.entries[first..first + alike].binary_search_by(by_key).map(|at| first + at).map_err(|at| first + at);
         let Err(at) = place else { return place };
         // A key without the shared prefix may still have the same head as another one, so the
@@ -88,7 +88,7 @@ impl Leaf {
 
     /// Inserts an entry at the position that [`Leaf::find`] returned. If the leaf splits, returns
     /// its right half.
-    pub fn insert(&mut self, at: usize, entry: Entry) -> Option<Leaf> {
+    pub fn insert(&mut self, at: usize, entry: IndexEntry) -> Option<Leaf> {
         if self.entries.len() < LEAF_ENTRIES {
             self.put(at, entry);
             return None;
@@ -108,21 +108,21 @@ impl Leaf {
         Some(right)
     }
 
-    fn put(&mut self, at: usize, entry: Entry) {
+    fn put(&mut self, at: usize, entry: IndexEntry) {
         // The search has just compared this neighbour, so it is in the CPU's cache.
         let neighbour = self.entries.get(at.saturating_sub(1));
-        let fits = neighbour.is_some_and(|other| common(other.key(), entry.key()) >= self.shared);
+        let fits = neighbour.is_some_and(|other| common_prefix_len(other.key(), entry.key()) >= self.shared);
         let head = head(entry.key(), self.shared);
         self.entries.insert(at, entry);
         if fits {
             self.heads.insert(at, head);
         } else {
-            self.survey();
+            self.rebuild_heads();
         }
     }
 
     /// Removes an entry.
-    pub fn remove(&mut self, at: usize) -> Entry {
+    pub fn remove(&mut self, at: usize) -> IndexEntry {
         self.heads.remove(at);
         self.entries.remove(at)
     }
@@ -130,20 +130,20 @@ impl Leaf {
     /// Appends the entries of the next leaf to the right.
     pub fn append(&mut self, mut right: Leaf) {
         self.entries.append(&mut right.entries);
-        self.survey();
+        self.rebuild_heads();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::item::Item;
+    use super::super::item::PackedKv;
     use super::*;
     use crate::types::{KeyValue, Record, Revision};
     use proptest::prelude::*;
 
-    fn entry(key: &[u8]) -> Entry {
+    fn entry(key: &[u8]) -> IndexEntry {
         let kv = KeyValue { key: key.to_vec().into(), ..KeyValue::default() };
-        Entry::new(Item::new(&Record { revision: Revision::new(2, 0), tombstone: false, kv }, true))
+        IndexEntry::new(PackedKv::new(&Record { revision: Revision::new(2, 0), tombstone: false, kv }, true))
     }
 
     #[test]

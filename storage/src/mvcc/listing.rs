@@ -1,9 +1,9 @@
 //! Streaming range read (a listing): a large range is measured first, so that the response can be
 //! sent while it is still being read.
 
-use super::entry::Seen;
-use super::read::Question;
-use super::walk::{Portion, RangeKey, Walk, kvs, missing};
+use super::entry::KeyVersion;
+use super::read::PinnedRange;
+use super::walk::{BatchLimits, RangeKey, ScanCursor, kvs, missing};
 use super::{ReadError, Store};
 use crate::command::Range;
 use crate::types::{KeyValue, Revision};
@@ -15,7 +15,7 @@ const MEASURED_KEYS: usize = if cfg!(test) { 12_000 } else { 256 << 10 };
 
 /// Everything that determines a key's size in a response.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
+pub struct KvShape {
     /// Length of the key.
     pub key: usize,
     /// Length of the value.
@@ -30,7 +30,7 @@ pub struct Shape {
     pub lease: i64,
 }
 
-impl Shape {
+impl KvShape {
     /// The shape of a key that was read.
     pub fn of(kv: &KeyValue) -> Self {
         Self {
@@ -48,19 +48,19 @@ impl Shape {
 ///
 /// Uncached values are read in large batches, because nearly every frame holds a few keys of each
 /// batch. A batch is buffered until it is consumed.
-pub struct Listing {
+pub struct RangeListing {
     store: Arc<Store>,
-    question: Question,
+    pinned: PinnedRange,
     count: i64,
-    walk: Walk,
+    walk: ScanCursor,
     left: usize,
     /// Keys that were read but not yet consumed.
-    ahead: std::vec::IntoIter<KeyValue>,
+    buffered: std::vec::IntoIter<KeyValue>,
     /// Bytes reserved for them.
-    held: usize,
+    reserved: usize,
     /// Whether to load all values into the cache first. Done if they fit; each frame is then read
     /// only once.
-    warms: bool,
+    prefetch: bool,
 }
 
 impl Store {
@@ -70,19 +70,19 @@ impl Store {
     ///
     /// # Errors
     /// The same as for a range.
-    pub fn listing(self: &Arc<Self>, range: &Range, show: &mut dyn FnMut(Shape)) -> Result<Listing, ReadError> {
-        let question = self.ask(range, None)?;
+    pub fn listing(self: &Arc<Self>, range: &Range, show: &mut dyn FnMut(KvShape)) -> Result<RangeListing, ReadError> {
+        let question = self.pin_range(range, None)?;
         let left = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let walk = question.walk();
         let evicted = self.measure(walk.clone(), left, show)?;
         let count = self.count_of(&question);
-        let warms = evicted > 0 && evicted <= self.keepable_bytes();
-        Ok(Listing { store: Arc::clone(self), question, count, walk, left, ahead: Vec::new().into_iter(), held: 0, warms })
+        let warms = evicted > 0 && evicted <= self.admissible_bytes();
+        Ok(RangeListing { store: Arc::clone(self), pinned: question, count, walk, left, buffered: Vec::new().into_iter(), reserved: 0, prefetch: warms })
     }
 
     /// Measures the range. Only keys changed since the revision are read from disk, because the
     /// index lacks their old metadata. Returns the bytes of the newest values that aren't cached.
-    fn measure(&self, mut walk: Walk, mut left: usize, show: &mut dyn FnMut(Shape)) -> Result<usize, ReadError> {
+    fn measure(&self, mut walk: ScanCursor, mut left: usize, show: &mut dyn FnMut(KvShape)) -> Result<usize, ReadError> {
         let mut evicted = 0;
         while walk.next.is_some() && left > 0 {
             let mut older: Vec<Revision> = Vec::new();
@@ -93,13 +93,13 @@ impl Store {
                     }
                     left -= 1;
                     match seen {
-                        Seen::Older(change) => older.push(change.revision()),
-                        Seen::Current(item) => {
+                        KeyVersion::ChangeRef(change) => older.push(change.revision()),
+                        KeyVersion::Current(item) => {
                             evicted += if item.resident().is_none() { item.value_len() } else { 0 };
                             let meta = item.meta();
                             let (key, value, mod_revision) = (item.key().len(), item.value_len(), meta.revision.main);
                             let (create_revision, version, lease) = (meta.create_revision, meta.version, meta.lease);
-                            show(Shape { key, value, create_revision, mod_revision, version, lease });
+                            show(KvShape { key, value, create_revision, mod_revision, version, lease });
                         }
                     }
                     true
@@ -110,7 +110,7 @@ impl Store {
                 seen[place] = true;
                 let (key, value, mod_revision) = (record.key.len(), record.value.len(), record.revision.main);
                 let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
-                show(Shape { key, value, create_revision, mod_revision, version, lease });
+                show(KvShape { key, value, create_revision, mod_revision, version, lease });
             })?;
             if let Some(lost) = seen.iter().position(|seen| !seen) {
                 return Err(missing(older[lost]).into());
@@ -120,10 +120,10 @@ impl Store {
     }
 }
 
-impl Listing {
+impl RangeListing {
     /// The store's revision at the start, for the header of the response.
     pub fn revision(&self) -> i64 {
-        self.question.revision
+        self.pinned.revision
     }
 
     /// Number of keys in the range, regardless of the limit.
@@ -137,13 +137,13 @@ impl Listing {
     /// # Errors
     /// The disk fails, or a snapshot has replaced this state.
     pub fn next(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
-        if self.ahead.len() == 0 {
-            self.ahead = Vec::new().into_iter();
+        if self.buffered.len() == 0 {
+            self.buffered = Vec::new().into_iter();
             self.read(bytes_max)?;
         }
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_max
-            && let Some(kv) = self.ahead.next()
+            && let Some(kv) = self.buffered.next()
         {
             bytes += kv.key.len() + kv.value.len();
             taken.push(kv);
@@ -153,29 +153,29 @@ impl Listing {
 
     /// Reads the next batch: a large one if anything must be read from disk, else `bytes_max`.
     fn read(&mut self, bytes_max: usize) -> Result<(), ReadError> {
-        self.give_back();
-        if std::mem::take(&mut self.warms) {
-            self.store.warm(self.walk.clone(), self.left, usize::MAX)?;
+        self.release();
+        if std::mem::take(&mut self.prefetch) {
+            self.store.prefetch(self.walk.clone(), self.left, usize::MAX)?;
         }
-        self.held = self.store.reserve();
-        let portion = Portion { keys: self.left, read: self.held.max(bytes_max), there: bytes_max };
+        self.reserved = self.store.reserve();
+        let portion = BatchLimits { keys: self.left, disk_bytes: self.reserved.max(bytes_max), cached_bytes: bytes_max };
         let mut found = self.store.gather(&mut self.walk, portion, true);
         self.left -= found.len();
         if !found.iter().any(RangeKey::is_partial) {
-            self.give_back();
+            self.release();
         }
         self.store.load(&mut found)?;
-        self.ahead = kvs(found).into_iter();
+        self.buffered = kvs(found).into_iter();
         Ok(())
     }
 
-    fn give_back(&mut self) {
-        self.store.give_back(std::mem::take(&mut self.held));
+    fn release(&mut self) {
+        self.store.release(std::mem::take(&mut self.reserved));
     }
 }
 
-impl Drop for Listing {
+impl Drop for RangeListing {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
     }
 }

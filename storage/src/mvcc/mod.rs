@@ -47,28 +47,28 @@ mod walk;
 mod weight;
 mod whole;
 
-pub use builder::Builder;
-pub use check::Check;
+pub use builder::StoreBuilder;
+pub use check::CheckProgress;
 pub use compact::Pin;
-pub use held::PIECE_BYTES_MIN;
-pub use listing::{Listing, Shape};
-pub use parts::{Part, behind};
-pub use read::{Finding, Question, RangeCursor};
-pub use search::{Search, Sight};
+pub use held::MIN_READ_BATCH_BYTES;
+pub use listing::{RangeListing, KvShape};
+pub use parts::{KeyPartition, prefix_end};
+pub use read::{MaybeDeferred, PinnedRange, RangeCursor};
+pub use search::{RangeSearch, SearchHit};
 pub use spans::Spans;
-pub use sum::Sum;
-pub use txn::{Deleted, Replaced, WriteTxn};
+pub use sum::KeyTotals;
+pub use txn::{DeletedKeys, ReplacedKv, WriteTxn};
 
 use crate::error::{Rejection, StorageError};
 use crate::measure::Measures;
 use crate::statelog::StateLog;
 use crate::types::Record;
-use compact::{Pins, Work};
-use hash::Hashing;
-use index::Index;
-use pages::Pages;
+use compact::{Pins, CompactionWork};
+use hash::HashState;
+use index::KeyIndex;
+use pages::Readahead;
 use parking_lot::{Mutex, RwLock};
-use retention::Retained;
+use retention::WatchRetention;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -91,22 +91,22 @@ pub enum ReadError {
 /// state log lock while holding the index lock.
 pub struct Store {
     log: Arc<StateLog>,
-    index: RwLock<Index>,
+    index: RwLock<KeyIndex>,
     revision: AtomicI64,
     /// The pinned compact revisions. Locked while the compact revision changes, and while
     /// a pin reads it.
     pins: Arc<Mutex<Pins>>,
     compacted: AtomicI64,
-    retained: Retained,
-    work: Mutex<Work>,
-    hashes: Mutex<VecDeque<Hashing>>,
-    readahead: Mutex<Pages>,
+    retained: WatchRetention,
+    work: Mutex<CompactionWork>,
+    hashes: Mutex<VecDeque<HashState>>,
+    readahead: Mutex<Readahead>,
     /// Bytes that large reads have reserved (`read_budget.rs`).
     reserved_bytes: AtomicUsize,
 }
 
 impl Store {
-    fn new(log: Arc<StateLog>, mut index: Index, revision: i64, compact_revision: i64) -> Self {
+    fn new(log: Arc<StateLog>, mut index: KeyIndex, revision: i64, compact_revision: i64) -> Self {
         index.changes = log.alive();
         Self {
             log,
@@ -114,8 +114,8 @@ impl Store {
             revision: AtomicI64::new(revision),
             pins: Arc::default(),
             compacted: AtomicI64::new(compact_revision),
-            retained: Retained::new(compact_revision),
-            work: Mutex::new(Work::new(compact_revision)),
+            retained: WatchRetention::new(compact_revision),
+            work: Mutex::new(CompactionWork::new(compact_revision)),
             hashes: Mutex::default(),
             readahead: Mutex::default(),
             reserved_bytes: AtomicUsize::new(0),
@@ -140,7 +140,7 @@ impl Store {
         if from < pin.compact_revision() {
             return Err(Rejection::Compacted.into());
         }
-        Ok(self.log.history_apart(from, to.min(pin.revision()), bytes_max)?)
+        Ok(self.log.history_copied(from, to.min(pin.revision()), bytes_max)?)
     }
 
     /// The records from `from` up to the pinned revision that belong in a snapshot, and the
@@ -155,7 +155,7 @@ impl Store {
             let index = self.index.read();
             let stays = |record: &&Record| {
                 let entry = index.tree.get(&record.kv.key);
-                entry.is_some_and(|entry| entry.outlives(record.revision, pin.compact_revision()))
+                entry.is_some_and(|entry| entry.survives_compaction(record.revision, pin.compact_revision()))
             };
             left.extend(records.iter().filter(stays).cloned());
         }

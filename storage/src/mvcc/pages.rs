@@ -10,44 +10,44 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// Number of readers tracked.
-const READERS: usize = 16;
+const MAX_READERS: usize = 16;
 /// Readers whose page ended at a longer key aren't tracked.
-const KEY_BYTES_MAX: usize = 4 << 10;
+const MAX_KEY_BYTES: usize = 4 << 10;
 /// The initial readahead window, and its growth factor.
-const FIRST_BYTES: usize = 1 << 20;
-const GROWTH: usize = 4;
+const INITIAL_WINDOW_BYTES: usize = 1 << 20;
+const WINDOW_GROWTH: usize = 4;
 /// The maximum readahead window.
-const MOST_BYTES: usize = 32 << 20;
+const MAX_WINDOW_BYTES: usize = 32 << 20;
 
 /// Where a reader's last page ended.
 #[derive(Debug)]
-struct End {
+struct PageEnd {
     /// The last key of the page, and the first key after it.
     last: Bytes,
     next: Bytes,
     /// The last readahead window, in bytes.
-    ahead: usize,
+    window: usize,
 }
 
 /// The ends of recent pages, newest first.
 #[derive(Debug, Default)]
-pub struct Pages {
-    ends: VecDeque<End>,
+pub struct Readahead {
+    ends: VecDeque<PageEnd>,
 }
 
-impl Pages {
+impl Readahead {
     /// Records a page from `start` to `last`; `next` is the key after it. Returns the bytes to read
     /// ahead, which is 0 unless the page needs a disk `read` anyway.
-    pub fn turn(&mut self, start: &[u8], last: &[u8], next: &[u8], read: bool) -> usize {
+    pub fn on_page(&mut self, start: &[u8], last: &[u8], next: &[u8], read: bool) -> usize {
         let before = self.ends.iter().position(|end| end.last < start && start <= end.next).and_then(|at| self.ends.remove(at));
         let ahead = match &before {
-            Some(end) if read => (end.ahead * GROWTH).clamp(FIRST_BYTES, MOST_BYTES),
-            Some(end) => end.ahead,
+            Some(end) if read => (end.window * WINDOW_GROWTH).clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES),
+            Some(end) => end.window,
             None => 0,
         };
-        if last.len().max(next.len()) <= KEY_BYTES_MAX {
-            self.ends.truncate(READERS - 1);
-            self.ends.push_front(End { last: Bytes::copy_from_slice(last), next: Bytes::copy_from_slice(next), ahead });
+        if last.len().max(next.len()) <= MAX_KEY_BYTES {
+            self.ends.truncate(MAX_READERS - 1);
+            self.ends.push_front(PageEnd { last: Bytes::copy_from_slice(last), next: Bytes::copy_from_slice(next), window: ahead });
         }
         if read { ahead } else { 0 }
     }
@@ -58,19 +58,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_goes_on_gets_more_and_more_ahead() {
-        let mut pages = Pages::default();
-        assert_eq!(pages.turn(b"a", b"c", b"e", true), 0, "the first page has no readahead");
-        assert_eq!(pages.turn(b"c\0", b"e", b"f", true), FIRST_BYTES, "a key after the last one");
-        assert_eq!(pages.turn(b"x", b"y", b"z", true), 0, "another reader");
-        assert_eq!(pages.turn(b"f", b"g", b"h", true), FIRST_BYTES * GROWTH, "the next key itself");
-        assert_eq!(pages.turn(b"g\0", b"i", b"j", false), 0, "everything is cached");
-        assert_eq!(pages.turn(b"j", b"k", b"l", true), FIRST_BYTES * GROWTH * GROWTH);
-        assert_eq!(pages.turn(b"j", b"k", b"l", true), 0, "the same page again");
-        for _ in 0..READERS {
-            pages.turn(b"m", b"n", b"o", true);
+    fn the_window_grows_for_sequential_readers() {
+        let mut pages = Readahead::default();
+        assert_eq!(pages.on_page(b"a", b"c", b"e", true), 0, "the first page has no readahead");
+        assert_eq!(pages.on_page(b"c\0", b"e", b"f", true), INITIAL_WINDOW_BYTES, "a key after the last one");
+        assert_eq!(pages.on_page(b"x", b"y", b"z", true), 0, "another reader");
+        assert_eq!(pages.on_page(b"f", b"g", b"h", true), INITIAL_WINDOW_BYTES * WINDOW_GROWTH, "the next key itself");
+        assert_eq!(pages.on_page(b"g\0", b"i", b"j", false), 0, "everything is cached");
+        assert_eq!(pages.on_page(b"j", b"k", b"l", true), INITIAL_WINDOW_BYTES * WINDOW_GROWTH * WINDOW_GROWTH);
+        assert_eq!(pages.on_page(b"j", b"k", b"l", true), 0, "the same page again");
+        for _ in 0..MAX_READERS {
+            pages.on_page(b"m", b"n", b"o", true);
         }
-        assert_eq!(pages.turn(b"z", b"zz", b"zzz", true), 0, "forgotten");
-        assert_eq!(pages.ends.len(), READERS);
+        assert_eq!(pages.on_page(b"z", b"zz", b"zzz", true), 0, "forgotten");
+        assert_eq!(pages.ends.len(), MAX_READERS);
     }
 }

@@ -5,35 +5,35 @@
 //! blocked for a few partitions at most.
 
 use super::Store;
-use super::sum::Sum;
+use super::sum::KeyTotals;
 use super::txn::successor;
 
 /// Partitions summed per index lock acquisition.
-const PARTS_AT_ONCE: usize = 16;
+const PARTITIONS_PER_LOCK: usize = 16;
 
 /// The keys with one prefix, or a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct KeyPartition {
     /// The prefix, or the key.
     pub name: Vec<u8>,
     /// Whether it is a single key. Other keys may have it as their prefix.
     pub is_key: bool,
     /// Their counts and sizes.
-    pub sum: Sum,
+    pub sum: KeyTotals,
 }
 
 /// The exclusive range end for `prefix`; `None` if it is unbounded.
-pub fn behind(prefix: &[u8]) -> Option<Vec<u8>> {
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte < 0xff)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
 impl Store {
     /// All keys with `prefix`, as one partition.
-    pub fn whole(&self, prefix: &[u8]) -> Part {
+    pub fn prefix_total(&self, prefix: &[u8]) -> KeyPartition {
         let index = self.index.read();
-        let upto = behind(prefix).map_or_else(|| index.tree.sum(), |end| index.tree.sum_below(&end));
-        Part { name: prefix.to_vec(), is_key: false, sum: upto - index.tree.sum_below(prefix) }
+        let upto = prefix_end(prefix).map_or_else(|| index.tree.sum(), |end| index.tree.sum_below(&end));
+        KeyPartition { name: prefix.to_vec(), is_key: false, sum: upto - index.tree.sum_below(prefix) }
     }
 
     /// Bytes of the keys and values from `from` up to `to` (`None` is unbounded). Includes
@@ -53,12 +53,12 @@ impl Store {
     /// Partitions the keys with `prefix`, in key order. `length` returns the length of a key's
     /// partition name; if that is the whole key, the key is its own partition. Returns `None` for
     /// more than `max_parts` partitions. Writes may happen between two partitions.
-    pub fn parts(&self, prefix: &[u8], length: &dyn Fn(&[u8]) -> usize, most: usize) -> Option<Vec<Part>> {
+    pub fn parts(&self, prefix: &[u8], length: &dyn Fn(&[u8]) -> usize, most: usize) -> Option<Vec<KeyPartition>> {
         let (mut parts, mut from) = (Vec::new(), prefix.to_vec());
         loop {
             let index = self.index.read();
             let mut below = index.tree.sum_below(&from);
-            for _ in 0..PARTS_AT_ONCE {
+            for _ in 0..PARTITIONS_PER_LOCK {
                 let Some(key) = index.tree.iter_from(&from).next().map(|entry| entry.key()).filter(|key| key.starts_with(prefix)) else {
                     return Some(parts);
                 };
@@ -67,9 +67,9 @@ impl Store {
                 }
                 let name = key[..length(key).clamp(prefix.len(), key.len())].to_vec();
                 let is_key = name.len() == key.len();
-                let next = if is_key { Some(successor(key)) } else { behind(&name) };
+                let next = if is_key { Some(successor(key)) } else { prefix_end(&name) };
                 let upto = next.as_ref().map_or_else(|| index.tree.sum(), |next| index.tree.sum_below(next));
-                parts.push(Part { name, is_key, sum: upto - below });
+                parts.push(KeyPartition { name, is_key, sum: upto - below });
                 let Some(next) = next else { return Some(parts) };
                 (from, below) = (next, upto);
             }
@@ -77,17 +77,17 @@ impl Store {
     }
 
     /// Length of the common prefix of all keys with `prefix`; `None` if there are none.
-    pub fn common(&self, prefix: &[u8]) -> Option<usize> {
+    pub fn common_prefix_len(&self, prefix: &[u8]) -> Option<usize> {
         let index = self.index.read();
         let first = index.tree.iter_from(prefix).next()?.key();
-        let last = index.tree.last_below(behind(prefix).as_deref())?.key();
-        first.starts_with(prefix).then(|| super::leaf::common(first, last))
+        let last = index.tree.last_below(prefix_end(prefix).as_deref())?.key();
+        first.starts_with(prefix).then(|| super::leaf::common_prefix_len(first, last))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Builder;
+    use super::super::StoreBuilder;
     use super::*;
     use crate::statelog::testing::FakeFrames;
     use crate::statelog::{FrameTable, StateLog};
@@ -107,20 +107,20 @@ mod tests {
             }
         }
         let log = Arc::new(StateLog::with_frames(Arc::new(FakeFrames::default()), FrameTable::default(), None));
-        let mut builder = Builder::new(1 << 20);
+        let mut builder = StoreBuilder::new(1 << 20);
         records.iter().for_each(|record| builder.add(record));
         (builder.finish(log, -1), records)
     }
 
     /// Sums the records of the selected keys.
-    fn expected(records: &[Record], is_among: impl Fn(&[u8]) -> bool) -> Sum {
-        let mut sum = Sum::default();
+    fn expected(records: &[Record], is_among: impl Fn(&[u8]) -> bool) -> KeyTotals {
+        let mut sum = KeyTotals::default();
         for (place, record) in records.iter().enumerate().filter(|(_, record)| is_among(&record.kv.key)) {
             let bytes = (record.kv.key.len() + record.kv.value.len()) as u64;
-            sum += Sum { keys: 0, bytes: 0, revisions: 1, history: bytes };
+            sum += KeyTotals { keys: 0, bytes: 0, revisions: 1, history: bytes };
             let is_last = records.get(place + 1).is_none_or(|next| next.kv.key != record.kv.key);
             if is_last && !record.tombstone {
-                sum += Sum { keys: 1, bytes, ..Sum::default() };
+                sum += KeyTotals { keys: 1, bytes, ..KeyTotals::default() };
             }
         }
         sum
@@ -141,9 +141,9 @@ mod tests {
             let is_among = |key: &[u8]| if part.is_key { key == part.name } else { key.starts_with(&part.name) };
             assert_eq!(part.sum, expected(&records, is_among), "{part:?}");
         }
-        assert_eq!(store.whole(b"").sum, expected(&records, |_| true));
-        assert_eq!(store.whole(b"/").sum, parts.iter().map(|part| part.sum).sum());
-        assert_eq!(store.whole(b"/registry/x").sum, Sum::default());
+        assert_eq!(store.prefix_total(b"").sum, expected(&records, |_| true));
+        assert_eq!(store.prefix_total(b"/").sum, parts.iter().map(|part| part.sum).sum());
+        assert_eq!(store.prefix_total(b"/registry/x").sum, KeyTotals::default());
         assert_eq!(store.parts(b"/", &second_slash, 3), None);
         assert_eq!(store.parts(b"/registry/x", &second_slash, 3), Some(Vec::new()));
     }
@@ -151,9 +151,9 @@ mod tests {
     #[test]
     fn what_keys_have_in_common_is_found() {
         let (store, _) = store((0..300).map(|number| format!("/registry/pods/{number:03}")));
-        assert_eq!(store.common(b""), Some("/registry/pods/".len()));
-        assert_eq!(store.common(b"/registry/pods/29"), Some("/registry/pods/29".len()));
-        assert_eq!(store.common(b"/registry/pods/299"), Some("/registry/pods/299".len()));
-        assert_eq!((store.common(b"/x"), store.common(b"\xff")), (None, None));
+        assert_eq!(store.common_prefix_len(b""), Some("/registry/pods/".len()));
+        assert_eq!(store.common_prefix_len(b"/registry/pods/29"), Some("/registry/pods/29".len()));
+        assert_eq!(store.common_prefix_len(b"/registry/pods/299"), Some("/registry/pods/299".len()));
+        assert_eq!((store.common_prefix_len(b"/x"), store.common_prefix_len(b"\xff")), (None, None));
     }
 }

@@ -1,15 +1,15 @@
 //! Batch lookup of keys, each at its own revision, for the `prev_kv` of watch events.
 
-use super::entry::Seen;
+use super::entry::KeyVersion;
 use super::{ReadError, Store};
 use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
 
 /// Keys looked up per lock acquisition.
-const LOOKED_UP_AT_ONCE: usize = 256;
+const KEYS_PER_LOCK: usize = 256;
 
 /// Where a key can be read as of the wanted revision.
-enum Place {
+enum ValueLocation {
     Memory(KeyValue),
     Disk(Revision),
 }
@@ -21,24 +21,24 @@ impl Store {
     pub fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError> {
         let pin = self.pin();
         let mut places = Vec::with_capacity(wanted.len());
-        for some in wanted.chunks(LOOKED_UP_AT_ONCE) {
+        for some in wanted.chunks(KEYS_PER_LOCK) {
             let index = self.index.read();
             places.extend(some.iter().map(|(key, revision)| {
                 let readable = (pin.compact_revision()..=pin.revision()).contains(revision);
                 let seen = index.tree.get(key).filter(|_| readable)?.seen_at(*revision)?;
                 Some(match seen {
-                    Seen::Current(item) if item.resident().is_some() => Place::Memory(item.kv()),
-                    Seen::Current(item) => Place::Disk(item.revision()),
-                    Seen::Older(older) => Place::Disk(older.revision()),
+                    KeyVersion::Current(item) if item.resident().is_some() => ValueLocation::Memory(item.kv()),
+                    KeyVersion::Current(item) => ValueLocation::Disk(item.revision()),
+                    KeyVersion::ChangeRef(older) => ValueLocation::Disk(older.revision()),
                 })
             }));
         }
-        let on_disk = |place: &Option<Place>| if let Some(Place::Disk(revision)) = place { Some(*revision) } else { None };
+        let on_disk = |place: &Option<ValueLocation>| if let Some(ValueLocation::Disk(revision)) = place { Some(*revision) } else { None };
         let revisions: Vec<Revision> = places.iter().filter_map(on_disk).collect();
         let mut read = self.log.read(&revisions)?.into_iter();
         let values = places.into_iter().map(|place| match place? {
-            Place::Memory(kv) => Some(kv),
-            Place::Disk(_) => Some(read.next()??.kv),
+            ValueLocation::Memory(kv) => Some(kv),
+            ValueLocation::Disk(_) => Some(read.next()??.kv),
         });
         Ok(values.collect())
     }

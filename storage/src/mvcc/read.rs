@@ -1,7 +1,7 @@
 //! Range reads, with etcd's semantics.
 
 use super::compact::Pin;
-use super::walk::{Portion, RangeKey, Walk, kvs};
+use super::walk::{BatchLimits, RangeKey, ScanCursor, kvs};
 use super::{ReadError, Store};
 use crate::command::Range;
 use crate::command::{SortOrder, SortTarget};
@@ -10,12 +10,12 @@ use crate::types::{KeyValue, RangeResult, Revision};
 use bytes::Bytes;
 
 /// A range of up to this many keys is read inline at apply time, if all of it is cached.
-pub(super) const KEYS_AT_ONCE: usize = 512;
+pub(super) const MAX_INLINE_KEYS: usize = 512;
 
 /// A range whose revision is fixed but whose keys may be read later. Its history is
 /// pinned until then.
 #[derive(Debug)]
-pub struct Question {
+pub struct PinnedRange {
     pub(super) range: Range,
     /// The keys are read as they were after this change.
     at: Revision,
@@ -29,14 +29,14 @@ pub struct Question {
 /// The result of an operation in an entry: the data itself if it is small and cached, else a pinned
 /// range that is read later, and only if a client needs it.
 #[derive(Debug)]
-pub enum Finding<T> {
+pub enum MaybeDeferred<T> {
     /// The result itself.
-    Here(T),
+    Ready(T),
     /// The range to pass to [`Store::read_pinned`].
-    Later(Question),
+    Deferred(PinnedRange),
 }
 
-impl Question {
+impl PinnedRange {
     fn limit(&self) -> usize {
         usize::try_from(self.range.limit).unwrap_or(0)
     }
@@ -47,17 +47,17 @@ impl Question {
         if pushed_down { self.limit().saturating_add(1) } else { usize::MAX }
     }
 
-    pub(super) fn walk(&self) -> Walk {
-        Walk::new(&self.range.key, &self.range.range_end, self.at)
+    pub(super) fn walk(&self) -> ScanCursor {
+        ScanCursor::new(&self.range.key, &self.range.range_end, self.at)
     }
 }
 
 impl Store {
     /// Pins a range as of change `at`, when it had `count` keys.
-    pub(super) fn question(&self, key: &Bytes, range_end: &Bytes, at: Revision, count: usize) -> Question {
+    pub(super) fn pinned_range(&self, key: &Bytes, range_end: &Bytes, at: Revision, count: usize) -> PinnedRange {
         let range = Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() };
         let count = Some(i64::try_from(count).unwrap_or(i64::MAX));
-        Question { range, at, revision: at.main, count, _pin: self.pin() }
+        PinnedRange { range, at, revision: at.main, count, _pin: self.pin() }
     }
 
     /// Number of keys in a range at revision `at`.
@@ -65,7 +65,7 @@ impl Store {
         if let Some(count) = self.index.read().count(start, end, at) {
             return count;
         }
-        let mut walk = Walk::new(start, end, Revision::new(at, i64::MAX));
+        let mut walk = ScanCursor::new(start, end, Revision::new(at, i64::MAX));
         let mut count = 0;
         while walk.next.is_some() {
             self.visit(&mut walk, &mut |_, _| {
@@ -78,7 +78,7 @@ impl Store {
 
     /// Pins history, and resolves the revision at which a range is read. `now` is the last change
     /// visible to a range without a revision; within an entry, it is unpublished.
-    pub(super) fn ask(&self, range: &Range, now: Option<Revision>) -> Result<Question, Rejection> {
+    pub(super) fn pin_range(&self, range: &Range, now: Option<Revision>) -> Result<PinnedRange, Rejection> {
         let pin = self.pin();
         let revision = now.map_or(pin.revision(), |now| if now.sub < 0 { now.main - 1 } else { now.main });
         let at = match range.revision {
@@ -88,12 +88,12 @@ impl Store {
             asked => Revision::new(asked, i64::MAX),
         };
         let count = self.index.read().count(&range.key, &range.range_end, counted_at(at));
-        Ok(Question { range: range.clone(), at, revision, count, _pin: pin })
+        Ok(PinnedRange { range: range.clone(), at, revision, count, _pin: pin })
     }
 
     /// Number of keys in the range, regardless of the limit. May need a full scan, which is too
     /// slow for the apply thread.
-    pub(super) fn count_of(&self, question: &Question) -> i64 {
+    pub(super) fn count_of(&self, question: &PinnedRange) -> i64 {
         question.count.unwrap_or_else(|| self.count(&question.range.key, &question.range.range_end, counted_at(question.at)))
     }
 
@@ -102,7 +102,7 @@ impl Store {
         if let Some(result) = self.point(range) {
             return Ok(result);
         }
-        Ok(self.answer(&self.ask(range, None)?)?)
+        Ok(self.read_pinned(&self.pin_range(range, None)?)?)
     }
 
     /// Fast path for the current value of a single key: one lock acquisition and no pin. `None` for
@@ -129,59 +129,59 @@ impl Store {
     }
 
     /// Reads a pinned range inline if it has few keys and all are cached; otherwise defers it.
-    pub(super) fn answer_quickly(&self, question: Question) -> Result<Finding<RangeResult>, StorageError> {
-        let Some(count) = question.count else { return Ok(Finding::Later(question)) };
+    pub(super) fn read_or_defer(&self, question: PinnedRange) -> Result<MaybeDeferred<RangeResult>, StorageError> {
+        let Some(count) = question.count else { return Ok(MaybeDeferred::Deferred(question)) };
         if question.range.count_only {
-            return self.answer(&question).map(Finding::Here);
+            return self.read_pinned(&question).map(MaybeDeferred::Ready);
         }
         let keys = usize::try_from(count).unwrap_or(usize::MAX).min(question.keys_max());
-        if keys > KEYS_AT_ONCE {
-            return Ok(Finding::Later(question));
+        if keys > MAX_INLINE_KEYS {
+            return Ok(MaybeDeferred::Deferred(question));
         }
-        let found = self.gather(&mut question.walk(), Portion::of_keys(question.keys_max()), wants_values(&question.range));
-        if found.iter().any(RangeKey::is_partial) { Ok(Finding::Later(question)) } else { self.finish(&question, found).map(Finding::Here) }
+        let found = self.gather(&mut question.walk(), BatchLimits::of_keys(question.keys_max()), wants_values(&question.range));
+        if found.iter().any(RangeKey::is_partial) { Ok(MaybeDeferred::Deferred(question)) } else { self.finish(&question, found).map(MaybeDeferred::Ready) }
     }
 
     /// Reads a pinned range. For a page of a paginated read, also prefetches the following values.
-    pub fn answer(&self, question: &Question) -> Result<RangeResult, StorageError> {
-        let Question { range, revision, .. } = question;
+    pub fn read_pinned(&self, question: &PinnedRange) -> Result<RangeResult, StorageError> {
+        let PinnedRange { range, revision, .. } = question;
         if range.count_only {
             return Ok(RangeResult { revision: *revision, kvs: Vec::new(), more: false, count: self.count_of(question) });
         }
         let mut walk = question.walk();
-        let mut found = self.gather(&mut walk, Portion::of_keys(question.keys_max()), wants_values(range));
-        let ahead = self.turn_page(question, &walk, &found);
+        let mut found = self.gather(&mut walk, BatchLimits::of_keys(question.keys_max()), wants_values(range));
+        let ahead = self.page_readahead(question, &walk, &found);
         if ahead > 0 {
-            self.warm(question.walk(), usize::MAX, ahead)?;
-            found = self.gather(&mut question.walk(), Portion::of_keys(question.keys_max()), true);
+            self.prefetch(question.walk(), usize::MAX, ahead)?;
+            found = self.gather(&mut question.walk(), BatchLimits::of_keys(question.keys_max()), true);
         }
         self.finish(question, found)
     }
 
     /// Returns the bytes to read ahead, if these keys are a page.
-    fn turn_page(&self, question: &Question, walk: &Walk, found: &[RangeKey]) -> usize {
+    fn page_readahead(&self, question: &PinnedRange, walk: &ScanCursor, found: &[RangeKey]) -> usize {
         let limit = question.limit();
         let (Some(last), Some(next)) = (limit.checked_sub(1).and_then(|last| found.get(last)), found.get(limit)) else { return 0 };
         if walk.next.is_none() || question.keys_max() == usize::MAX {
             return 0;
         }
-        self.turn(&question.range.key, &last.kv.key, &next.kv.key, found)
+        self.readahead_bytes(&question.range.key, &last.kv.key, &next.kv.key, found)
     }
 
-    fn turn(&self, start: &[u8], last: &[u8], next: &[u8], found: &[RangeKey]) -> usize {
-        let ahead = self.readahead.lock().turn(start, last, next, found.iter().any(RangeKey::is_evicted));
-        ahead.min(self.index.read().budget.part())
+    fn readahead_bytes(&self, start: &[u8], last: &[u8], next: &[u8], found: &[RangeKey]) -> usize {
+        let ahead = self.readahead.lock().on_page(start, last, next, found.iter().any(RangeKey::is_evicted));
+        ahead.min(self.index.read().budget.max_readahead())
     }
 
     /// Builds the result from the keys found. Filters, sort order and limit are evaluated before
     /// any value is read.
-    fn finish(&self, question: &Question, mut found: Vec<RangeKey>) -> Result<RangeResult, StorageError> {
+    fn finish(&self, question: &PinnedRange, mut found: Vec<RangeKey>) -> Result<RangeResult, StorageError> {
         let (range, limit) = (&question.range, question.limit());
         if range.sort_target() == SortTarget::Value {
             self.fetch(&mut found)?;
         } else if range.is_filtered() || !wants_values(range) || range.sort_target() != SortTarget::Key {
             // As in etcd, a sort target other than the key sorts even if no order is given.
-            self.learn(&mut found)?;
+            self.load_metadata(&mut found)?;
         }
         if range.is_filtered() {
             filter(range, &mut found);
@@ -203,9 +203,9 @@ impl Store {
     /// each other in key order, and each is sorted by itself if a target is named. Filters and
     /// limit are ignored.
     pub fn cursor(&self, range: &Range) -> Result<RangeCursor<'_>, ReadError> {
-        let question = self.ask(range, None)?;
+        let question = self.pin_range(range, None)?;
         let count = self.count_of(&question);
-        Ok(RangeCursor { store: self, walk: question.walk(), question, count })
+        Ok(RangeCursor { store: self, walk: question.walk(), pinned_range: question, count })
     }
 }
 
@@ -261,15 +261,15 @@ fn strip(range: &Range, kvs: &mut [KeyValue]) {
 /// A range that is read chunk by chunk at one revision.
 pub struct RangeCursor<'a> {
     store: &'a Store,
-    question: Question,
-    walk: Walk,
+    pinned_range: PinnedRange,
+    walk: ScanCursor,
     count: i64,
 }
 
 impl RangeCursor<'_> {
     /// The store's revision at the start, for the header of the response.
     pub fn revision(&self) -> i64 {
-        self.question.revision
+        self.pinned_range.revision
     }
 
     /// Number of keys in the range.
@@ -279,21 +279,21 @@ impl RangeCursor<'_> {
 
     /// The next `keys_max` keys, in the range's sort order; empty at the end.
     pub fn next(&mut self, keys_max: usize) -> Result<Vec<KeyValue>, ReadError> {
-        let (range, mut begin) = (&self.question.range, self.walk.clone());
-        let (portion, values) = (Portion::of_keys(keys_max), wants_values(range));
+        let (range, mut begin) = (&self.pinned_range.range, self.walk.clone());
+        let (portion, values) = (BatchLimits::of_keys(keys_max), wants_values(range));
         let mut found = self.store.gather(&mut self.walk, portion, values);
         if let (Some(start), Some(last), Some(next)) = (&begin.next, found.last(), &self.walk.next) {
             // Each message of a stream is read with its own cursor, so it is treated like a page.
-            let ahead = self.store.turn(start, &last.kv.key, next, &found);
+            let ahead = self.store.readahead_bytes(start, &last.kv.key, next, &found);
             if ahead > 0 {
-                self.store.warm(begin.clone(), usize::MAX, ahead)?;
+                self.store.prefetch(begin.clone(), usize::MAX, ahead)?;
                 found = self.store.gather(&mut begin, portion, values);
             }
         }
         if values {
             self.store.fetch(&mut found)?
         } else {
-            self.store.learn(&mut found)?
+            self.store.load_metadata(&mut found)?
         }
         let mut kvs = kvs(found);
         sort(range, &mut kvs, |kv| kv);

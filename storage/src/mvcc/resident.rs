@@ -8,58 +8,58 @@
 //! So a write-only store needs little memory, and reads are fast. The cache is scan-resistant: a
 //! read that doesn't fit is not cached, because it would evict the working set.
 
-use super::item::Item;
+use super::item::PackedKv;
 
 /// Limit in bytes for values that were never read.
-const UNASKED_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 8 << 20 };
+const MAX_UNREAD_BYTES: u64 = if cfg!(test) { 1 << 20 } else { 8 << 20 };
 
 /// Bytes of cached values.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Resident {
+pub struct CacheUsage {
     /// All cached values.
     pub all: u64,
     /// The values that were never read.
-    unasked: u64,
+    unread: u64,
 }
 
 /// The cache capacity in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Budget(u64);
+pub struct CacheBudget(u64);
 
-impl Resident {
+impl CacheUsage {
     /// Counts the value of a new item, if the item holds it.
-    pub fn add(&mut self, item: &Item) {
+    pub fn add(&mut self, item: &PackedKv) {
         let bytes = item.resident().unwrap_or(0) as u64;
         self.all += bytes;
-        self.unasked += if item.is_asked_for() { 0 } else { bytes };
+        self.unread += if item.was_read() { 0 } else { bytes };
     }
 
     /// Subtracts the value of an item that is dropped.
-    pub fn remove(&mut self, item: &Item) {
+    pub fn remove(&mut self, item: &PackedKv) {
         let bytes = item.resident().unwrap_or(0) as u64;
         self.all -= bytes;
-        self.unasked -= if item.is_asked_for() { 0 } else { bytes };
+        self.unread -= if item.was_read() { 0 } else { bytes };
     }
 
     /// Whether another unread value of this length fits.
-    pub fn fits(&self, bytes: usize, budget: Budget) -> bool {
-        bytes == 0 || self.unasked + bytes as u64 <= budget.0.min(UNASKED_BYTES_MAX)
+    pub fn fits(&self, bytes: usize, budget: CacheBudget) -> bool {
+        bytes == 0 || self.unread + bytes as u64 <= budget.0.min(MAX_UNREAD_BYTES)
     }
 
     /// Whether this item's value must be evicted, because its class is over its limit.
-    pub fn should_evict(&self, item: &Item, budget: Budget) -> bool {
+    pub fn should_evict(&self, item: &PackedKv, budget: CacheBudget) -> bool {
         item.resident().is_some_and(|bytes| bytes > 0)
-            && (self.all > budget.0 || (self.unasked > UNASKED_BYTES_MAX && !item.is_asked_for()))
+            && (self.all > budget.0 || (self.unread > MAX_UNREAD_BYTES && !item.was_read()))
     }
 
     /// Whether a limit is exceeded; with `slack`, whether it is exceeded by more than an eighth.
-    pub fn exceeds(&self, budget: Budget, slack: bool) -> bool {
+    pub fn exceeds(&self, budget: CacheBudget, slack: bool) -> bool {
         let above = |bytes: u64, most: u64| bytes > most + if slack { most / 8 } else { 0 };
-        above(self.all, budget.0) || above(self.unasked, UNASKED_BYTES_MAX)
+        above(self.all, budget.0) || above(self.unread, MAX_UNREAD_BYTES)
     }
 }
 
-impl Budget {
+impl CacheBudget {
     /// A budget of this many bytes.
     pub fn new(bytes: u64) -> Self {
         Self(bytes)
@@ -67,13 +67,13 @@ impl Budget {
 
     /// The maximum readahead: an eighth of the budget, so that prefetched values don't evict each
     /// other.
-    pub fn part(self) -> usize {
+    pub fn max_readahead(self) -> usize {
         usize::try_from(self.0 / 8).unwrap_or(usize::MAX)
     }
 
     /// How much one reader may add to the cache: the free capacity, but at least an eighth of the
     /// budget.
-    pub fn keepable_bytes(self, resident: Resident) -> usize {
-        usize::try_from(self.0.saturating_sub(resident.all)).unwrap_or(usize::MAX).max(self.part())
+    pub fn admissible_bytes(self, resident: CacheUsage) -> usize {
+        usize::try_from(self.0.saturating_sub(resident.all)).unwrap_or(usize::MAX).max(self.max_readahead())
     }
 }

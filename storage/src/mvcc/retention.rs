@@ -11,7 +11,7 @@ use crate::types::Record;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 /// The dispatcher's position, and how far compaction has removed changes.
-pub(super) struct Retained {
+pub(super) struct WatchRetention {
     /// The dispatcher's next revision; `i64::MAX` if there is no dispatcher.
     wanted: AtomicI64,
     /// The newest compaction that has started to remove changes. Written only while the pins are
@@ -19,7 +19,7 @@ pub(super) struct Retained {
     erased: AtomicI64,
 }
 
-impl Retained {
+impl WatchRetention {
     /// Starts without a dispatcher; what `compact_revision` hides may be gone.
     pub(super) fn new(compact_revision: i64) -> Self {
         Self { wanted: AtomicI64::new(i64::MAX), erased: AtomicI64::new(compact_revision) }
@@ -44,7 +44,7 @@ impl Store {
     }
 
     /// Takes over the dispatcher's position from `old`, the store that this one replaces.
-    pub(crate) fn succeed(&self, old: &Self) {
+    pub(crate) fn inherit_retention(&self, old: &Self) {
         self.keep_from(old.retained.wanted());
     }
 
@@ -62,7 +62,7 @@ impl Store {
     /// still stored. Fails with `Compacted` if `from` is below [`Store::oldest`].
     pub fn remaining_history(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), ReadError> {
         let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
-        Ok(self.log.history_apart(from, to.min(pin.revision()), bytes_max)?)
+        Ok(self.log.history_copied(from, to.min(pin.revision()), bytes_max)?)
     }
 
     /// Passes the main revision, key and size of the same changes to `visit`, without buffering,

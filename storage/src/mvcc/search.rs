@@ -4,10 +4,10 @@
 //! then reads their uncached values. Each frame is read once, and nothing is cached: a search must
 //! not evict the working set.
 
-use super::entry::Seen;
-use super::item::Item;
-use super::read::Question;
-use super::walk::{Walk, missing};
+use super::entry::KeyVersion;
+use super::item::PackedKv;
+use super::read::PinnedRange;
+use super::walk::{ScanCursor, missing};
 use super::{ReadError, Store};
 use crate::command::Range;
 use crate::types::Revision;
@@ -15,11 +15,11 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 /// A scan step ends after this many bytes of keys, since a key may be as long as a request.
-const LOOK_BYTES: usize = 64 << 10;
+const SCAN_STEP_BYTES: usize = 64 << 10;
 
 /// A borrowed key and value.
 #[derive(Clone, Copy, Debug)]
-pub struct Sight<'a> {
+pub struct SearchHit<'a> {
     /// Its position among all scanned keys.
     pub place: usize,
     /// The key.
@@ -37,16 +37,16 @@ pub struct Sight<'a> {
 }
 
 /// A search through a range. It pins history while it lives, so it must not wait for a client.
-pub struct Search {
+pub struct RangeSearch {
     store: Arc<Store>,
     /// Holds the pin.
-    _question: Question,
-    walk: Walk,
+    _pinned: PinnedRange,
+    walk: ScanCursor,
     keys: usize,
     last: Vec<u8>,
     /// Selected keys whose values must be read from disk, with their positions.
-    elsewhere: Vec<(Revision, usize)>,
-    elsewhere_bytes: usize,
+    uncached: Vec<(Revision, usize)>,
+    uncached_bytes: usize,
 }
 
 impl Store {
@@ -54,15 +54,15 @@ impl Store {
     ///
     /// # Errors
     /// The revision is compacted, or in the future.
-    pub fn search(self: &Arc<Self>, range: &Range) -> Result<Search, ReadError> {
-        let question = self.ask(range, None)?;
+    pub fn search(self: &Arc<Self>, range: &Range) -> Result<RangeSearch, ReadError> {
+        let question = self.pin_range(range, None)?;
         let walk = question.walk();
         let (store, elsewhere) = (Arc::clone(self), Vec::new());
-        Ok(Search { store, _question: question, walk, keys: 0, last: Vec::new(), elsewhere, elsewhere_bytes: 0 })
+        Ok(RangeSearch { store, _pinned: question, walk, keys: 0, last: Vec::new(), uncached: elsewhere, uncached_bytes: 0 })
     }
 }
 
-impl Search {
+impl RangeSearch {
     /// The revision at which everything is read.
     pub fn revision(&self) -> i64 {
         self.walk.at.main
@@ -85,21 +85,21 @@ impl Search {
 
     /// Number of selected keys queued for [`Self::read`].
     pub fn waiting(&self) -> usize {
-        self.elsewhere.len()
+        self.uncached.len()
     }
 
     /// Total size of their values.
     pub fn waiting_bytes(&self) -> usize {
-        self.elsewhere_bytes
+        self.uncached_bytes
     }
 
     /// Scans the next keys. `filter` must be quick, because it blocks writers. Selected keys are
     /// passed to `visit` if their values are cached, and queued for [`Self::read`] if not.
-    pub fn look(&mut self, wants: &mut dyn FnMut(&[u8]) -> bool, see: &mut dyn FnMut(&Sight<'_>)) {
-        let Self { store, walk, keys, last, elsewhere, elsewhere_bytes, .. } = self;
-        let (mut here, mut bytes): (Vec<(usize, Item)>, usize) = (Vec::new(), 0);
+    pub fn scan_next(&mut self, wants: &mut dyn FnMut(&[u8]) -> bool, see: &mut dyn FnMut(&SearchHit<'_>)) {
+        let Self { store, walk, keys, last, uncached: elsewhere, uncached_bytes: elsewhere_bytes, .. } = self;
+        let (mut here, mut bytes): (Vec<(usize, PackedKv)>, usize) = (Vec::new(), 0);
         store.visit(walk, &mut |key, seen| {
-            if bytes >= LOOK_BYTES {
+            if bytes >= SCAN_STEP_BYTES {
                 return false;
             }
             bytes += key.len();
@@ -109,12 +109,12 @@ impl Search {
             *keys += 1;
             if wants(key) {
                 let (revision, length) = match seen {
-                    Seen::Current(item) if item.resident().is_some() => {
+                    KeyVersion::Current(item) if item.resident().is_some() => {
                         here.push((place, item.clone()));
                         return true;
                     }
-                    Seen::Current(item) => (item.revision(), item.value_len()),
-                    Seen::Older(older) => (older.revision(), older.value_len()),
+                    KeyVersion::Current(item) => (item.revision(), item.value_len()),
+                    KeyVersion::ChangeRef(older) => (older.revision(), older.value_len()),
                 };
                 elsewhere.push((revision, place));
                 *elsewhere_bytes += length;
@@ -124,7 +124,7 @@ impl Search {
         for (place, item) in here {
             let kv = item.kv();
             let (create_revision, mod_revision, version, lease) = (kv.create_revision, kv.mod_revision, kv.version, kv.lease);
-            see(&Sight { place, key: &kv.key, value: &kv.value, create_revision, mod_revision, version, lease });
+            see(&SearchHit { place, key: &kv.key, value: &kv.value, create_revision, mod_revision, version, lease });
         }
     }
 
@@ -133,19 +133,19 @@ impl Search {
     ///
     /// # Errors
     /// The disk fails, or a snapshot has replaced this state.
-    pub fn read(&mut self, see: &mut dyn FnMut(&Sight<'_>), goes_on: &mut dyn FnMut() -> bool) -> Result<bool, ReadError> {
-        let wanted = std::mem::take(&mut self.elsewhere);
-        self.elsewhere_bytes = 0;
+    pub fn read(&mut self, see: &mut dyn FnMut(&SearchHit<'_>), goes_on: &mut dyn FnMut() -> bool) -> Result<bool, ReadError> {
+        let wanted = std::mem::take(&mut self.uncached);
+        self.uncached_bytes = 0;
         let visited = self.store.log.visit_while(
             wanted,
             &mut |place, record| {
                 let (key, value, mod_revision) = (record.key, record.value, record.revision.main);
                 let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
-                see(&Sight { place, key, value, create_revision, mod_revision, version, lease });
+                see(&SearchHit { place, key, value, create_revision, mod_revision, version, lease });
             },
             goes_on,
         )?;
         // Pinned records can't be compacted, so a missing one is corruption.
-        visited.lost.map_or(Ok(visited.is_whole), |revision| Err(missing(revision).into()))
+        visited.lost.map_or(Ok(visited.is_complete), |revision| Err(missing(revision).into()))
     }
 }

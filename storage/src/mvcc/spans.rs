@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 /// The end of a range. A greater end reaches further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct End<'a> {
+struct SpanEnd<'a> {
     /// The range has no upper bound.
     open: bool,
     key: &'a [u8],
@@ -15,7 +15,7 @@ struct End<'a> {
     included: bool,
 }
 
-impl End<'_> {
+impl SpanEnd<'_> {
     fn is_above(&self, key: &[u8]) -> bool {
         self.open || key < self.key || (self.included && key == self.key)
     }
@@ -23,22 +23,22 @@ impl End<'_> {
 
 /// Disjoint ranges, by start key.
 #[derive(Debug, Default)]
-pub struct Spans<'a>(BTreeMap<&'a [u8], End<'a>>);
+pub struct Spans<'a>(BTreeMap<&'a [u8], SpanEnd<'a>>);
 
 impl<'a> Spans<'a> {
     /// Adds the keys of [`start`, `end`), with etcd's conventions for `end` (see
     /// [`super::in_range`]).
     pub fn insert(&mut self, start: &'a [u8], end: &'a [u8]) {
         let end = match end {
-            [] => End { open: false, key: start, included: true },
-            [0] => End { open: true, key: &[], included: false },
+            [] => SpanEnd { open: false, key: start, included: true },
+            [0] => SpanEnd { open: true, key: &[], included: false },
             _ if end <= start => return,
-            _ => End { open: false, key: end, included: false },
+            _ => SpanEnd { open: false, key: end, included: false },
         };
         self.add(start, end);
     }
 
-    fn add(&mut self, mut start: &'a [u8], mut end: End<'a>) {
+    fn add(&mut self, mut start: &'a [u8], mut end: SpanEnd<'a>) {
         if let Some((before, its)) = self.last_from(start).filter(|(_, its)| its.is_above(start)) {
             (start, end) = (before, end.max(its));
         }
@@ -50,7 +50,7 @@ impl<'a> Spans<'a> {
     }
 
     /// The last range that begins at or below `key`.
-    fn last_from(&self, key: &[u8]) -> Option<(&'a [u8], End<'a>)> {
+    fn last_from(&self, key: &[u8]) -> Option<(&'a [u8], SpanEnd<'a>)> {
         self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back().map(|(start, end)| (*start, *end))
     }
 
@@ -67,9 +67,9 @@ impl<'a> Spans<'a> {
         let mut parts = Vec::new();
         for (from, its) in first.into_iter().chain(others).take_while(|(from, _)| end.is_none_or(|end| *from < end)) {
             let to = match its {
-                End { open: true, .. } => None,
-                End { included: true, key, .. } => Some(successor(key)),
-                End { key, .. } => Some(key.to_vec()),
+                SpanEnd { open: true, .. } => None,
+                SpanEnd { included: true, key, .. } => Some(successor(key)),
+                SpanEnd { key, .. } => Some(key.to_vec()),
             };
             let to = match (to, end) {
                 (Some(to), Some(end)) => Some(to.min(end.to_vec())),
@@ -82,7 +82,7 @@ impl<'a> Spans<'a> {
 
     /// Whether any of `keys` is in one of the ranges. Takes one search per element of the smaller
     /// set.
-    pub fn meet(&self, keys: &BTreeSet<&'a [u8]>) -> bool {
+    pub fn intersects(&self, keys: &BTreeSet<&'a [u8]>) -> bool {
         if keys.len() <= self.0.len() {
             return keys.iter().any(|key| self.contains(key));
         }
@@ -90,7 +90,7 @@ impl<'a> Spans<'a> {
     }
 
     /// Adds the ranges of `other`. Takes one step per element of the smaller set.
-    pub fn absorb(&mut self, mut other: Self) {
+    pub fn merge(&mut self, mut other: Self) {
         if other.0.len() > self.0.len() {
             std::mem::swap(self, &mut other);
         }
@@ -118,18 +118,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn they_hold_what_any_of_the_ranges_holds(
+        fn the_set_is_the_union_of_its_ranges(
             ranges in prop::collection::vec((key(), key()), 0..12), more in prop::collection::vec((key(), key()), 0..12),
             keys in prop::collection::vec(key(), 0..20),
         ) {
             let mut all = spans(&ranges);
-            all.absorb(spans(&more));
+            all.merge(spans(&more));
             let held = |key: &[u8]| ranges.iter().chain(&more).any(|(start, end)| in_range(key, start, end));
             for key in &keys {
                 prop_assert_eq!(all.contains(key), held(key), "{:?} in {:?}", key, all);
             }
             for few in [&keys[..], &keys[..keys.len() / 8]] {
-                prop_assert_eq!(all.meet(&few.iter().map(|key| &key[..]).collect()), few.iter().any(|key| held(key)));
+                prop_assert_eq!(all.intersects(&few.iter().map(|key| &key[..]).collect()), few.iter().any(|key| held(key)));
             }
             for (start, end) in keys.iter().zip(&more) {
                 let end = Some(&end.0[..]).filter(|end| !end.is_empty());

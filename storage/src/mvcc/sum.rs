@@ -7,7 +7,7 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 /// Counts and sizes of a set of keys. Also used for differences: arithmetic wraps, so adding them
 /// gives the right result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sum {
+pub struct KeyTotals {
     /// Number of live keys.
     pub keys: usize,
     /// Bytes of these keys and their values.
@@ -18,7 +18,7 @@ pub struct Sum {
     pub history: u64,
 }
 
-impl Add for Sum {
+impl Add for KeyTotals {
     type Output = Self;
 
     fn add(self, more: Self) -> Self {
@@ -31,7 +31,7 @@ impl Add for Sum {
     }
 }
 
-impl Sub for Sum {
+impl Sub for KeyTotals {
     type Output = Self;
 
     fn sub(self, less: Self) -> Self {
@@ -44,19 +44,19 @@ impl Sub for Sum {
     }
 }
 
-impl AddAssign for Sum {
+impl AddAssign for KeyTotals {
     fn add_assign(&mut self, more: Self) {
         *self = *self + more;
     }
 }
 
-impl SubAssign for Sum {
+impl SubAssign for KeyTotals {
     fn sub_assign(&mut self, less: Self) {
         *self = *self - less;
     }
 }
 
-impl std::iter::Sum for Sum {
+impl std::iter::Sum for KeyTotals {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), Self::add)
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Barrier;
 
 /// A store with its log and frames, and every record that it should have.
-struct Bench {
+struct Fixture {
     frames: Arc<FakeFrames>,
     log: Arc<StateLog>,
     store: Store,
@@ -48,18 +48,18 @@ fn range(key: &str, end: &str) -> Range {
 }
 
 /// Returns the keys of a result, reading them if it was deferred.
-fn resolved(store: &Store, found: Finding<Vec<KeyValue>>) -> Vec<KeyValue> {
+fn resolved(store: &Store, found: MaybeDeferred<Vec<KeyValue>>) -> Vec<KeyValue> {
     match found {
-        Finding::Here(kvs) => kvs,
-        Finding::Later(question) => store.answer(&question).expect("readable").kvs,
+        MaybeDeferred::Ready(kvs) => kvs,
+        MaybeDeferred::Deferred(question) => store.read_pinned(&question).expect("readable").kvs,
     }
 }
 
-impl Bench {
+impl Fixture {
     fn new(memory: u64) -> Self {
         let frames = Arc::new(FakeFrames::default());
         let log = Arc::new(StateLog::with_frames(frames.clone(), FrameTable::default(), None));
-        let store = Builder::new(memory).finish(log.clone(), -1);
+        let store = StoreBuilder::new(memory).finish(log.clone(), -1);
         Self { frames, log, store, model: Vec::new(), revision: 1, compacted: -1, index: 0, memory, entries: Vec::new() }
     }
 
@@ -103,18 +103,18 @@ impl Bench {
         self.log.begin(LogPosition { term: 1, index: self.index });
         let before = self.at(self.revision);
         let mut sub = 0;
-        let mut answers: Vec<(Finding<Vec<KeyValue>>, Vec<KeyValue>)> = Vec::new();
+        let mut answers: Vec<(MaybeDeferred<Vec<KeyValue>>, Vec<KeyValue>)> = Vec::new();
         let log = self.log.clone();
-        let store = std::mem::replace(&mut self.store, Builder::new(0).finish(log, -1));
+        let store = std::mem::replace(&mut self.store, StoreBuilder::new(0).finish(log, -1));
         let mut txn = store.write();
         for change in changes {
             match change {
                 Change::Put(put) => {
                     let got = txn.put(put).expect("storage").expect("accepted");
                     let got = match got.and_then(|got| got.kv) {
-                        Some(Finding::Later(question)) => Finding::Later(question),
-                        Some(Finding::Here(kv)) => Finding::Here(vec![kv]),
-                        None => Finding::Here(Vec::new()),
+                        Some(MaybeDeferred::Deferred(question)) => MaybeDeferred::Deferred(question),
+                        Some(MaybeDeferred::Ready(kv)) => MaybeDeferred::Ready(vec![kv]),
+                        None => MaybeDeferred::Ready(Vec::new()),
                     };
                     answers.push((got, self.model_put(put, sub).into_iter().collect()));
                     sub += 1;
@@ -127,8 +127,8 @@ impl Bench {
             }
             let all = Range { key: "\0".into(), range_end: "\0".into(), ..Range::default() };
             let inside = match txn.range(&all).expect("range") {
-                Finding::Here(inside) => Finding::Here(inside.kvs),
-                Finding::Later(question) => Finding::Later(question),
+                MaybeDeferred::Ready(inside) => MaybeDeferred::Ready(inside.kvs),
+                MaybeDeferred::Deferred(question) => MaybeDeferred::Deferred(question),
             };
             answers.push((inside, self.at(self.revision + 1).into_values().collect()));
             let outside = store.range(&all).expect("range");
@@ -170,7 +170,7 @@ impl Bench {
 
     /// Shuts the store down cleanly, and reopens it.
     fn restart(&mut self) {
-        self.log.hand_over();
+        self.log.flush();
         let applied = self.recover();
         assert_eq!(applied.map(|position| position.index), (self.index > 0).then_some(self.index));
         assert_eq!(self.store.revision(), self.revision);
@@ -192,7 +192,7 @@ impl Bench {
     }
 
     fn recover(&mut self) -> Option<LogPosition> {
-        let (mut recovery, mut builder) = (Recovery::new(), Builder::new(self.memory));
+        let (mut recovery, mut builder) = (Recovery::new(), StoreBuilder::new(self.memory));
         for (id, frame) in self.frames.all() {
             recovery.frame(id, frame, &mut |record| builder.add(&record)).expect("sound");
         }
@@ -240,7 +240,7 @@ impl Bench {
         assert_eq!(self.store.key_count(), self.at(self.revision).len());
         self.store.index.read().tree.verify();
         let bytes = self.at(self.revision).values().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>();
-        assert_eq!(self.store.whole(b"").sum.bytes, bytes);
+        assert_eq!(self.store.prefix_total(b"").sum.bytes, bytes);
     }
 }
 
@@ -260,7 +260,7 @@ fn change() -> impl Strategy<Value = Change> {
 #[derive(Clone, Debug)]
 enum Step {
     Entry(Vec<Change>),
-    HandOver,
+    Flush,
     Compact(u8),
     Work(u8),
     Restart,
@@ -271,7 +271,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         14 => prop::collection::vec(change(), 0..4).prop_map(Step::Entry),
-        3 => Just(Step::HandOver),
+        3 => Just(Step::Flush),
         3 => (0u8..8).prop_map(Step::Compact),
         3 => (1u8..40).prop_map(Step::Work),
         1 => Just(Step::Restart),
@@ -284,12 +284,12 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 200, ..ProptestConfig::with_cases(64) })]
     #[test]
     fn behaves_like_the_model(steps in prop::collection::vec(step(), 1..40), memory in prop::sample::select(vec![0, 50, 1 << 30])) {
-        let mut bench = Bench::new(memory);
+        let mut bench = Fixture::new(memory);
         let mut hashes = BTreeMap::new();
         for step in steps {
             match step {
                 Step::Entry(changes) => bench.entry(&changes),
-                Step::HandOver => bench.log.hand_over(),
+                Step::Flush => bench.log.flush(),
                 Step::Compact(back) => {
                     let revision = bench.revision - i64::from(back);
                     if revision > bench.compacted.max(0) {
@@ -329,7 +329,7 @@ proptest! {
 
 #[test]
 fn an_empty_store_is_at_one() {
-    let mut bench = Bench::new(1 << 20);
+    let mut bench = Fixture::new(1 << 20);
     assert_eq!((bench.store.revision(), bench.store.compact_revision()), (1, -1));
     bench.entry(&[]);
     bench.delete("a", "");
@@ -345,7 +345,7 @@ fn an_empty_store_is_at_one() {
 
 #[test]
 fn ignore_keeps_value_or_lease() {
-    let mut bench = Bench::new(0);
+    let mut bench = Fixture::new(0);
     bench.entry(&[Change::Put(Put { lease: 7, ..put("a", "one") })]);
     bench.log.begin(LogPosition { term: 1, index: 2 });
     let mut txn = bench.store.write();
@@ -362,7 +362,7 @@ fn ignore_keeps_value_or_lease() {
 
 #[test]
 fn limit_sort_and_filters_are_etcds() {
-    let mut bench = Bench::new(1 << 20);
+    let mut bench = Fixture::new(1 << 20);
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("b", "9")] {
         bench.put(key, value);
     }
@@ -394,7 +394,7 @@ fn limit_sort_and_filters_are_etcds() {
 
 #[test]
 fn hash_is_etcds() {
-    let mut bench = Bench::new(1 << 20);
+    let mut bench = Fixture::new(1 << 20);
     bench.put("foo", "bar");
     let mut bytes = b"key".to_vec();
     bytes.extend_from_slice(&2i64.to_be_bytes());

@@ -6,20 +6,20 @@ mod self_check;
 
 pub use iter::Iter;
 
-use super::entry::Entry;
+use super::entry::IndexEntry;
 use super::leaf::{LEAF_ENTRIES, Leaf};
-use super::sum::Sum;
+use super::sum::KeyTotals;
 
 /// Maximum entries of a leaf, and maximum children of an inner node.
 const FANOUT: usize = LEAF_ENTRIES;
 /// A smaller node is merged with a sibling, if they fit together.
-const SPARSE: usize = FANOUT / 4;
+const MERGE_THRESHOLD: usize = FANOUT / 4;
 
 struct Child {
     /// The separator: a lower bound for the keys in this child. That of the first child is never
     /// read.
     low: Box<[u8]>,
-    sum: Sum,
+    sum: KeyTotals,
     node: Node,
 }
 
@@ -29,15 +29,15 @@ enum Node {
 }
 
 /// The tree. Its keys are unique.
-pub struct Tree {
+pub struct KeyTree {
     root: Node,
-    sum: Sum,
+    sum: KeyTotals,
     len: usize,
 }
 
-impl Default for Tree {
+impl Default for KeyTree {
     fn default() -> Self {
-        Self { root: Node::Leaf(Leaf::default()), sum: Sum::default(), len: 0 }
+        Self { root: Node::Leaf(Leaf::default()), sum: KeyTotals::default(), len: 0 }
     }
 }
 
@@ -47,13 +47,13 @@ fn child_of(children: &[Child], key: &[u8]) -> usize {
 
 /// The shortest key that is greater than all keys of `left` and not greater than any of `right`.
 /// This saves storing most of a key twice.
-fn separator(left: &[Entry], right: &[Entry]) -> Box<[u8]> {
-    let (below, above) = (left.last().map_or(&[][..], Entry::key), right[0].key());
+fn separator(left: &[IndexEntry], right: &[IndexEntry]) -> Box<[u8]> {
+    let (below, above) = (left.last().map_or(&[][..], IndexEntry::key), right[0].key());
     let common = below.iter().zip(above).take_while(|(a, b)| a == b).count();
     above[..above.len().min(common + 1)].into()
 }
 
-impl Tree {
+impl KeyTree {
     /// Number of all keys, deleted ones included.
     #[cfg(test)]
     pub fn len(&self) -> usize {
@@ -66,12 +66,12 @@ impl Tree {
     }
 
     /// The totals of all keys.
-    pub fn sum(&self) -> Sum {
+    pub fn sum(&self) -> KeyTotals {
         self.sum
     }
 
     /// The entry of a key.
-    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
+    pub fn get(&self, key: &[u8]) -> Option<&IndexEntry> {
         let mut node = &self.root;
         loop {
             match node {
@@ -83,7 +83,7 @@ impl Tree {
 
     /// Updates a key's entry and the totals; `None` if there is no such entry. The key itself must
     /// not change.
-    pub fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Entry) -> R) -> Option<R> {
+    pub fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut IndexEntry) -> R) -> Option<R> {
         let (result, delta) = self.root.update(key, change)?;
         self.sum += delta;
         Some(result)
@@ -91,7 +91,7 @@ impl Tree {
 
     /// Passes the entries of one leaf to `change`, from `key` on, until it returns false. It must
     /// not change keys, liveness or value lengths.
-    pub fn pass(&mut self, key: &[u8], mut change: impl FnMut(&mut Entry) -> bool) {
+    pub fn for_each_in_leaf(&mut self, key: &[u8], mut change: impl FnMut(&mut IndexEntry) -> bool) {
         let mut node = &mut self.root;
         loop {
             match node {
@@ -117,7 +117,7 @@ impl Tree {
     ///
     /// # Panics
     /// If `change` returns an entry for an existing key, or none for a new key.
-    pub fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&mut Entry>) -> (R, Option<Entry>)) -> R {
+    pub fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&mut IndexEntry>) -> (R, Option<IndexEntry>)) -> R {
         let done = self.root.upsert(key, change);
         self.sum += done.delta;
         self.len += usize::from(done.new);
@@ -131,7 +131,7 @@ impl Tree {
     }
 
     /// Removes a key.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    pub fn remove(&mut self, key: &[u8]) -> Option<IndexEntry> {
         let entry = self.root.remove(key)?;
         self.sum -= entry.sum();
         self.len -= 1;
@@ -165,7 +165,7 @@ impl Tree {
     }
 
     /// The last entry below `key`; `None` is unbounded.
-    pub fn last_below(&self, key: Option<&[u8]>) -> Option<&Entry> {
+    pub fn last_below(&self, key: Option<&[u8]>) -> Option<&IndexEntry> {
         let mut node = &self.root;
         // The nearest subtree to the left, in case the descent ends at the start of a leaf.
         let mut left = None;
@@ -190,13 +190,13 @@ impl Tree {
     }
 
     /// The totals of the keys below `key`.
-    pub fn sum_below(&self, key: &[u8]) -> Sum {
-        self.below(key, Entry::sum, |sum| sum)
+    pub fn sum_below(&self, key: &[u8]) -> KeyTotals {
+        self.below(key, IndexEntry::sum, |sum| sum)
     }
 
     /// Sums a quantity over the entries below `key`. `one` gets it from an entry, `all` from a
     /// subtree's totals.
-    fn below<T: std::iter::Sum + std::ops::AddAssign>(&self, key: &[u8], one: impl Fn(&Entry) -> T, all: impl Fn(Sum) -> T) -> T {
+    fn below<T: std::iter::Sum + std::ops::AddAssign>(&self, key: &[u8], one: impl Fn(&IndexEntry) -> T, all: impl Fn(KeyTotals) -> T) -> T {
         let mut below = std::iter::empty::<T>().sum::<T>();
         let mut node = &self.root;
         loop {
@@ -217,7 +217,7 @@ impl Tree {
 }
 
 impl Node {
-    fn last(&self) -> Option<&Entry> {
+    fn last(&self) -> Option<&IndexEntry> {
         match self {
             Self::Leaf(leaf) => leaf.entries().last(),
             Self::Inner(children) => children.last().and_then(|child| child.node.last()),
@@ -231,9 +231,9 @@ impl Node {
         }
     }
 
-    fn sum(&self) -> Sum {
+    fn sum(&self) -> KeyTotals {
         match self {
-            Self::Leaf(leaf) => leaf.entries().iter().map(Entry::sum).sum(),
+            Self::Leaf(leaf) => leaf.entries().iter().map(IndexEntry::sum).sum(),
             Self::Inner(children) => children.iter().map(|child| child.sum).sum(),
         }
     }
@@ -245,7 +245,7 @@ impl Node {
         }
     }
 
-    fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Entry) -> R) -> Option<(R, Sum)> {
+    fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut IndexEntry) -> R) -> Option<(R, KeyTotals)> {
         match self {
             Self::Leaf(leaf) => {
                 let entry = leaf.find(key).ok().map(|at| leaf.entry(at))?;
@@ -262,7 +262,7 @@ impl Node {
         }
     }
 
-    fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&mut Entry>) -> (R, Option<Entry>)) -> Upserted<R> {
+    fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&mut IndexEntry>) -> (R, Option<IndexEntry>)) -> Upserted<R> {
         match self {
             Self::Leaf(leaf) => match leaf.find(key) {
                 Ok(at) => {
@@ -283,13 +283,13 @@ impl Node {
                 let at = child_of(children, key);
                 let mut done = children[at].node.upsert(key, change);
                 children[at].sum += done.delta;
-                done.split = done.split.and_then(|split| take_in(children, at, split));
+                done.split = done.split.and_then(|split| insert_child(children, at, split));
                 done
             }
         }
     }
 
-    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    fn remove(&mut self, key: &[u8]) -> Option<IndexEntry> {
         match self {
             Self::Leaf(leaf) => leaf.find(key).ok().map(|at| leaf.remove(at)),
             Self::Inner(children) => {
@@ -298,8 +298,8 @@ impl Node {
                 children[at].sum -= entry.sum();
                 if children[at].node.size() == 0 {
                     children.remove(at);
-                } else if children[at].node.size() < SPARSE {
-                    join_neighbour(children, at);
+                } else if children[at].node.size() < MERGE_THRESHOLD {
+                    merge_with_sibling(children, at);
                 }
                 Some(entry)
             }
@@ -311,13 +311,13 @@ impl Node {
 /// if the node split.
 struct Upserted<R> {
     result: R,
-    delta: Sum,
+    delta: KeyTotals,
     new: bool,
     split: Option<Child>,
 }
 
 /// Inserts an entry into a leaf. Returns the new right sibling if the leaf splits.
-fn insert(leaf: &mut Leaf, at: usize, entry: Entry) -> Option<Child> {
+fn insert(leaf: &mut Leaf, at: usize, entry: IndexEntry) -> Option<Child> {
     let right = leaf.insert(at, entry)?;
     let low = separator(leaf.entries(), right.entries());
     let node = Node::Leaf(right);
@@ -325,7 +325,7 @@ fn insert(leaf: &mut Leaf, at: usize, entry: Entry) -> Option<Child> {
 }
 
 /// Inserts the new right sibling of child `at` into their parent, which may split, too.
-fn take_in(children: &mut Vec<Child>, at: usize, split: Child) -> Option<Child> {
+fn insert_child(children: &mut Vec<Child>, at: usize, split: Child) -> Option<Child> {
     children[at].sum -= split.sum;
     children.insert(at + 1, split);
     if children.len() <= FANOUT {
@@ -339,7 +339,7 @@ fn take_in(children: &mut Vec<Child>, at: usize, split: Child) -> Option<Child> 
 }
 
 /// Merges child `at` with its left or right sibling, if both fit into three quarters of a node.
-fn join_neighbour(children: &mut Vec<Child>, at: usize) {
+fn merge_with_sibling(children: &mut Vec<Child>, at: usize) {
     let fits = |left: usize| children.len() > left + 1 && children[left].node.size() + children[left + 1].node.size() <= FANOUT / 4 * 3;
     let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(|left| fits(*left)) else { return };
     let right = children.remove(left + 1);
@@ -358,23 +358,23 @@ fn join_neighbour(children: &mut Vec<Child>, at: usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::item::Item;
+    use super::super::item::PackedKv;
     use super::*;
     use crate::types::{KeyValue, Record, Revision};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn entry(key: u16, tombstone: bool) -> Entry {
+    fn entry(key: u16, tombstone: bool) -> IndexEntry {
         let kv = KeyValue { key: key.to_be_bytes().to_vec().into(), ..KeyValue::default() };
-        Entry::new(Item::new(&Record { revision: Revision::new(2, 0), tombstone, kv }, true))
+        IndexEntry::new(PackedKv::new(&Record { revision: Revision::new(2, 0), tombstone, kv }, true))
     }
 
     /// Removes most keys in compaction order, and adds others. Inner nodes merge, which takes a
     /// tree of three levels.
     #[test]
-    fn what_is_left_of_a_deep_tree_is_found() {
+    fn keys_are_found_after_merges_in_a_deep_tree() {
         for (keys, left) in [(6000u16, 40), (12_000, 40), (40_000, 97), (60_000, 5000)] {
-            let (mut tree, mut map) = (Tree::default(), BTreeMap::new());
+            let (mut tree, mut map) = (KeyTree::default(), BTreeMap::new());
             for key in 0..keys {
                 tree.upsert(&key.to_be_bytes(), |was| (assert!(was.is_none()), Some(entry(key, false))));
                 map.insert(key, ());
@@ -395,7 +395,7 @@ mod tests {
                 });
             }
             tree.verify();
-            assert!(tree.iter_from(&[]).map(Entry::key).eq(map.keys().map(|key| key.to_be_bytes())), "{keys} keys");
+            assert!(tree.iter_from(&[]).map(IndexEntry::key).eq(map.keys().map(|key| key.to_be_bytes())), "{keys} keys");
         }
     }
 
@@ -407,7 +407,7 @@ mod tests {
         fn behaves_like_a_map_when_deep(
             steps in prop::collection::vec((any::<bool>(), any::<bool>(), 0u16..12_000, 1u16..5000, 1u16..40), 1..24),
         ) {
-            let (mut tree, mut map) = (Tree::default(), BTreeMap::<u16, bool>::new());
+            let (mut tree, mut map) = (KeyTree::default(), BTreeMap::<u16, bool>::new());
             for (add, backwards, from, len, step) in steps {
                 let wanted = |key: &u16| if add { key.is_multiple_of(step) || step < 20 } else { !key.is_multiple_of(step) };
                 let mut keys: Vec<u16> = (from..from + len).filter(wanted).collect();
@@ -431,7 +431,7 @@ mod tests {
                     }
                 }
                 tree.verify();
-                prop_assert!(tree.iter_from(&[]).map(Entry::key).eq(map.keys().map(|key| key.to_be_bytes())));
+                prop_assert!(tree.iter_from(&[]).map(IndexEntry::key).eq(map.keys().map(|key| key.to_be_bytes())));
                 let mut rank = 0;
                 for (key, live) in &map {
                     if key % 17 == 0 {
@@ -444,7 +444,7 @@ mod tests {
 
         #[test]
         fn behaves_like_a_map(ops in prop::collection::vec((0u8..8, 0u16..600), 0..3000), probes in prop::collection::vec(0u16..620, 20)) {
-            let (mut tree, mut map) = (Tree::default(), BTreeMap::<u16, bool>::new());
+            let (mut tree, mut map) = (KeyTree::default(), BTreeMap::<u16, bool>::new());
             for (op, key) in ops {
                 let bytes = key.to_be_bytes();
                 if op < 3 {
@@ -464,11 +464,11 @@ mod tests {
             prop_assert_eq!((tree.len(), tree.live()), (map.len(), map.values().filter(|live| **live).count()));
             for probe in probes {
                 let bytes = probe.to_be_bytes();
-                prop_assert_eq!(tree.get(&bytes).map(Entry::live), map.get(&probe).copied());
+                prop_assert_eq!(tree.get(&bytes).map(IndexEntry::live), map.get(&probe).copied());
                 prop_assert_eq!(tree.rank(&bytes), map.range(..probe).filter(|(_, live)| **live).count());
                 let last = tree.last_below(Some(&bytes)).map(|entry| entry.key().to_vec());
                 prop_assert_eq!(last, map.range(..probe).next_back().map(|(key, _)| key.to_be_bytes().to_vec()));
-                let keys: Vec<&[u8]> = tree.iter_from(&bytes).map(Entry::key).collect();
+                let keys: Vec<&[u8]> = tree.iter_from(&bytes).map(IndexEntry::key).collect();
                 let expected: Vec<[u8; 2]> = map.range(probe..).map(|(key, _)| key.to_be_bytes()).collect();
                 prop_assert_eq!(keys, expected.iter().map(|key| &key[..]).collect::<Vec<_>>());
             }

@@ -10,17 +10,17 @@ use super::in_range;
 use std::collections::VecDeque;
 
 /// Approximate memory limit for all deltas.
-const BYTES_MAX: usize = 16 << 20;
+const MAX_TOTAL_BYTES: usize = 16 << 20;
 /// Limits of a block: the number of deltas, and the bytes of their keys, since a key may be as long
 /// as a request.
-const BLOCK_TURNS: usize = 1024;
+const BLOCK_DELTAS: usize = 1024;
 const BLOCK_BYTES: usize = 256 << 10;
 /// Bytes of a delta without its key.
-const TURN_BYTES: usize = size_of::<Turn>();
+const DELTA_BYTES: usize = size_of::<CountDelta>();
 
 /// The creation or deletion of a key.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
+struct CountDelta {
     main: i64,
     /// The key's offsets in the block's `keys`.
     begin: u32,
@@ -32,14 +32,14 @@ struct Turn {
 #[derive(Debug, Default)]
 struct Block {
     keys: Vec<u8>,
-    turns: Vec<Turn>,
+    deltas: Vec<CountDelta>,
     first: i64,
     last: i64,
 }
 
 /// The most recent count deltas.
 #[derive(Debug)]
-pub struct Turns {
+pub struct CountDeltas {
     sorted: VecDeque<Block>,
     open: Block,
     bytes: usize,
@@ -48,7 +48,7 @@ pub struct Turns {
 }
 
 impl Block {
-    fn key(&self, turn: &Turn) -> &[u8] {
+    fn key(&self, turn: &CountDelta) -> &[u8] {
         &self.keys[turn.begin as usize..turn.end as usize]
     }
 
@@ -56,27 +56,27 @@ impl Block {
         let place = |length: usize| u32::try_from(length).expect("a block of keys is far below 4 GiB");
         let begin = place(self.keys.len());
         self.keys.extend_from_slice(key);
-        self.turns.push(Turn { main, begin, end: place(self.keys.len()), sum: if birth { 1 } else { -1 } });
-        if self.turns.len() == 1 {
+        self.deltas.push(CountDelta { main, begin, end: place(self.keys.len()), sum: if birth { 1 } else { -1 } });
+        if self.deltas.len() == 1 {
             self.first = main;
         }
         self.last = main;
     }
 
     fn bytes(&self) -> usize {
-        self.keys.len() + self.turns.len() * TURN_BYTES
+        self.keys.len() + self.deltas.len() * DELTA_BYTES
     }
 
     /// Sums the deltas in [`start`, `end`) above `at` by a linear scan, so their order doesn't
     /// matter. `added` returns one delta's value.
     fn scan(&self, start: &[u8], end: &[u8], at: i64, mut added: impl FnMut(usize) -> i64) -> i64 {
-        let turns = self.turns.iter().enumerate().filter(|(_, turn)| turn.main > at && in_range(self.key(turn), start, end));
+        let turns = self.deltas.iter().enumerate().filter(|(_, turn)| turn.main > at && in_range(self.key(turn), start, end));
         turns.map(|(place, _)| added(place)).sum()
     }
 
     /// Sorts the deltas by key, and converts their values to prefix sums.
     fn sort(&mut self) {
-        let mut turns = std::mem::take(&mut self.turns);
+        let mut turns = std::mem::take(&mut self.deltas);
         turns.sort_by(|a, b| self.key(a).cmp(self.key(b)));
         let mut sum = 0;
         for turn in &mut turns {
@@ -84,20 +84,20 @@ impl Block {
             turn.sum = sum;
         }
         turns.shrink_to_fit();
-        self.turns = turns;
+        self.deltas = turns;
         self.keys.shrink_to_fit();
     }
 
     /// The sum of all deltas with keys below `key`. The block must be sorted.
     fn sum_below(&self, key: &[u8]) -> i64 {
-        let upto = self.turns.partition_point(|turn| self.key(turn) < key);
-        upto.checked_sub(1).map_or(0, |last| i64::from(self.turns[last].sum))
+        let upto = self.deltas.partition_point(|turn| self.key(turn) < key);
+        upto.checked_sub(1).map_or(0, |last| i64::from(self.deltas[last].sum))
     }
 
     /// The value of a single delta. The block must be sorted.
     fn added(&self, place: usize) -> i64 {
-        let before = place.checked_sub(1).map_or(0, |before| self.turns[before].sum);
-        i64::from(self.turns[place].sum - before)
+        let before = place.checked_sub(1).map_or(0, |before| self.deltas[before].sum);
+        i64::from(self.deltas[place].sum - before)
     }
 
     /// The sum of the deltas in [`start`, `end`) above `at`. The block must be sorted.
@@ -105,12 +105,12 @@ impl Block {
         if self.first <= at {
             return self.scan(start, end, at, |place| self.added(place));
         }
-        let upto = if end == [0] { self.turns.last().map_or(0, |last| i64::from(last.sum)) } else { self.sum_below(end) };
+        let upto = if end == [0] { self.deltas.last().map_or(0, |last| i64::from(last.sum)) } else { self.sum_below(end) };
         upto - self.sum_below(start)
     }
 }
 
-impl Turns {
+impl CountDeltas {
     /// Starts recording after `revision`.
     pub fn new(revision: i64) -> Self {
         Self { sorted: VecDeque::new(), open: Block::default(), bytes: 0, floor: revision }
@@ -119,14 +119,14 @@ impl Turns {
     /// Records that a key was `created` or deleted.
     pub fn record(&mut self, main: i64, key: &[u8], birth: bool) {
         self.open.push(main, key, birth);
-        if self.open.turns.len() < BLOCK_TURNS && self.open.keys.len() < BLOCK_BYTES {
+        if self.open.deltas.len() < BLOCK_DELTAS && self.open.keys.len() < BLOCK_BYTES {
             return;
         }
         let mut full = std::mem::take(&mut self.open);
         full.sort();
         self.bytes += full.bytes();
         self.sorted.push_back(full);
-        while self.bytes > BYTES_MAX
+        while self.bytes > MAX_TOTAL_BYTES
             && let Some(oldest) = self.sorted.pop_front()
         {
             self.bytes -= oldest.bytes();
@@ -140,7 +140,7 @@ impl Turns {
         if at < self.floor {
             return None;
         }
-        let open = self.open.scan(start, end, at, |place| i64::from(self.open.turns[place].sum));
+        let open = self.open.scan(start, end, at, |place| i64::from(self.open.deltas[place].sum));
         let from = self.sorted.partition_point(|block| block.last <= at);
         Some(self.sorted.range(from..).fold(open, |grown, block| grown + block.since(start, end, at)))
     }
@@ -151,8 +151,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_like_a_list_of_turns() {
-        let (mut turns, mut all, mut seed) = (Turns::new(5), Vec::new(), 1u64);
+    fn counts_like_a_list_of_deltas() {
+        let (mut turns, mut all, mut seed) = (CountDeltas::new(5), Vec::new(), 1u64);
         let mut next = |below: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
@@ -176,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_ago_is_said_so() {
-        let mut turns = Turns::new(0);
+    fn evicted_revisions_return_none() {
+        let mut turns = CountDeltas::new(0);
         let long = "k".repeat(10_000);
         for main in 1..=5000 {
             turns.record(main, long.as_bytes(), main % 2 == 1);
         }
-        assert!(turns.bytes <= BYTES_MAX);
+        assert!(turns.bytes <= MAX_TOTAL_BYTES);
         assert_eq!(turns.since(b"a", b"z", 0), None);
         assert_eq!(turns.since(b"a", b"z", turns.floor - 1), None);
         let even = turns.floor + turns.floor % 2;
@@ -191,12 +191,12 @@ mod tests {
     /// A key may be as long as a request, so a thousand of them would take a gigabyte.
     #[test]
     fn long_keys_take_bounded_memory() {
-        let mut turns = Turns::new(0);
+        let mut turns = CountDeltas::new(0);
         let long = vec![b'k'; 1_400_000];
         for main in 1..=300 {
             turns.record(main, &long, main % 2 == 1);
             let held: usize = turns.sorted.iter().chain([&turns.open]).map(|block| block.keys.capacity()).sum();
-            assert!(held <= BYTES_MAX + 2 * long.len(), "{held} bytes after {main} deltas");
+            assert!(held <= MAX_TOTAL_BYTES + 2 * long.len(), "{held} bytes after {main} deltas");
         }
         assert_eq!(turns.since(b"a", b"z", 299), Some(-1));
     }

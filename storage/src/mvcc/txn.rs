@@ -1,14 +1,14 @@
 //! The write transaction: the changes of one log entry. Only the apply thread writes, one entry at
 //! a time.
 
-use super::entry::Entry;
-use super::item::Item;
-use super::read::KEYS_AT_ONCE;
-use super::walk::{Portion, Walk, missing};
-use super::{Finding, ReadError, Store, in_range};
+use super::entry::IndexEntry;
+use super::item::PackedKv;
+use super::read::MAX_INLINE_KEYS;
+use super::walk::{BatchLimits, ScanCursor, missing};
+use super::{MaybeDeferred, ReadError, Store, in_range};
 use crate::command::{DeleteRange, Put, Range};
 use crate::error::{Rejection, StorageError};
-use crate::measure::Tally;
+use crate::measure::OperationCounts;
 use crate::types::{KeyValue, RangeResult, Record, Revision};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
@@ -18,31 +18,31 @@ const DELETE_KEYS: usize = 512;
 
 /// Batch limits of a compare over a range: the first for disk reads, the second for cached keys.
 /// The latter is small, because the first key may decide.
-const COMPARED: Portion = Portion { keys: usize::MAX, read: 8 << 20, there: 64 << 10 };
+const COMPARE_LIMITS: BatchLimits = BatchLimits { keys: usize::MAX, disk_bytes: 8 << 20, cached_bytes: 64 << 10 };
 
 /// What a put has replaced.
 #[derive(Debug)]
-pub struct Replaced {
+pub struct ReplacedKv {
     /// The lease that was attached; 0 = none.
     pub lease: i64,
     /// The previous key and value, if requested.
-    pub kv: Option<Finding<KeyValue>>,
+    pub kv: Option<MaybeDeferred<KeyValue>>,
 }
 
 /// What a delete has removed.
 #[derive(Debug)]
-pub struct Deleted {
+pub struct DeletedKeys {
     /// Number of deleted keys.
     pub count: usize,
     /// The previous keys and values, if requested.
-    pub kvs: Finding<Vec<KeyValue>>,
+    pub kvs: MaybeDeferred<Vec<KeyValue>>,
     /// The deleted keys that had a lease, as (lease, key).
     pub leased: Vec<(i64, Bytes)>,
 }
 
-impl Default for Deleted {
+impl Default for DeletedKeys {
     fn default() -> Self {
-        Self { count: 0, kvs: Finding::Here(Vec::new()), leased: Vec::new() }
+        Self { count: 0, kvs: MaybeDeferred::Ready(Vec::new()), leased: Vec::new() }
     }
 }
 
@@ -61,7 +61,7 @@ pub struct WriteTxn<'a> {
     /// The next sub revision, which is also the number of changes so far.
     sub: i64,
     /// The operations so far. They are added to the metrics on drop, published or not.
-    tally: Tally,
+    tally: OperationCounts,
 }
 
 impl Store {
@@ -69,7 +69,7 @@ impl Store {
 
     /// Starts the changes of one entry. To be called between `StateLog::begin` and `StateLog::end`.
     pub fn write(&self) -> WriteTxn<'_> {
-        WriteTxn { store: self, main: self.revision() + 1, sub: 0, tally: Tally::default() }
+        WriteTxn { store: self, main: self.revision() + 1, sub: 0, tally: OperationCounts::default() }
     }
 
     // ---- any thread
@@ -103,10 +103,10 @@ impl Store {
         test: &mut dyn FnMut(Option<&KeyValue>) -> bool,
     ) -> Result<bool, StorageError> {
         let (start, end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(range_end));
-        let mut walk = Walk::new(&start, &end, at);
+        let mut walk = ScanCursor::new(&start, &end, at);
         let mut empty = true;
         loop {
-            let kvs = self.walk(&mut walk, COMPARED, values)?;
+            let kvs = self.walk(&mut walk, COMPARE_LIMITS, values)?;
             if kvs.is_empty() {
                 return Ok(!empty || test(None));
             }
@@ -143,11 +143,11 @@ impl WriteTxn<'_> {
 
     /// Whether a key exists, including the changes of this entry.
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.store.index.read().tree.get(key).is_some_and(Entry::live)
+        self.store.index.read().tree.get(key).is_some_and(IndexEntry::live)
     }
 
     /// The key and value of an item. The value is read from disk if it isn't cached.
-    fn load(&self, item: &Item) -> Result<KeyValue, StorageError> {
+    fn load(&self, item: &PackedKv) -> Result<KeyValue, StorageError> {
         if item.resident().is_some() {
             return Ok(item.kv());
         }
@@ -158,10 +158,10 @@ impl WriteTxn<'_> {
 
     /// Reads a range inside the entry. It sees the earlier changes of this entry and no later ones,
     /// even if it is read later.
-    pub fn range(&mut self, range: &Range) -> Result<Finding<RangeResult>, ReadError> {
+    pub fn range(&mut self, range: &Range) -> Result<MaybeDeferred<RangeResult>, ReadError> {
         self.tally.ranges += 1;
-        let question = self.store.ask(range, Some(self.now()))?;
-        Ok(self.store.answer_quickly(question)?)
+        let question = self.store.pin_range(range, Some(self.now()))?;
+        Ok(self.store.read_or_defer(question)?)
     }
 
     /// Whether all keys of a range satisfy `test`. If there is no key, `test` is called once with
@@ -178,7 +178,7 @@ impl WriteTxn<'_> {
 
     /// Puts a key, and returns what it has replaced. The caller has checked the lease, and updates
     /// the lessor's attachments.
-    pub fn put(&mut self, put: &Put) -> Result<Result<Option<Replaced>, Rejection>, StorageError> {
+    pub fn put(&mut self, put: &Put) -> Result<Result<Option<ReplacedKv>, Rejection>, StorageError> {
         let (mut value, mut lease) = (put.value.clone(), put.lease);
         self.tally.ranges += u64::from(put.ignore_value || put.ignore_lease || put.prev_kv);
         if put.ignore_value || put.ignore_lease {
@@ -194,10 +194,10 @@ impl WriteTxn<'_> {
         self.store.log.record(&record);
         let Some(before) = before else { return Ok(Ok(None)) };
         let kv = put.prev_kv.then(|| match before.resident() {
-            Some(_) => Finding::Here(before.kv()),
-            None => Finding::Later(self.store.question(&put.key, &Bytes::new(), Revision::new(revision.main, revision.sub - 1), 1)),
+            Some(_) => MaybeDeferred::Ready(before.kv()),
+            None => MaybeDeferred::Deferred(self.store.pinned_range(&put.key, &Bytes::new(), Revision::new(revision.main, revision.sub - 1), 1)),
         });
-        Ok(Ok(Some(Replaced { lease: before.lease(), kv })))
+        Ok(Ok(Some(ReplacedKv { lease: before.lease(), kv })))
     }
 
     /// The existing key of a put with `ignore_value` or `ignore_lease`. Its value is only read if
@@ -211,20 +211,20 @@ impl WriteTxn<'_> {
     }
 
     /// Deletes a range of keys.
-    pub fn delete_range(&mut self, delete: &DeleteRange) -> Result<Deleted, StorageError> {
+    pub fn delete_range(&mut self, delete: &DeleteRange) -> Result<DeletedKeys, StorageError> {
         self.tally.ranges += u64::from(delete.prev_kv);
         self.tally.deletes += 1;
         let before = self.now();
-        let mut deleted = Deleted::default();
+        let mut deleted = DeletedKeys::default();
         let mut kvs = delete.prev_kv.then(Vec::new);
         let mut next = Some(delete.key.to_vec());
         while let Some(from) = next.take() {
-            let items: Vec<Item> = {
+            let items: Vec<PackedKv> = {
                 let index = self.store.index.read();
                 if delete.range_end.is_empty() {
                     index.tree.get(&from).filter(|entry| entry.live()).map(|entry| entry.item.clone()).into_iter().collect()
                 } else {
-                    let within = |entry: &&Entry| in_range(entry.key(), &delete.key, &delete.range_end);
+                    let within = |entry: &&IndexEntry| in_range(entry.key(), &delete.key, &delete.range_end);
                     let (mut passed, mut items) = (0, Vec::new());
                     for entry in index.tree.iter_from(&from).take_while(within) {
                         if passed == DELETE_KEYS {
@@ -242,25 +242,25 @@ impl WriteTxn<'_> {
             self.delete(&items, &mut deleted);
             // Previous values aren't read from disk here: that would block the apply thread, and
             // only one member has a client that wants them.
-            kvs = kvs.filter(|kvs| kvs.len() + items.len() <= KEYS_AT_ONCE && items.iter().all(|item| item.resident().is_some()));
+            kvs = kvs.filter(|kvs| kvs.len() + items.len() <= MAX_INLINE_KEYS && items.iter().all(|item| item.resident().is_some()));
             if let Some(kvs) = &mut kvs {
-                kvs.extend(items.iter().map(Item::kv));
+                kvs.extend(items.iter().map(PackedKv::kv));
             }
         }
         deleted.kvs = match kvs {
-            Some(kvs) => Finding::Here(kvs),
-            None if delete.prev_kv => Finding::Later(self.store.question(&delete.key, &delete.range_end, before, deleted.count)),
-            None => Finding::Here(Vec::new()),
+            Some(kvs) => MaybeDeferred::Ready(kvs),
+            None if delete.prev_kv => MaybeDeferred::Deferred(self.store.pinned_range(&delete.key, &delete.range_end, before, deleted.count)),
+            None => MaybeDeferred::Ready(Vec::new()),
         };
         Ok(deleted)
     }
 
     /// Deletes those of `keys` that exist, in the given order.
-    pub fn delete_keys<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<Deleted, StorageError> {
-        let mut deleted = Deleted::default();
+    pub fn delete_keys<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<DeletedKeys, StorageError> {
+        let mut deleted = DeletedKeys::default();
         let mut keys = keys.into_iter().peekable();
         while keys.peek().is_some() {
-            let items: Vec<Item> = {
+            let items: Vec<PackedKv> = {
                 let index = self.store.index.read();
                 let live = |key: &[u8]| index.tree.get(key).filter(|entry| entry.live()).map(|entry| entry.item.clone());
                 keys.by_ref().take(DELETE_KEYS).inspect(|_| self.tally.deletes += 1).filter_map(live).collect()
@@ -272,7 +272,7 @@ impl WriteTxn<'_> {
 
     /// Writes the tombstones of live keys under a single lock acquisition. The batch is small
     /// enough not to block readers for long.
-    fn delete(&mut self, items: &[Item], deleted: &mut Deleted) {
+    fn delete(&mut self, items: &[PackedKv], deleted: &mut DeletedKeys) {
         let mut records = Vec::with_capacity(items.len());
         for item in items {
             let (key, lease) = (Bytes::copy_from_slice(item.key()), item.lease());

@@ -5,10 +5,10 @@
 //! short read locks, and then each frame is read once for the whole batch.
 
 use super::Store;
-use super::entry::Seen;
-use super::held::PIECE_BYTES_MIN;
+use super::entry::KeyVersion;
+use super::held::MIN_READ_BATCH_BYTES;
 use super::in_range;
-use super::item::{Item, Meta};
+use super::item::{PackedKv, KvMeta};
 use crate::error::StorageError;
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
@@ -17,27 +17,27 @@ use std::path::PathBuf;
 /// Keys scanned per lock acquisition.
 const CHUNK_KEYS: usize = 512;
 /// Values admitted to the cache per lock acquisition.
-const ADMITTED_AT_ONCE: usize = 64;
+const ADMISSIONS_PER_LOCK: usize = 64;
 /// Values buffered before they are admitted. In a larger batch more of them share an index leaf.
-const ADMITTED_KEYS: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
+const ADMISSION_BATCH_KEYS: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 /// Reads of up to this many values reserve no memory, and use the minimum batch size. Many small
 /// reads would otherwise starve the listings.
-const FEW_KEYS: usize = 1 << 10;
+const SMALL_READ_KEYS: usize = 1 << 10;
 /// Values per disk read batch when prefetching.
-const WARMED_KEYS: usize = 1 << 20;
+const PREFETCH_BATCH_KEYS: usize = 1 << 20;
 /// Approximate overhead of a key buffered for a response, besides key and value.
-const HELD_BYTES: usize = 128;
+const KEY_OVERHEAD_BYTES: usize = 128;
 
 /// The position of a scan within its range, at one revision.
 #[derive(Clone, Debug)]
-pub(super) struct Walk {
+pub(super) struct ScanCursor {
     /// The keys are read as they were after this change.
     pub(super) at: Revision,
     pub(super) next: Option<Bytes>,
     end: Bytes,
 }
 
-impl Walk {
+impl ScanCursor {
     /// Reads from `start` to `end`, as the keys were after change `at`.
     pub(super) fn new(start: &Bytes, end: &Bytes, at: Revision) -> Self {
         Self { at, next: Some(start.clone()), end: end.clone() }
@@ -46,48 +46,48 @@ impl Walk {
 
 /// The limits of one batch. The key that reaches a limit is included.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Portion {
+pub(super) struct BatchLimits {
     /// Number of keys.
     pub(super) keys: usize,
     /// Bytes, if anything must be read from disk.
-    pub(super) read: usize,
+    pub(super) disk_bytes: usize,
     /// Bytes, if everything is cached.
-    pub(super) there: usize,
+    pub(super) cached_bytes: usize,
 }
 
-impl Portion {
+impl BatchLimits {
     /// This many keys, however long they are.
     pub(super) fn of_keys(keys: usize) -> Self {
-        Self { keys, read: usize::MAX, there: usize::MAX }
+        Self { keys, disk_bytes: usize::MAX, cached_bytes: usize::MAX }
     }
 }
 
 /// Which part of a key must still be read from disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Missing {
+enum Unloaded {
     Nothing,
     /// The value at this revision, with its length.
     Value(Revision, usize),
     /// The whole record at this revision, because the key was changed since.
-    Most(Revision),
+    Record(Revision),
 }
 
 /// A key of a range.
 #[derive(Debug)]
 pub(super) struct RangeKey {
     pub(super) kv: KeyValue,
-    missing: Missing,
+    missing: Unloaded,
 }
 
 impl RangeKey {
-    pub(super) fn of(key: &[u8], seen: &Seen<'_>, values: bool) -> Self {
+    pub(super) fn of(key: &[u8], seen: &KeyVersion<'_>, values: bool) -> Self {
         let (kv, missing) = match seen {
-            Seen::Current(item) if !values => (item.kv_without_value(), Missing::Nothing),
-            Seen::Current(item) if item.resident().is_some() => (item.kv(), Missing::Nothing),
-            Seen::Current(item) => (item.kv(), Missing::Value(item.revision(), item.value_len())),
-            Seen::Older(older) => {
+            KeyVersion::Current(item) if !values => (item.kv_without_value(), Unloaded::Nothing),
+            KeyVersion::Current(item) if item.resident().is_some() => (item.kv(), Unloaded::Nothing),
+            KeyVersion::Current(item) => (item.kv(), Unloaded::Value(item.revision(), item.value_len())),
+            KeyVersion::ChangeRef(older) => {
                 let (key, revision) = (Bytes::copy_from_slice(key), older.revision());
-                (KeyValue { key, mod_revision: revision.main, ..KeyValue::default() }, Missing::Most(revision))
+                (KeyValue { key, mod_revision: revision.main, ..KeyValue::default() }, Unloaded::Record(revision))
             }
         };
         Self { kv, missing }
@@ -95,19 +95,19 @@ impl RangeKey {
 
     /// Whether something must still be read from disk.
     pub(super) fn is_partial(&self) -> bool {
-        self.missing != Missing::Nothing
+        self.missing != Unloaded::Nothing
     }
 
     /// Whether the value is its key's newest but not cached.
     pub(super) fn is_evicted(&self) -> bool {
-        matches!(self.missing, Missing::Value(..))
+        matches!(self.missing, Unloaded::Value(..))
     }
 }
 
 impl Store {
     /// Passes the next keys to `visitor` under one short read lock, until it returns false. The
     /// scan resumes at the key that it returned false for.
-    pub(super) fn visit(&self, walk: &mut Walk, see: &mut dyn FnMut(&[u8], Seen<'_>) -> bool) {
+    pub(super) fn visit(&self, walk: &mut ScanCursor, see: &mut dyn FnMut(&[u8], KeyVersion<'_>) -> bool) {
         let Some(next) = walk.next.take() else { return };
         let index = self.index.read();
         if walk.end.is_empty() {
@@ -132,22 +132,22 @@ impl Store {
 
     /// Collects the next keys of a range from the index alone. At the end of the range `walk.next`
     /// is `None`. Without `values` the values may be missing.
-    pub(super) fn gather(&self, walk: &mut Walk, portion: Portion, values: bool) -> Vec<RangeKey> {
-        let (mut found, mut bytes, mut bytes_max) = (Vec::new(), 0usize, portion.there);
+    pub(super) fn gather(&self, walk: &mut ScanCursor, portion: BatchLimits, values: bool) -> Vec<RangeKey> {
+        let (mut found, mut bytes, mut bytes_max) = (Vec::new(), 0usize, portion.cached_bytes);
         while walk.next.is_some() && found.len() < portion.keys && bytes < bytes_max {
             self.visit(walk, &mut |key, seen| {
                 if found.len() == portion.keys || bytes >= bytes_max {
                     return false;
                 }
                 let value = match &seen {
-                    Seen::Current(item) => item.value_len(),
-                    Seen::Older(older) => older.value_len(),
+                    KeyVersion::Current(item) => item.value_len(),
+                    KeyVersion::ChangeRef(older) => older.value_len(),
                 };
                 let one = RangeKey::of(key, &seen, values);
                 if one.is_partial() {
-                    bytes_max = portion.read;
+                    bytes_max = portion.disk_bytes;
                 }
-                bytes += key.len() + if values { value } else { 0 } + HELD_BYTES;
+                bytes += key.len() + if values { value } else { 0 } + KEY_OVERHEAD_BYTES;
                 found.push(one);
                 true
             });
@@ -157,10 +157,10 @@ impl Store {
 
     /// Reads the metadata, without values, of keys that were changed since, each frame once. The
     /// caller has pinned history.
-    pub(super) fn learn(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
+    pub(super) fn load_metadata(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
         let (mut places, mut wanted) = (Vec::new(), Vec::new());
         for (place, one) in found.iter().enumerate() {
-            if let Missing::Most(revision) = one.missing {
+            if let Unloaded::Record(revision) = one.missing {
                 places.push(place);
                 wanted.push(revision);
             }
@@ -169,9 +169,9 @@ impl Store {
             let one = &mut found[places[at]];
             let key = std::mem::take(&mut one.kv.key);
             one.kv = KeyValue { key, ..record.record(|_| Bytes::new()).kv };
-            one.missing = Missing::Value(record.revision, record.value.len());
+            one.missing = Unloaded::Value(record.revision, record.value.len());
         })?;
-        let lost = found.iter().find_map(|one| if let Missing::Most(revision) = one.missing { Some(revision) } else { None });
+        let lost = found.iter().find_map(|one| if let Unloaded::Record(revision) = one.missing { Some(revision) } else { None });
         lost.map_or(Ok(()), |revision| Err(missing(revision)))
     }
 
@@ -181,8 +181,8 @@ impl Store {
         let wanted: Vec<Revision> = found
             .iter()
             .filter_map(|one| match one.missing {
-                Missing::Nothing => None,
-                Missing::Value(revision, _) | Missing::Most(revision) => Some(revision),
+                Unloaded::Nothing => None,
+                Unloaded::Value(revision, _) | Unloaded::Record(revision) => Some(revision),
             })
             .collect();
         if wanted.is_empty() {
@@ -191,7 +191,7 @@ impl Store {
         let records = self.log.read(&wanted)?.into_iter().zip(wanted);
         for (one, (record, revision)) in found.iter_mut().filter(|one| one.is_partial()).zip(records) {
             let Record { kv, .. } = record.ok_or_else(|| missing(revision))?;
-            *one = RangeKey { kv, missing: Missing::Nothing };
+            *one = RangeKey { kv, missing: Unloaded::Nothing };
         }
         Ok(())
     }
@@ -200,37 +200,37 @@ impl Store {
     pub(super) fn fetch(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
         let (mut places, mut wanted, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (place, one) in found.iter().enumerate() {
-            if let Missing::Value(revision, length) = one.missing {
+            if let Unloaded::Value(revision, length) = one.missing {
                 places.push(place);
                 wanted.push(revision);
                 bytes += length;
             }
         }
-        if !wanted.is_empty() && bytes <= self.keepable_bytes() {
-            self.take_in(&wanted, &mut |at, item| found[places[at]] = RangeKey { kv: item.kv(), missing: Missing::Nothing })?;
+        if !wanted.is_empty() && bytes <= self.admissible_bytes() {
+            self.load_into_cache(&wanted, &mut |at, item| found[places[at]] = RangeKey { kv: item.kv(), missing: Unloaded::Nothing })?;
         }
         self.load(found)
     }
 
     /// Bytes that one reader may add to the cache.
-    pub(super) fn keepable_bytes(&self) -> usize {
+    pub(super) fn admissible_bytes(&self) -> usize {
         let index = self.index.read();
-        index.budget.keepable_bytes(index.resident)
+        index.budget.admissible_bytes(index.resident)
     }
 
     /// Prefetches values into the cache from the position of `walk` on, until `keys_max` keys were
     /// scanned or about `bytes_max` bytes were read.
-    pub(super) fn warm(&self, mut walk: Walk, keys_max: usize, bytes_max: usize) -> Result<(), StorageError> {
+    pub(super) fn prefetch(&self, mut walk: ScanCursor, keys_max: usize, bytes_max: usize) -> Result<(), StorageError> {
         let (mut keys, mut bytes) = (0, 0);
         while walk.next.is_some() && keys < keys_max && bytes < bytes_max {
             let mut wanted: Vec<Revision> = Vec::new();
-            while walk.next.is_some() && keys < keys_max && bytes < bytes_max && wanted.len() < WARMED_KEYS {
+            while walk.next.is_some() && keys < keys_max && bytes < bytes_max && wanted.len() < PREFETCH_BATCH_KEYS {
                 self.visit(&mut walk, &mut |_, seen| {
                     if keys == keys_max || bytes >= bytes_max {
                         return false;
                     }
                     keys += 1;
-                    if let Seen::Current(item) = seen
+                    if let KeyVersion::Current(item) = seen
                         && item.resident().is_none()
                     {
                         bytes += item.value_len();
@@ -239,38 +239,38 @@ impl Store {
                     true
                 });
             }
-            self.take_in(&wanted, &mut |_, _| {})?;
+            self.load_into_cache(&wanted, &mut |_, _| {})?;
         }
         Ok(())
     }
 
     /// Reads these newest values into the cache, each frame once. `visitor` gets each with its
     /// index in `wanted`.
-    fn take_in(&self, wanted: &[Revision], see: &mut dyn FnMut(usize, &Item)) -> Result<(), StorageError> {
-        let (mut batch, mut bytes): (Vec<(usize, Item)>, usize) = (Vec::new(), 0);
+    fn load_into_cache(&self, wanted: &[Revision], see: &mut dyn FnMut(usize, &PackedKv)) -> Result<(), StorageError> {
+        let (mut batch, mut bytes): (Vec<(usize, PackedKv)>, usize) = (Vec::new(), 0);
         // The budget doesn't count values until they are admitted.
-        let reserved = if wanted.len() > FEW_KEYS { self.reserve() } else { 0 };
+        let reserved = if wanted.len() > SMALL_READ_KEYS { self.reserve() } else { 0 };
         let visited = self.log.visit(wanted, &mut |place, record| {
             let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
-            let meta = Meta { revision: record.revision, create_revision, version, lease };
-            let item = Item::put(record.key, &meta, record.value).asked_for();
+            let meta = KvMeta { revision: record.revision, create_revision, version, lease };
+            let item = PackedKv::put(record.key, &meta, record.value).mark_read();
             see(place, &item);
             batch.push((place, item));
             bytes += record.key.len() + record.value.len();
-            if batch.len() == ADMITTED_KEYS || bytes >= reserved.max(PIECE_BYTES_MIN) {
+            if batch.len() == ADMISSION_BATCH_KEYS || bytes >= reserved.max(MIN_READ_BATCH_BYTES) {
                 self.admit(&mut batch);
                 bytes = 0;
             }
         });
         self.admit(&mut batch);
-        self.give_back(reserved);
+        self.release(reserved);
         visited
     }
 
     /// Admits values in key order, because neighbours in the index share CPU cache misses.
-    fn admit(&self, batch: &mut Vec<(usize, Item)>) {
+    fn admit(&self, batch: &mut Vec<(usize, PackedKv)>) {
         batch.sort_unstable_by_key(|(place, _)| *place);
-        for items in batch.chunks(ADMITTED_AT_ONCE) {
+        for items in batch.chunks(ADMISSIONS_PER_LOCK) {
             let mut index = self.index.write();
             items.iter().for_each(|(_, item)| index.admit(item));
         }
@@ -278,12 +278,12 @@ impl Store {
     }
 
     /// The next keys; empty at the end. Without `values` the values may be missing.
-    pub(super) fn walk(&self, walk: &mut Walk, portion: Portion, values: bool) -> Result<Vec<KeyValue>, StorageError> {
+    pub(super) fn walk(&self, walk: &mut ScanCursor, portion: BatchLimits, values: bool) -> Result<Vec<KeyValue>, StorageError> {
         let mut found = self.gather(walk, portion, values);
         if values {
             self.load(&mut found)?
         } else {
-            self.learn(&mut found)?
+            self.load_metadata(&mut found)?
         }
         Ok(kvs(found))
     }

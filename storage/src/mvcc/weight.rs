@@ -1,37 +1,37 @@
 //! Read cost estimation from the index alone: whether a read can run inline, and how much memory
 //! its response takes. So a reader can pass admission control before it allocates anything.
 
-use super::entry::Seen;
-use super::walk::Walk;
+use super::entry::KeyVersion;
+use super::walk::ScanCursor;
 use super::{Store, in_range};
 use crate::command::{Range, SortTarget};
 use crate::types::Revision;
 
 /// A read of more keys or bytes than this noticeably delays other requests on the same thread.
-const KEYS_MAX: usize = 500;
-const BYTES_MAX: usize = 256 << 10;
+const MAX_INLINE_KEYS: usize = 500;
+const MAX_INLINE_BYTES: usize = 256 << 10;
 /// Maximum keys that an inline read may scan, including deleted ones.
-const PASSED_MAX: usize = 2000;
+const MAX_SCANNED_KEYS: usize = 2000;
 /// Approximate overhead of a key in a response, besides key and value.
-const KEY_BYTES: usize = 32;
+const KEY_OVERHEAD_BYTES: usize = 32;
 /// Minimum cost in bytes of each scanned chunk of keys: they may all be deleted, but scanning them
 /// takes time.
-const CHUNK_BYTES: usize = 4 << 10;
+const SCAN_STEP_COST: usize = 4 << 10;
 
 /// What a key adds to a response.
-struct Part {
+struct KeyCost {
     bytes: usize,
     /// Whether it needs no disk read.
     in_memory: bool,
 }
 
-impl Part {
-    fn of(key: &[u8], seen: &Seen<'_>, values: bool) -> Self {
+impl KeyCost {
+    fn of(key: &[u8], seen: &KeyVersion<'_>, values: bool) -> Self {
         let (value, in_memory) = match seen {
-            Seen::Older(older) => (older.value_len(), false),
-            Seen::Current(item) => (item.value_len(), !values || item.resident().is_some()),
+            KeyVersion::ChangeRef(older) => (older.value_len(), false),
+            KeyVersion::Current(item) => (item.value_len(), !values || item.resident().is_some()),
         };
-        Self { bytes: key.len() + KEY_BYTES + if values { value } else { 0 }, in_memory }
+        Self { bytes: key.len() + KEY_OVERHEAD_BYTES + if values { value } else { 0 }, in_memory }
     }
 }
 
@@ -42,20 +42,20 @@ fn wants_values(range: &Range) -> bool {
 impl Store {
     /// Whether a range should be read inline: that takes microseconds, and a switch to another
     /// thread would cost more.
-    pub fn has_at_hand(&self, range: &Range) -> bool {
+    pub fn should_read_inline(&self, range: &Range) -> bool {
         // One extra key determines `more`.
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0 && !range.is_sorted() && !range.is_filtered());
-        self.is_at_hand(range, limit.map_or(usize::MAX, |limit| limit.saturating_add(1)))
+        self.can_read_inline(range, limit.map_or(usize::MAX, |limit| limit.saturating_add(1)))
     }
 
     /// Whether a range is small and fully cached, so that it can be read inline. The read ends
     /// after `cutoff` keys.
-    pub fn is_at_hand(&self, range: &Range, enough: usize) -> bool {
+    pub fn can_read_inline(&self, range: &Range, enough: usize) -> bool {
         let at = if range.revision > 0 { range.revision } else { self.revision() };
         let values = wants_values(range);
         let index = self.index.read();
         if range.range_end.is_empty() {
-            let part = index.tree.get(&range.key).and_then(|entry| Some(Part::of(entry.key(), &entry.seen_at(at)?, values)));
+            let part = index.tree.get(&range.key).and_then(|entry| Some(KeyCost::of(entry.key(), &entry.seen_at(at)?, values)));
             return range.count_only || part.is_none_or(|part| part.in_memory);
         }
         // A count at a revision that the count deltas don't cover needs a full scan.
@@ -68,13 +68,13 @@ impl Store {
                 break;
             }
             if let Some(seen) = entry.seen_at(at) {
-                let part = Part::of(entry.key(), &seen, values);
+                let part = KeyCost::of(entry.key(), &seen, values);
                 (keys, bytes) = (keys + 1, bytes + part.bytes);
-                if !part.in_memory || keys > KEYS_MAX || bytes > BYTES_MAX {
+                if !part.in_memory || keys > MAX_INLINE_KEYS || bytes > MAX_INLINE_BYTES {
                     return false;
                 }
             }
-            if passed == PASSED_MAX {
+            if passed == MAX_SCANNED_KEYS {
                 return false;
             }
         }
@@ -83,7 +83,7 @@ impl Store {
 
     /// Approximate size of the response to a range, up to its limit. Stops counting at `cutoff`,
     /// and reads nothing from disk.
-    pub fn weight(&self, range: &Range, enough: usize) -> usize {
+    pub fn estimate_bytes(&self, range: &Range, enough: usize) -> usize {
         let values = wants_values(range);
         let mut walk = self.walk_from(range);
         let mut left = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
@@ -94,11 +94,11 @@ impl Store {
                 if left == 0 || bytes >= enough {
                     return false;
                 }
-                (left, bytes) = (left - 1, bytes + Part::of(key, &seen, values).bytes);
+                (left, bytes) = (left - 1, bytes + KeyCost::of(key, &seen, values).bytes);
                 true
             });
             if walk.next.is_some() {
-                bytes = bytes.max(before + CHUNK_BYTES);
+                bytes = bytes.max(before + SCAN_STEP_COST);
             }
         }
         bytes
@@ -115,7 +115,7 @@ impl Store {
                 if keys == keys_max || bytes > bytes_max {
                     return false;
                 }
-                bytes += Part::of(key, &seen, values).bytes;
+                bytes += KeyCost::of(key, &seen, values).bytes;
                 keys += usize::from(bytes <= bytes_max);
                 true
             });
@@ -123,8 +123,8 @@ impl Store {
         if bytes > bytes_max { keys.max(1) } else { keys_max.max(1) }
     }
 
-    fn walk_from(&self, range: &Range) -> Walk {
+    fn walk_from(&self, range: &Range) -> ScanCursor {
         let at = if range.revision > 0 { range.revision } else { self.revision() };
-        Walk::new(&range.key, &range.range_end, Revision::new(at, i64::MAX))
+        ScanCursor::new(&range.key, &range.range_end, Revision::new(at, i64::MAX))
     }
 }

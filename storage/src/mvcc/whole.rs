@@ -8,7 +8,7 @@ const CHUNK_KEYS: usize = 1000;
 
 impl Store {
     /// Passes every live key that has a lease to `visit`, in key order.
-    pub fn leased(&self, visit: &mut dyn FnMut(&[u8], i64)) {
+    pub fn for_each_leased(&self, visit: &mut dyn FnMut(&[u8], i64)) {
         let mut next = Some(Vec::new());
         while let Some(from) = next.take() {
             let index = self.index.read();

@@ -20,7 +20,7 @@
 
 use super::log_store::{self, encode_payload};
 use super::types::{Command, Membership, Node, Payload, Vote, membership_from_state};
-use super::{Opened, durable};
+use super::{OpenedStore, durable};
 use crate::command::change_member::Change;
 use crate::command::{ChangeMember, Proposal, proposal};
 use crate::engine::LogEntry;
@@ -30,9 +30,9 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many entries are read at once.
-const CHUNK: u64 = 1024;
+const READ_BATCH_ENTRIES: u64 = 1024;
 
-impl Opened {
+impl OpenedStore {
     /// The effective membership: the newest in the log, or else the applied one. It has no voters
     /// if there is neither.
     ///
@@ -40,16 +40,16 @@ impl Opened {
     /// The log cannot be read.
     pub fn newest_membership(&self) -> Result<Membership, StorageError> {
         let applied = || self.state.parts().membership.read().membership.as_ref().and_then(membership_from_state);
-        Ok(self.membership_to_come()?.map(|(_, membership)| membership).or_else(applied).unwrap_or_default())
+        Ok(self.unapplied_membership()?.map(|(_, membership)| membership).or_else(applied).unwrap_or_default())
     }
 
     /// The newest membership that is in the log but not applied yet, with its index.
-    fn membership_to_come(&self) -> Result<Option<(u64, Membership)>, StorageError> {
+    fn unapplied_membership(&self) -> Result<Option<(u64, Membership)>, StorageError> {
         let (bounds, _) = self.engine.log_bounds();
         let Some((oldest, last)) = bounds else { return Ok(None) };
         let (mut newest, mut next) = (None, self.state.applied().map_or(oldest, |applied| oldest.max(applied.index + 1)));
         while next <= last.index {
-            let end = (next + CHUNK).min(last.index + 1);
+            let end = (next + READ_BATCH_ENTRIES).min(last.index + 1);
             let entries = self.log_store.read(next, end, false)?.into_iter();
             let changes = entries.filter_map(|entry| Some((entry.log_id.index, entry.payload.membership?)));
             newest = changes.last().or(newest);
@@ -64,9 +64,9 @@ impl Opened {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub fn will_be_alone(&self, id: u64) -> Result<Option<u64>, StorageError> {
+    pub fn pending_single_member_index(&self, id: u64) -> Result<Option<u64>, StorageError> {
         let alone = |membership: &Membership| membership.nodes().count() == 1 && membership.get_node(&id).is_some();
-        Ok(self.membership_to_come()?.filter(|(_, membership)| alone(membership)).map(|(index, _)| index))
+        Ok(self.unapplied_membership()?.filter(|(_, membership)| alone(membership)).map(|(index, _)| index))
     }
 
     /// Permanently makes `id` the only member. Call it before Raft starts. Returns the position of
@@ -77,7 +77,7 @@ impl Opened {
     ///
     /// # Panics
     /// If `id` is not in the membership. Check [`Self::newest_membership`] first.
-    pub async fn go_on_alone(&mut self, id: u64) -> Result<LogPosition, StorageError> {
+    pub async fn force_new_cluster(&mut self, id: u64) -> Result<LogPosition, StorageError> {
         let membership = self.newest_membership()?;
         let node = membership.get_node(&id).cloned().expect("the caller checked the membership");
         let (bounds, floor) = self.engine.log_bounds();

@@ -6,7 +6,7 @@
 //! dropped; a follower that still needs them gets a snapshot.
 
 use super::damaged;
-use crate::engine::{Engine, FrameId, MARGIN_BYTES, Options, Shown, Span, StateFrame};
+use crate::engine::{Engine, FrameId, MARGIN_BYTES, Options, RecoveryEvent, Span, StateFrame};
 use crate::error::StorageError;
 use std::path::Path;
 use std::sync::mpsc;
@@ -16,11 +16,11 @@ use std::sync::mpsc;
 /// # Errors
 /// The store can't be opened, or the disk fails.
 pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError> {
-    let (mut frames, headway): (Vec<(FrameId, Span)>, _) = (Vec::new(), options.headway.clone());
+    let (mut frames, headway): (Vec<(FrameId, Span)>, _) = (Vec::new(), options.progress.clone());
     let (engine, _) = Engine::open(directory, options, &mut |shown| {
         match shown {
-            Shown::Frame(id, frame) => frames.push((id, frame.span)),
-            Shown::Anew => frames.clear(),
+            RecoveryEvent::Frame(id, frame) => frames.push((id, frame.span)),
+            RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
     })?;
@@ -48,7 +48,7 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
 }
 
 /// Whether a rewrite frees at least `threshold_bytes`, and both files fit on the disk.
-pub fn is_worth_it(engine: &Engine, threshold_bytes: u64) -> bool {
+pub fn is_worthwhile(engine: &Engine, threshold_bytes: u64) -> bool {
     let usage = engine.usage();
     let freeable = usage.file_bytes.saturating_sub(usage.frame_bytes);
     let needed = usage.frame_bytes + usage.frame_bytes / 4 + MARGIN_BYTES;

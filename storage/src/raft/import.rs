@@ -9,9 +9,9 @@
 
 use super::log_store::{LogStore, encode_payload, encode_vote};
 use super::types::{Command, Payload, Vote, log_id};
-use super::{Opened, Options, ResultSink, StateMachine, durable};
+use super::{OpenedStore, Options, ResultSink, StateMachine, durable};
 use crate::apply::State;
-use crate::command::Encoded;
+use crate::command::EncodedProposal;
 use crate::command::state::Image;
 use crate::engine::{self, Engine, LogEntry};
 use crate::error::StorageError;
@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// How many bytes of log entries are written at once.
-const ENTRIES_BYTES: usize = 8 << 20;
+const APPEND_BATCH_BYTES: usize = 8 << 20;
 
 /// An import in progress.
 pub struct Import {
@@ -32,7 +32,7 @@ pub struct Import {
 
 /// The member's metadata at the end of an import.
 #[derive(Clone, Debug)]
-pub struct End {
+pub struct ImportEnd {
     /// All but keys and values.
     pub image: Image,
     /// The last entry that the state contains.
@@ -80,10 +80,10 @@ impl Import {
     /// The disk fails, or `entries` does.
     pub fn finish<E: From<StorageError>>(
         self,
-        end: End,
-        entries: impl Iterator<Item = Result<(LogPosition, Option<Encoded>), E>>,
+        end: ImportEnd,
+        entries: impl Iterator<Item = Result<(LogPosition, Option<EncodedProposal>), E>>,
         sink: Arc<dyn ResultSink>,
-    ) -> Result<Opened, E> {
+    ) -> Result<OpenedStore, E> {
         let Self { engine, state, options } = self;
         let received = *state.finish(end.applied, end.image)?;
         wait(|done| engine.switch_behind(received.incoming, end.applied, end.floor, done))?;
@@ -99,14 +99,14 @@ impl Import {
         let state = Arc::new(State::new(received.parts, options.slow_apply));
         let log_store = LogStore::new(engine.clone(), Arc::clone(&state), Some(vote), Some(log_id(end.committed)));
         let state_machine = StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
-        Ok(Opened { engine, state, log_store, state_machine, committed: Some(end.committed), has_vote: true })
+        Ok(OpenedStore { engine, state, log_store, state_machine, committed: Some(end.committed), has_vote: true })
     }
 }
 
 /// Appends all entries in batches, and returns when they are durable.
 fn append<E: From<StorageError>>(
     engine: &Engine,
-    entries: impl Iterator<Item = Result<(LogPosition, Option<Encoded>), E>>,
+    entries: impl Iterator<Item = Result<(LogPosition, Option<EncodedProposal>), E>>,
 ) -> Result<(), E> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for entry in entries {
@@ -114,7 +114,7 @@ fn append<E: From<StorageError>>(
         let body = encode_payload(&Payload { command: command.map(Command::from), membership: None });
         bytes += body.len();
         batch.push(LogEntry { position, body });
-        if bytes >= ENTRIES_BYTES {
+        if bytes >= APPEND_BATCH_BYTES {
             wait(|done| engine.append(std::mem::take(&mut batch), done))?;
             bytes = 0;
         }

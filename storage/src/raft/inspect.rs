@@ -1,6 +1,6 @@
 //! Offline inspection: opens a stopped member's store read-only.
 
-use super::{Opened, Options, ResultSink, open};
+use super::{OpenedStore, Options, ResultSink, open};
 use crate::command::ApplyResult;
 use crate::engine;
 use crate::error::StorageError;
@@ -21,7 +21,7 @@ impl ResultSink for NoWaiters {
 ///
 /// # Errors
 /// The member is running, or the store is corrupt or unreadable.
-pub fn inspect(directory: &Path, id: Option<u64>, memory_bytes: u64) -> Result<Opened, StorageError> {
+pub fn inspect(directory: &Path, id: Option<u64>, memory_bytes: u64) -> Result<OpenedStore, StorageError> {
     let engine = engine::Options { read_only: true, ..engine::Options::default() };
     let opened = open(directory, Options { engine, memory_bytes, ..Options::default() }, Arc::new(NoWaiters))?;
     opened.apply_through(opened.committed)?;
@@ -33,7 +33,7 @@ pub fn inspect(directory: &Path, id: Option<u64>, memory_bytes: u64) -> Result<O
     Ok(opened)
 }
 
-impl Opened {
+impl OpenedStore {
     fn apply_through(&self, last: Option<LogPosition>) -> Result<(), StorageError> {
         let Some(last) = last else { return Ok(()) };
         loop {

@@ -4,7 +4,7 @@
 //! is an entry without payload. A body that begins with a zero byte, as no protobuf message does,
 //! is `0, flags, membership length (u32 LE), membership, command`.
 
-use super::sole::SoleMember;
+use super::sole::SingleMemberTracker;
 use super::types::{Command, Entry, LogId, Payload, TypeConfig, Vote, log_id, membership_from_state, membership_to_state, position};
 use super::{damaged, durable};
 use crate::apply::State;
@@ -61,7 +61,7 @@ pub struct LogStore {
     engine: Engine,
     vote: Arc<VoteCell>,
     saved: Arc<Mutex<Saved>>,
-    sole: Arc<SoleMember>,
+    sole: Arc<SingleMemberTracker>,
     state: Arc<State>,
 }
 
@@ -70,7 +70,7 @@ impl LogStore {
     /// has recovered.
     pub(super) fn new(engine: Engine, state: Arc<State>, vote: Option<Vote>, committed: Option<LogId>) -> Self {
         let cell = VoteCell(Mutex::new(vote));
-        let sole = Arc::new(SoleMember::new(engine.log_bounds().0.map(|(_, last)| last)));
+        let sole = Arc::new(SingleMemberTracker::new(engine.log_bounds().0.map(|(_, last)| last)));
         Self { engine, vote: Arc::new(cell), saved: Arc::new(Mutex::new(Saved { vote, committed })), sole, state }
     }
 
@@ -80,7 +80,7 @@ impl LogStore {
     }
 
     /// The tracker of whether this is a single-member cluster.
-    pub fn sole_member(&self) -> Arc<SoleMember> {
+    pub fn sole_member(&self) -> Arc<SingleMemberTracker> {
         self.sole.clone()
     }
 

@@ -12,18 +12,18 @@ mod sole;
 mod state_machine;
 pub mod types;
 
-pub use contradiction::{Claim, of_one_log};
-pub use import::{End, Import};
+pub use contradiction::{LeaderLogClaim, can_share_log};
+pub use import::{ImportEnd, Import};
 pub use inspect::inspect;
 pub use log_store::{LogStore, VoteCell};
-pub use responder::{Loss, Losses, Responder};
-pub use sole::{SoleMember, Voters};
-pub use state_machine::{StateMachine, aside};
+pub use responder::{ProposalLoss, ProposalLossSink, Responder};
+pub use sole::{SingleMemberTracker, Voters};
+pub use state_machine::{StateMachine, run_blocking};
 
-use crate::apply::{Recovering, State};
+use crate::apply::{StateRecovery, State};
 use crate::cluster::IMPORTS_BEGIN;
 use crate::command::{ApplyResult, TokenChange};
-use crate::engine::{self, Completion, Engine, Shown, Verified};
+use crate::engine::{self, Completion, Engine, RecoveryEvent, VerifiedStore};
 use crate::error::StorageError;
 use crate::statelog::{Recovery, StateLog};
 use crate::types::LogPosition;
@@ -69,7 +69,7 @@ pub struct Options {
 
 /// The opened store, with the two parts that openraft works on: the log store and
 /// the state machine.
-pub struct Opened {
+pub struct OpenedStore {
     /// The engine, for its sizes, its failure, and closing it.
     pub engine: Engine,
     /// The replicated state, for readers.
@@ -90,9 +90,9 @@ pub struct Opened {
 ///
 /// # Errors
 /// The directory is locked, damaged, of an unknown format, or the disk fails.
-pub fn open(directory: &Path, options: Options, sink: Arc<dyn ResultSink>) -> Result<Opened, StorageError> {
+pub fn open(directory: &Path, options: Options, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, StorageError> {
     let mut found = verify(directory, &options)?;
-    if options.defragment_from_bytes.is_some_and(|threshold| defragment::is_worth_it(&found.0.engine, threshold)) {
+    if options.defragment_from_bytes.is_some_and(|threshold| defragment::is_worthwhile(&found.0.engine, threshold)) {
         drop(found);
         defragment::defragment(directory, options.engine.clone())?;
         found = verify(directory, &options)?;
@@ -101,23 +101,23 @@ pub fn open(directory: &Path, options: Options, sink: Arc<dyn ResultSink>) -> Re
     let (engine, recovered) = verified.start()?;
     let log_store = LogStore::new(engine.clone(), Arc::clone(&state), vote, recovered.committed.map(types::log_id));
     let state_machine = StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
-    Ok(Opened { engine, state, log_store, state_machine, committed: recovered.committed, has_vote: vote.is_some() })
+    Ok(OpenedStore { engine, state, log_store, state_machine, committed: recovered.committed, has_vote: vote.is_some() })
 }
 
 /// Reads and checks the store, and returns it with its state and its vote.
-fn verify(directory: &Path, options: &Options) -> Result<(Verified, Arc<State>, Option<types::Vote>), StorageError> {
+fn verify(directory: &Path, options: &Options) -> Result<(VerifiedStore, Arc<State>, Option<types::Vote>), StorageError> {
     let mut recovery = Recovery::new();
-    let mut parts = Recovering::new(options.memory_bytes)?;
+    let mut parts = StateRecovery::new(options.memory_bytes)?;
     let engine_options = engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
-    let headway = Arc::clone(&engine_options.headway);
+    let headway = Arc::clone(&engine_options.progress);
     let verified = Engine::verify(directory, engine_options, &mut |shown| match shown {
-        Shown::Frame(id, frame) => recovery.frame(id, frame, &mut |record| parts.record(record)),
-        Shown::Anew => {
-            (recovery, parts) = (Recovery::new(), Recovering::new(options.memory_bytes)?);
+        RecoveryEvent::Frame(id, frame) => recovery.frame(id, frame, &mut |record| parts.record(record)),
+        RecoveryEvent::Reset => {
+            (recovery, parts) = (Recovery::new(), StateRecovery::new(options.memory_bytes)?);
             Ok(())
         }
     })?;
-    let Verified { engine, recovered, .. } = &verified;
+    let VerifiedStore { engine, recovered, .. } = &verified;
     headway.begin("sorting the index of keys", 0, 0);
     let (applied, deltas, frames) = recovery.finish()?;
     let vote = match &recovered.vote {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// Why a proposal will not be applied, or why its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum ProposalLoss {
     /// The entry was certainly not appended.
     NotLeader,
     /// The entry was appended, then the leader was deposed: the outcome is unknown.
@@ -23,22 +23,22 @@ pub enum Loss {
 }
 
 /// Receives the proposals that are lost.
-pub trait Losses: Send + Sync + 'static {
+pub trait ProposalLossSink: Send + Sync + 'static {
     /// The proposal known as `token` is lost. This is called on openraft's core task, so
     /// it must be quick.
-    fn lost(&self, token: u64, loss: Loss);
+    fn lost(&self, token: u64, loss: ProposalLoss);
 }
 
 /// openraft's responder. If openraft stops and drops it unused, it reports a loss too.
 pub struct Responder<T> {
-    losses: Option<Arc<dyn Losses>>,
+    losses: Option<Arc<dyn ProposalLossSink>>,
     token: u64,
     of: PhantomData<fn(T)>,
 }
 
 impl<T> Responder<T> {
     /// A responder that notifies `losses` if the proposal `token` is lost.
-    pub fn new(losses: Arc<dyn Losses>, token: u64) -> Self {
+    pub fn new(losses: Arc<dyn ProposalLossSink>, token: u64) -> Self {
         Self { losses: Some(losses), token, of: PhantomData }
     }
 }
@@ -49,8 +49,8 @@ impl<T: OptionalSend + 'static> responder::Responder<TypeConfig, T> for Responde
         // openraft's trait allows any type of result, but it uses this one alone.
         match (&result as &dyn Any).downcast_ref::<ClientWriteResult<TypeConfig>>() {
             Some(Ok(_)) => {}
-            Some(Err(ClientWriteError::ForwardToLeader(_))) => losses.lost(self.token, Loss::NotLeader),
-            Some(Err(_)) | None => losses.lost(self.token, Loss::Discarded),
+            Some(Err(ClientWriteError::ForwardToLeader(_))) => losses.lost(self.token, ProposalLoss::NotLeader),
+            Some(Err(_)) | None => losses.lost(self.token, ProposalLoss::Discarded),
         }
     }
 }
@@ -58,7 +58,7 @@ impl<T: OptionalSend + 'static> responder::Responder<TypeConfig, T> for Responde
 impl<T> Drop for Responder<T> {
     fn drop(&mut self) {
         if let Some(losses) = self.losses.take() {
-            losses.lost(self.token, Loss::Stopped);
+            losses.lost(self.token, ProposalLoss::Stopped);
         }
     }
 }

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The tracker; see the module comment for its transitions.
 #[derive(Debug, Default)]
-pub struct SoleMember {
+pub struct SingleMemberTracker {
     /// Id of the only member; 0 if there are others, or if that isn't known.
     id: AtomicU64,
     /// Whether the log may hold a membership that isn't applied yet.
@@ -39,7 +39,7 @@ pub struct SoleMember {
 /// The ids of voters: one set, or two during a joint change.
 pub type Voters = Vec<BTreeSet<u64>>;
 
-impl SoleMember {
+impl SingleMemberTracker {
     /// The tracker for a log that ends at `last`. Its unapplied entries may hold a membership.
     pub(super) fn new(last: Option<LogPosition>) -> Self {
         Self { open: AtomicBool::new(true), until: Mutex::new(last.map_or(0, |last| last.index)), ..Self::default() }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn alone_only_while_every_membership_of_the_log_is_applied() {
-        let sole = SoleMember::new(Some(at(9)));
+        let sole = SingleMemberTracker::new(Some(at(9)));
         assert_eq!(sole.applied_term(7), None);
         sole.applied(at(8), || members(&[7]));
         assert_eq!(sole.applied_term(7), None, "entry 9 may be a membership");
@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_alone_in_an_empty_membership() {
-        let sole = SoleMember::new(None);
+    fn an_empty_membership_is_not_a_single_member() {
+        let sole = SingleMemberTracker::new(None);
         sole.applied(at(0), Membership::default);
         assert_eq!(sole.applied_term(7), None);
     }

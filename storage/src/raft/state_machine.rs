@@ -1,7 +1,7 @@
 //! The Raft state machine: openraft's `RaftStateMachine` on [`State`]. It applies batches of
 //! entries, provides snapshots at a pinned revision, and installs received ones.
 
-use super::sole::SoleMember;
+use super::sole::SingleMemberTracker;
 use super::types::{
     Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id, membership_from_state, membership_to_state, position,
 };
@@ -15,7 +15,7 @@ use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use crate::mvcc::Pin;
 use crate::statelog::StateLog;
-use crate::transfer::{Moment, Outgoing, Received, Receiver, Transferred};
+use crate::transfer::{PinnedState, Outgoing, Received, Receiver, SnapshotPayload};
 use crate::types::LogPosition;
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
@@ -26,16 +26,16 @@ use prost::Message;
 use std::io;
 use std::sync::{Arc, Weak};
 
-type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Transferred>;
+type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload>;
 
 /// Maximum entries applied before they are published and other tasks may run.
 const BATCH_ENTRIES: usize = 256;
 /// Decoding a command of this size may take milliseconds: a 64 KiB transaction can have five
 /// thousand operations.
-const LONG_BYTES: usize = 64 << 10;
+const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// The last snapshot taken. It is reused while a transfer of it is alive.
-struct Taken {
+struct CachedSnapshot {
     meta: SnapshotMeta,
     position: LogPosition,
     image: Bytes,
@@ -48,12 +48,12 @@ pub struct StateMachine {
     state: Arc<State>,
     engine: Engine,
     sink: Arc<dyn ResultSink>,
-    taken: Arc<Mutex<Option<Taken>>>,
-    sole: Arc<SoleMember>,
+    taken: Arc<Mutex<Option<CachedSnapshot>>>,
+    sole: Arc<SingleMemberTracker>,
 }
 
 impl StateMachine {
-    pub(super) fn new(state: Arc<State>, engine: Engine, sink: Arc<dyn ResultSink>, sole: Arc<SoleMember>) -> Self {
+    pub(super) fn new(state: Arc<State>, engine: Engine, sink: Arc<dyn ResultSink>, sole: Arc<SingleMemberTracker>) -> Self {
         Self { state, engine, sink, taken: Arc::default(), sole }
     }
 
@@ -77,8 +77,8 @@ impl StateMachine {
             let detail = format!("entry {} came after entry {}", at.index, last.index);
             return Err(damaged(&self.engine.directory(), "order of applied entries", detail));
         }
-        if entry.payload.command.as_ref().is_some_and(|command| command.bytes().len() >= LONG_BYTES) {
-            aside(|| self.apply_payload(at, entry.payload))?;
+        if entry.payload.command.as_ref().is_some_and(|command| command.bytes().len() >= LARGE_COMMAND_BYTES) {
+            run_blocking(|| self.apply_payload(at, entry.payload))?;
         } else {
             self.apply_payload(at, entry.payload)?;
         }
@@ -100,8 +100,8 @@ impl StateMachine {
         // another leader and is a no-op; its proposer has had no response.
         let proposal = proposal.filter(|proposal| proposal.term == 0 || proposal.term == at.term);
         let membership = payload.membership.as_ref().map(membership_to_state);
-        let result = if proposal.as_ref().is_some_and(heavy) {
-            aside(|| self.state.apply(at, proposal.as_ref(), membership))?
+        let result = if proposal.as_ref().is_some_and(is_expensive) {
+            run_blocking(|| self.state.apply(at, proposal.as_ref(), membership))?
         } else {
             self.state.apply(at, proposal.as_ref(), membership)?
         };
@@ -122,8 +122,8 @@ impl StateMachine {
             receiver.chunk(chunk)?;
         }
         match receiver.finish()? {
-            Transferred::Received(received) => Ok(received),
-            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
+            SnapshotPayload::Received(received) => Ok(received),
+            SnapshotPayload::Outgoing(_) | SnapshotPayload::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
         }
     }
 
@@ -143,10 +143,10 @@ impl StateMachine {
 
     /// Pins the current state. Call it through openraft, between two entries, so that the result is
     /// consistent.
-    pub fn moment(&self) -> Moment {
+    pub fn pinned_state(&self) -> PinnedState {
         let (store, applied) = (self.state.store(), self.state.applied());
         let pin = store.pin();
-        Moment::new(applied, self.state.parts().image(), store, pin)
+        PinnedState::new(applied, self.state.parts().image(), store, pin)
     }
 
     /// A snapshot at the applied position. If one is being sent already, the same is returned,
@@ -160,34 +160,34 @@ impl StateMachine {
             && let Some(pin) = taken.pin.upgrade()
         {
             let outgoing = Outgoing::new(store, pin, taken.image.clone(), taken.position, weight);
-            return Snapshot { meta: taken.meta.clone(), snapshot: Transferred::Outgoing(outgoing) };
+            return Snapshot { meta: taken.meta.clone(), snapshot: SnapshotPayload::Outgoing(outgoing) };
         }
         let (meta, applied) = self.meta();
         // An empty state has an empty snapshot, without a position.
         let position = applied.unwrap_or_default();
         let pin = Arc::new(store.pin());
         let image: Bytes = self.state.parts().image().encode_to_vec().into();
-        *taken = Some(Taken { meta: meta.clone(), position, image: image.clone(), pin: Arc::downgrade(&pin) });
+        *taken = Some(CachedSnapshot { meta: meta.clone(), position, image: image.clone(), pin: Arc::downgrade(&pin) });
         let outgoing = Outgoing::new(store, pin, image, position, weight);
-        Snapshot { meta, snapshot: Transferred::Outgoing(outgoing) }
+        Snapshot { meta, snapshot: SnapshotPayload::Outgoing(outgoing) }
     }
 }
 
 /// Whether a command may be slow to apply. It must not block Raft's tasks on the same thread.
-fn heavy(proposal: &Proposal) -> bool {
-    fn wide(txn: &Txn) -> bool {
+fn is_expensive(proposal: &Proposal) -> bool {
+    fn is_wide(txn: &Txn) -> bool {
         txn.success.len() + txn.failure.len() > 32
             || txn.compare.iter().any(|compare| !compare.range_end.is_empty())
             || txn.success.iter().chain(&txn.failure).any(|op| match &op.operation {
                 Some(Operation::Range(range)) => !range.range_end.is_empty(),
                 Some(Operation::DeleteRange(delete)) => !delete.range_end.is_empty(),
-                Some(Operation::Txn(nested)) => wide(&nested.0),
+                Some(Operation::Txn(nested)) => is_wide(&nested.0),
                 _ => false,
             })
     }
     match &proposal.command {
         Some(Command::DeleteRange(delete)) => !delete.range_end.is_empty(),
-        Some(Command::Txn(txn)) => wide(txn),
+        Some(Command::Txn(txn)) => is_wide(txn),
         Some(Command::LeaseRevoke(_) | Command::LeaseExpire(_)) => true,
         _ => false,
     }
@@ -195,7 +195,7 @@ fn heavy(proposal: &Proposal) -> bool {
 
 /// Runs blocking work on the current thread, while the runtime moves this thread's other tasks
 /// elsewhere.
-pub fn aside<T>(work: impl FnOnce() -> T) -> T {
+pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     let many =
         tokio::runtime::Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread);
     if many { tokio::task::block_in_place(work) } else { work() }
@@ -210,25 +210,25 @@ pub struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = Transferred;
+    type SnapshotData = SnapshotPayload;
 
     /// After it returns, the log may be purged up to the snapshot's position, or not at all if
     /// nothing was applied. An error would stop openraft.
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (measures, whole) = (self.engine.measures(), Stopwatch::start());
-        self.log.hand_over();
+        self.log.flush();
         measures.snapshots.framed.took(whole.elapsed());
         let sync = Stopwatch::start();
         durable(|done| self.engine.sync(done)).await?;
         measures.snapshots.synced.took(sync.elapsed());
         measures.snapshots.made.took(whole.elapsed());
         tracing::info!(snapshot_index = self.meta.last_log_id.as_ref().map(|id| position(id).index), "saved snapshot to disk");
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Transferred::Local })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotPayload::Local })
     }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = Transferred;
+    type SnapshotData = SnapshotPayload;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -272,14 +272,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Builder { log: Arc::clone(&self.state.parts().log), engine: self.engine.clone(), meta }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Transferred) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotPayload) -> Result<(), io::Error> {
         let measures = self.engine.measures();
         let _installing = measures.installing.begin();
         let received = match data {
-            Transferred::Received(received) => received,
+            SnapshotPayload::Received(received) => received,
             // An in-process snapshot, installed like a received one.
-            Transferred::Outgoing(outgoing) => aside(|| self.transfer(outgoing))?,
-            Transferred::Local => return Err(io::Error::other("our own state can't be installed")),
+            SnapshotPayload::Outgoing(outgoing) => run_blocking(|| self.transfer(outgoing))?,
+            SnapshotPayload::Local => return Err(io::Error::other("our own state can't be installed")),
         };
         let last = meta.last_log_id.as_ref().map(position);
         if last.unwrap_or_default() != received.position {
@@ -289,7 +289,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Frames of the old state must not be queued after the switch, for they would become part
         // of the new state.
         let old = self.state.parts();
-        aside(|| old.log.retire());
+        run_blocking(|| old.log.retire());
         durable(|done| self.engine.switch(incoming, at, done)).await?;
         tracing::info!(term = at.term, index = at.index, "snapshot installed");
         self.state.replace(parts);
@@ -304,7 +304,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     /// durable, and may purge the log up to it.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         // The writer thread gets these frames before any purge.
-        self.state.hand_over();
+        self.state.flush();
         Ok(self.state.applied().map(|_| self.take()))
     }
 }

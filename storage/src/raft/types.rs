@@ -3,7 +3,7 @@
 //! the voters.
 
 use super::responder::Responder;
-use crate::command::{Encoded, state};
+use crate::command::{EncodedProposal, state};
 use bytes::Bytes;
 use openraft::OptionalSend;
 use openraft::entry::RaftPayload;
@@ -33,8 +33,8 @@ impl Command {
     }
 }
 
-impl From<Encoded> for Command {
-    fn from(encoded: Encoded) -> Self {
+impl From<EncodedProposal> for Command {
+    fn from(encoded: EncodedProposal) -> Self {
         Self(encoded.into_bytes())
     }
 }

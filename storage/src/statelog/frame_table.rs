@@ -9,7 +9,7 @@ pub use self_check::Totals;
 use std::collections::{BTreeMap, HashMap};
 
 /// The map of dead puts may keep this capacity when it gets emptier.
-const DEAD_KEPT: usize = 64 << 10;
+const DEAD_PUTS_RETAINED_CAPACITY: usize = 64 << 10;
 
 /// A frame's metadata, available without reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,14 +35,14 @@ pub struct FrameInfo {
 
 impl FrameInfo {
     /// Whether a newer image has made all its deltas obsolete.
-    pub(super) fn void(&self, image: Option<u64>) -> bool {
+    pub(super) fn obsolete(&self, image: Option<u64>) -> bool {
         self.last_delta < image
     }
 
     /// Estimated bytes of dead records, plus the bytes of obsolete deltas.
     pub(super) fn dead_bytes(&self, image: Option<u64>) -> usize {
         let of_records = self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0) * self.dead;
-        of_records + if self.void(image) { self.delta_bytes } else { 0 }
+        of_records + if self.obsolete(image) { self.delta_bytes } else { 0 }
     }
 }
 
@@ -59,7 +59,7 @@ pub struct FrameTable {
     /// Bytes of the deltas flushed since that image, including it.
     valid: usize,
     /// Bytes of the deltas that became obsolete since the last GC cycle began.
-    void: usize,
+    obsolete: usize,
     /// Number of dead puts that are still on disk, by the hash of their key. While there are any, a
     /// tombstone of that key must stay.
     dead_puts: HashMap<u32, u32>,
@@ -84,7 +84,7 @@ impl FrameTable {
     pub(super) fn count_deltas(&mut self, bytes: usize, image: Option<u64>) {
         if image > self.image {
             self.image = image;
-            self.void += std::mem::take(&mut self.valid);
+            self.obsolete += std::mem::take(&mut self.valid);
         }
         self.valid += bytes;
     }
@@ -92,18 +92,18 @@ impl FrameTable {
     /// Counts the deltas of all frames of a store that was just opened.
     pub(super) fn recount_deltas(&mut self, image: Option<u64>) {
         self.image = image;
-        let of = |void: bool| self.frames.values().filter(|info| info.void(image) == void).map(|info| info.delta_bytes).sum();
-        (self.void, self.valid) = (of(true), of(false));
+        let of = |void: bool| self.frames.values().filter(|info| info.obsolete(image) == void).map(|info| info.delta_bytes).sum();
+        (self.obsolete, self.valid) = (of(true), of(false));
     }
 
     /// Bytes of the deltas that became obsolete since the last GC cycle began.
-    pub(super) fn void_bytes(&self) -> usize {
-        self.void
+    pub(super) fn obsolete_bytes(&self) -> usize {
+        self.obsolete
     }
 
     /// Resets the count of obsolete bytes at the start of a GC cycle.
-    pub(super) fn forget_void(&mut self) {
-        self.void = 0;
+    pub(super) fn reset_obsolete_bytes(&mut self) {
+        self.obsolete = 0;
     }
 
     /// Removes a frame.
@@ -161,19 +161,19 @@ impl FrameTable {
     }
 
     /// Counts a put that is dead but still on disk.
-    pub fn put_died(&mut self, hash: u32) {
+    pub fn add_dead_put(&mut self, hash: u32) {
         *self.dead_puts.entry(hash).or_default() += 1;
     }
 
     /// Counts a dead put that was erased from disk.
-    pub fn put_erased(&mut self, hash: u32) {
+    pub fn remove_dead_put(&mut self, hash: u32) {
         if let std::collections::hash_map::Entry::Occupied(mut count) = self.dead_puts.entry(hash) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
             }
             // Otherwise the map would stay as large as a single big compaction has made it.
-            if self.dead_puts.capacity() > DEAD_KEPT && self.dead_puts.len() < self.dead_puts.capacity() / 8 {
+            if self.dead_puts.capacity() > DEAD_PUTS_RETAINED_CAPACITY && self.dead_puts.len() < self.dead_puts.capacity() / 8 {
                 self.dead_puts.shrink_to(self.dead_puts.len() * 2);
             }
         }
@@ -181,7 +181,7 @@ impl FrameTable {
 
     /// Whether a dead record must stay on disk all the same: it is a tombstone, and a dead put of
     /// its key is still there.
-    pub fn holds(&self, record: &Record) -> bool {
+    pub fn must_keep(&self, record: &Record) -> bool {
         record.tombstone && self.dead_puts.contains_key(&key_hash(&record.kv.key))
     }
 

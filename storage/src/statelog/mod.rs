@@ -27,7 +27,7 @@ use crate::error::StorageError;
 use crate::measure::Measures;
 use crate::types::{LogPosition, Record, Revision};
 use bytes::Bytes;
-use open::Open;
+use open::OpenFrame;
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ use std::sync::Arc;
 const FULL_BYTES: usize = FRAME_BYTES_MAX - 4096;
 
 /// How many dead records are counted per lock hold.
-const COUNTED_AT_ONCE: usize = 256;
+const COUNT_BATCH_SIZE: usize = 256;
 
 /// The frame store: the engine, or a fake in tests. [`Engine`] documents each call's guarantees.
 pub trait Frames: Send + Sync {
@@ -71,12 +71,12 @@ impl Frames for Engine {
 /// keep sending heartbeats.
 pub struct StateLog {
     frames: Arc<dyn Frames>,
-    open: Mutex<Open>,
+    open: Mutex<OpenFrame>,
     /// Position of the last finished unit. It has its own lock because every leadership check reads
     /// it.
     applied: Mutex<Option<LogPosition>>,
     table: RwLock<FrameTable>,
-    sweep: Mutex<sweep::Sweep>,
+    gc: Mutex<sweep::GcState>,
     measures: Arc<Measures>,
 }
 
@@ -100,10 +100,10 @@ impl StateLog {
     pub fn with_frames(frames: Arc<dyn Frames>, table: FrameTable, applied: Option<LogPosition>) -> Self {
         Self {
             frames,
-            open: Mutex::new(Open::new(applied)),
+            open: Mutex::new(OpenFrame::new(applied)),
             applied: Mutex::new(applied),
             table: RwLock::new(table),
-            sweep: Mutex::default(),
+            gc: Mutex::default(),
             measures: Arc::default(),
         }
     }
@@ -146,18 +146,18 @@ impl StateLog {
         open.end();
         *self.applied.lock() = open.applied();
         if open.bytes() >= FULL_BYTES {
-            self.hand_over_open(&mut open);
+            self.flush_open(&mut open);
         }
     }
 
     /// Flushes the buffer to the engine. After a subsequent `Engine::sync` everything applied so
     /// far is durable.
-    pub fn hand_over(&self) {
-        self.hand_over_open(&mut self.open.lock());
+    pub fn flush(&self) {
+        self.flush_open(&mut self.open.lock());
     }
 
     /// The frame enters the table before it leaves the buffer, so that no reader misses it.
-    fn hand_over_open(&self, open: &mut Open) {
+    fn flush_open(&self, open: &mut OpenFrame) {
         if open.retired {
             return;
         }
@@ -174,11 +174,11 @@ impl StateLog {
     /// Flushes the buffer and returns true, or returns false while a unit is being written. After
     /// true, the records that are dead by then may be erased, because the changes that superseded
     /// them reach the disk first.
-    pub(crate) fn settle(&self) -> bool {
+    pub(crate) fn try_flush(&self) -> bool {
         let mut open = self.open.lock();
         let settled = !open.in_unit();
         if settled {
-            self.hand_over_open(&mut open);
+            self.flush_open(&mut open);
         }
         settled
     }
@@ -187,7 +187,7 @@ impl StateLog {
     /// would be misread. It waits for a running GC step. Afterwards this state's frames may be
     /// gone.
     pub(crate) fn retire(&self) {
-        let mut sweep = self.sweep.lock();
+        let mut sweep = self.gc.lock();
         sweep.retired = true;
         self.open.lock().retired = true;
     }
@@ -206,23 +206,23 @@ impl StateLog {
 
     /// Counts a put or tombstone as dead: it was superseded at or below the compact revision. mvcc
     /// calls this as it prunes its index; nothing is erased yet.
-    pub fn died(&self, key: &[u8], revision: Revision, tombstone: bool) {
-        self.died_all(std::iter::once((key, revision, tombstone)));
+    pub fn mark_dead(&self, key: &[u8], revision: Revision, tombstone: bool) {
+        self.mark_all_dead(std::iter::once((key, revision, tombstone)));
     }
 
     /// Does the same for many records. It locks the open buffer for a few of them at a time, since
     /// no entry can be applied meanwhile.
-    pub fn died_all<'k>(&self, dead: impl Iterator<Item = (&'k [u8], Revision, bool)>) {
+    pub fn mark_all_dead<'k>(&self, dead: impl Iterator<Item = (&'k [u8], Revision, bool)>) {
         let mut dead = dead.peekable();
         while dead.peek().is_some() {
             let mut open = self.open.lock();
             let mut table = self.table.write();
-            for (key, revision, tombstone) in dead.by_ref().take(COUNTED_AT_ONCE) {
+            for (key, revision, tombstone) in dead.by_ref().take(COUNT_BATCH_SIZE) {
                 if !table.count_dead(revision) {
                     open.count_dead();
                 }
                 if !tombstone {
-                    table.put_died(frame_table::key_hash(key));
+                    table.add_dead_put(frame_table::key_hash(key));
                 }
             }
         }

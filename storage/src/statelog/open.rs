@@ -1,19 +1,19 @@
 //! The write buffer (*open frame*): units not yet flushed, with an index of their records.
 
 use super::recovery::is_image;
-use super::unit::{Lying, Skim, encode_delta, encode_head, encode_record};
+use super::unit::{RecordRef, RecordRefs, encode_delta, encode_head, encode_record};
 use crate::command::state::Delta;
 use crate::engine::{Span, StateFrame};
 use crate::types::{LogPosition, Record, Revision};
 use bytes::Bytes;
 
 /// The buffers keep up to this capacity when they are emptied, in bytes and in records.
-const BODY_KEPT: usize = 4 * super::FULL_BYTES;
-const PLACES_KEPT: usize = 8 << 10;
+const RETAINED_BODY_BYTES: usize = 4 * super::FULL_BYTES;
+const RETAINED_LOCATIONS: usize = 8 << 10;
 
 /// The location of a record in a buffer.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct RecordLocation {
     revision: Revision,
     offset: usize,
     len: usize,
@@ -21,7 +21,7 @@ struct Place {
 
 /// The frame table's metadata for a flushed frame.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Summary {
+pub struct FrameSummary {
     pub records: usize,
     pub dead: usize,
     pub last_delta: Option<u64>,
@@ -35,18 +35,18 @@ struct Unit {
     position: LogPosition,
     body: Vec<u8>,
     changes: u64,
-    places: Vec<Place>,
+    locations: Vec<RecordLocation>,
     delta_bytes: usize,
     image: bool,
 }
 
 /// The ended units, and the one that is being written.
 #[derive(Default)]
-pub struct Open {
+pub struct OpenFrame {
     body: Vec<u8>,
-    places: Vec<Place>,
+    locations: Vec<RecordLocation>,
     span: Option<Span>,
-    summary: Summary,
+    summary: FrameSummary,
     unit: Unit,
     in_unit: bool,
     applied: Option<LogPosition>,
@@ -54,7 +54,7 @@ pub struct Open {
     pub(super) retired: bool,
 }
 
-impl Open {
+impl OpenFrame {
     /// An empty buffer after the entry `applied`.
     pub fn new(applied: Option<LogPosition>) -> Self {
         Self { applied, ..Self::default() }
@@ -70,7 +70,7 @@ impl Open {
         let unit = &mut self.unit;
         let offset = unit.body.len();
         encode_record(&mut unit.body, record);
-        unit.places.push(Place { revision: record.revision, offset, len: unit.body.len() - offset });
+        unit.locations.push(RecordLocation { revision: record.revision, offset, len: unit.body.len() - offset });
         unit.changes += 1;
     }
 
@@ -90,14 +90,14 @@ impl Open {
         self.body.extend_from_slice(&unit.body);
         let span = self.span.get_or_insert(Span { first: unit.position, ..Span::default() });
         span.last = unit.position;
-        if let (Some(first), Some(last)) = (unit.places.first(), unit.places.last()) {
+        if let (Some(first), Some(last)) = (unit.locations.first(), unit.locations.last()) {
             if span.first_revision == 0 {
                 span.first_revision = first.revision.main;
             }
             span.last_revision = last.revision.main;
         }
-        self.summary.records += unit.places.len();
-        self.places.extend(unit.places.drain(..).map(|place| Place { offset: place.offset + shift, ..place }));
+        self.summary.records += unit.locations.len();
+        self.locations.extend(unit.locations.drain(..).map(|place| RecordLocation { offset: place.offset + shift, ..place }));
         self.applied = Some(unit.position);
         if unit.delta_bytes > 0 {
             self.summary.last_delta = Some(unit.position.index);
@@ -106,8 +106,8 @@ impl Open {
         if std::mem::take(&mut unit.image) {
             self.summary.image = Some(unit.position.index);
         }
-        empty(&mut unit.body, BODY_KEPT);
-        empty(&mut unit.places, PLACES_KEPT);
+        empty(&mut unit.body, RETAINED_BODY_BYTES);
+        empty(&mut unit.locations, RETAINED_LOCATIONS);
         unit.changes = 0;
         self.in_unit = false;
     }
@@ -127,7 +127,7 @@ impl Open {
 
     /// Bytes of the ended units without those of dead records, which are an estimate.
     pub fn live_bytes(&self) -> usize {
-        let Summary { records, dead, delta_bytes, .. } = self.summary;
+        let FrameSummary { records, dead, delta_bytes, .. } = self.summary;
         let of_records = self.body.len().saturating_sub(delta_bytes);
         self.body.len() - of_records.checked_div(records).unwrap_or(0) * dead.min(records)
     }
@@ -143,37 +143,37 @@ impl Open {
     }
 
     /// The ended units as a frame. They stay readable until `clear`.
-    pub fn take_frame(&mut self) -> Option<(StateFrame, Summary)> {
+    pub fn take_frame(&mut self) -> Option<(StateFrame, FrameSummary)> {
         let span = self.span?;
         Some((StateFrame { span, body: Bytes::from(self.body.as_slice().to_vec()) }, self.summary))
     }
 
     /// Removes the units that `take_frame` has returned.
     pub fn clear(&mut self) {
-        empty(&mut self.body, BODY_KEPT);
-        empty(&mut self.places, PLACES_KEPT);
+        empty(&mut self.body, RETAINED_BODY_BYTES);
+        empty(&mut self.locations, RETAINED_LOCATIONS);
         self.span = None;
-        self.summary = Summary::default();
+        self.summary = FrameSummary::default();
     }
 
     /// The first revision in the buffer, in an ended unit or in the open one.
     pub fn first(&self) -> Option<Revision> {
-        self.places.first().or(self.unit.places.first()).map(|place| place.revision)
+        self.locations.first().or(self.unit.locations.first()).map(|place| place.revision)
     }
 
     /// The record of a revision, in an ended unit or in the open one.
-    pub fn find(&self, revision: Revision) -> Option<Lying<'_>> {
-        let place = |places: &[Place]| places.binary_search_by_key(&revision, |place| place.revision).ok().map(|at| places[at]);
-        if let Some(place) = place(&self.places) {
-            return lying(&self.body, place);
+    pub fn find(&self, revision: Revision) -> Option<RecordRef<'_>> {
+        let place = |places: &[RecordLocation]| places.binary_search_by_key(&revision, |place| place.revision).ok().map(|at| places[at]);
+        if let Some(place) = place(&self.locations) {
+            return record_at(&self.body, place);
         }
-        lying(&self.unit.body, place(&self.unit.places)?)
+        record_at(&self.unit.body, place(&self.unit.locations)?)
     }
 
     /// The records of ended units with `revision.main >= main`, in order.
-    pub fn from(&self, main: i64) -> impl Iterator<Item = Lying<'_>> {
-        let start = self.places.partition_point(|place| place.revision.main < main);
-        self.places[start..].iter().filter_map(|place| lying(&self.body, *place))
+    pub fn from(&self, main: i64) -> impl Iterator<Item = RecordRef<'_>> {
+        let start = self.locations.partition_point(|place| place.revision.main < main);
+        self.locations[start..].iter().filter_map(|place| record_at(&self.body, *place))
     }
 }
 
@@ -185,6 +185,6 @@ fn empty<T>(buffer: &mut Vec<T>, kept: usize) {
     }
 }
 
-fn lying(body: &[u8], place: Place) -> Option<Lying<'_>> {
-    Skim::of_change(&body[place.offset..place.offset + place.len]).next()?.ok()
+fn record_at(body: &[u8], place: RecordLocation) -> Option<RecordRef<'_>> {
+    RecordRefs::of_change(&body[place.offset..place.offset + place.len]).next()?.ok()
 }

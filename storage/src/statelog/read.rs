@@ -8,23 +8,23 @@
 use super::StateLog;
 use super::frame_table::{FrameInfo, FrameTable};
 use super::recovery::damaged;
-use super::unit::{Lying, Skim};
+use super::unit::{RecordRef, RecordRefs};
 use crate::error::StorageError;
 use crate::types::{Record, Revision};
 use bytes::Bytes;
 
 /// How many records are looked up in the open frame per lock hold; no entry can be
 /// applied meanwhile.
-const SOUGHT_AT_ONCE: usize = 256;
+const LOOKUP_BATCH_SIZE: usize = 256;
 
 /// The records found in one body, each with the index of its revision in the request.
-type Found<'b> = [(usize, Lying<'b>)];
+type Found<'b> = [(usize, RecordRef<'b>)];
 
 /// The outcome of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Visited {
+pub struct VisitOutcome {
     /// False if the caller cancelled it.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// A requested revision that was not found, if any.
     pub lost: Option<Revision>,
 }
@@ -34,13 +34,13 @@ impl StateLog {
     /// compacted. Each frame is read once.
     pub fn read(&self, revisions: &[Revision]) -> Result<Vec<Option<Record>>, StorageError> {
         let mut records: Vec<Option<Record>> = vec![None; revisions.len()];
-        self.find(numbered(revisions), &mut |body, found| take_out(body, found, &mut records), &mut || true)?;
+        self.find(numbered(revisions), &mut |body, found| extract(body, found, &mut records), &mut || true)?;
         Ok(records)
     }
 
     /// Passes the records of exactly these revisions to `visit` in any order, each with its index
     /// in `revisions`, without retaining them. Compacted records are skipped.
-    pub fn visit(&self, revisions: &[Revision], see: &mut dyn FnMut(usize, &Lying<'_>)) -> Result<(), StorageError> {
+    pub fn visit(&self, revisions: &[Revision], see: &mut dyn FnMut(usize, &RecordRef<'_>)) -> Result<(), StorageError> {
         self.visit_while(numbered(revisions), see, &mut || true).map(drop)
     }
 
@@ -49,9 +49,9 @@ impl StateLog {
     pub fn visit_while(
         &self,
         wanted: Vec<(Revision, usize)>,
-        see: &mut dyn FnMut(usize, &Lying<'_>),
+        see: &mut dyn FnMut(usize, &RecordRef<'_>),
         goes_on: &mut dyn FnMut() -> bool,
-    ) -> Result<Visited, StorageError> {
+    ) -> Result<VisitOutcome, StorageError> {
         self.find(wanted, &mut |_, found| found.iter().for_each(|(place, record)| see(*place, record)), goes_on)
     }
 
@@ -62,13 +62,13 @@ impl StateLog {
         mut wanted: Vec<(Revision, usize)>,
         see: &mut dyn FnMut(Option<&Bytes>, &Found<'_>),
         goes_on: &mut dyn FnMut() -> bool,
-    ) -> Result<Visited, StorageError> {
+    ) -> Result<VisitOutcome, StorageError> {
         wanted.sort_unstable();
         self.find_open(&mut wanted, see);
         let (mut wanted, mut lost) = (&wanted[..], None);
         while let Some((revision, _)) = wanted.first() {
             if !goes_on() {
-                return Ok(Visited { is_whole: false, lost });
+                return Ok(VisitOutcome { is_complete: false, lost });
             }
             let Some((info, body)) = self.body_of(|table| table.holding(revision.main))? else {
                 lost = Some(*revision);
@@ -76,7 +76,7 @@ impl StateLog {
                 continue;
             };
             let here = wanted.partition_point(|(revision, _)| revision.main <= info.span.last_revision);
-            let found = pick(&body, &wanted[..here]).ok_or_else(|| contradiction(&info))?;
+            let found = pick(&body, &wanted[..here]).ok_or_else(|| malformed(&info))?;
             if found.len() < here {
                 // Both are sorted.
                 let there = found.iter().map(|(_, record)| Some(record.revision)).chain([None]);
@@ -86,7 +86,7 @@ impl StateLog {
             see(Some(&body), &found);
             wanted = &wanted[here..];
         }
-        Ok(Visited { is_whole: true, lost })
+        Ok(VisitOutcome { is_complete: true, lost })
     }
 
     /// Removes from `wanted` what is in the open frame, which has the newest revisions.
@@ -96,19 +96,19 @@ impl StateLog {
         let Some(first) = self.open.lock().first() else { return };
         let from = wanted.partition_point(|(revision, _)| *revision < first);
         let newest = wanted.split_off(from);
-        for sought in newest.chunks(SOUGHT_AT_ONCE) {
+        for sought in newest.chunks(LOOKUP_BATCH_SIZE) {
             let mut records: Vec<(usize, Record)> = Vec::new();
             {
                 let open = self.open.lock();
                 for (revision, place) in sought {
                     match open.find(*revision) {
-                        Some(record) => records.push((*place, apart(&record))),
+                        Some(record) => records.push((*place, copy_record(&record))),
                         None => wanted.push((*revision, *place)),
                     }
                 }
             }
             // The lock is released first, because `visit` may take other locks.
-            see(None, &records.iter().map(|(place, record)| (*place, Lying::of(record))).collect::<Vec<_>>());
+            see(None, &records.iter().map(|(place, record)| (*place, RecordRef::of(record))).collect::<Vec<_>>());
         }
     }
 
@@ -123,7 +123,7 @@ impl StateLog {
             if missed == Some(info.id) {
                 // GC has replaced the frame and is about to update the table; taking its lock waits
                 // for that. If the table still lists the frame afterwards, the frame is lost.
-                if self.sweep.lock().retired {
+                if self.gc.lock().retired {
                     return Err(StorageError::Replaced);
                 }
                 if choose(&self.table.read()).is_some_and(|again| again.id == info.id) {
@@ -143,8 +143,8 @@ impl StateLog {
     }
 
     /// Like [`Self::history`], but copies each record, for callers that keep a few.
-    pub fn history_apart(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
-        self.gather(from, to, bytes_max, |_, record| apart(record))
+    pub fn history_copied(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
+        self.gather(from, to, bytes_max, |_, record| copy_record(record))
     }
 
     fn gather(
@@ -152,7 +152,7 @@ impl StateLog {
         from: i64,
         to: i64,
         bytes_max: usize,
-        take: fn(&Bytes, &Lying<'_>) -> Record,
+        take: fn(&Bytes, &RecordRef<'_>) -> Record,
     ) -> Result<(Vec<Record>, i64), StorageError> {
         let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
         let next = self.walk(from, to, |body, record| {
@@ -160,7 +160,7 @@ impl StateLog {
                 return false;
             }
             bytes += record.bytes() + 64;
-            records.push(body.map_or_else(|| apart(record), |body| take(body, record)));
+            records.push(body.map_or_else(|| copy_record(record), |body| take(body, record)));
             true
         })?;
         Ok((records, next))
@@ -170,12 +170,12 @@ impl StateLog {
     /// frame's body, until it returns false. Returns the main revision of the declined record, or
     /// `to + 1`. Records of the open frame have no body, and apply is blocked while they are
     /// visited.
-    pub fn walk(&self, from: i64, to: i64, mut see: impl FnMut(Option<&Bytes>, &Lying<'_>) -> bool) -> Result<i64, StorageError> {
+    pub fn walk(&self, from: i64, to: i64, mut see: impl FnMut(Option<&Bytes>, &RecordRef<'_>) -> bool) -> Result<i64, StorageError> {
         // No record is below revision 1, so `next` is at least 1: where nothing was ever written,
         // the last revision on disk counts as 0 and must lie below `next`.
         let mut next = from.max(1);
         while next <= to {
-            let mut end = |body: Option<&Bytes>, record: Lying<'_>| {
+            let mut end = |body: Option<&Bytes>, record: RecordRef<'_>| {
                 let main = record.revision.main;
                 (main >= next && (main > to || !see(body, &record))).then(|| main.min(to + 1))
             };
@@ -183,8 +183,8 @@ impl StateLog {
                 if info.span.first_revision > to {
                     return Ok(to + 1);
                 }
-                for record in Skim::new(&body) {
-                    if let Some(end) = end(Some(&body), record.map_err(|()| contradiction(&info))?) {
+                for record in RecordRefs::new(&body) {
+                    if let Some(end) = end(Some(&body), record.map_err(|()| malformed(&info))?) {
                         return Ok(end);
                     }
                 }
@@ -204,14 +204,14 @@ fn numbered(revisions: &[Revision]) -> Vec<(Revision, usize)> {
     revisions.iter().copied().zip(0..).collect()
 }
 
-fn contradiction(info: &FrameInfo) -> StorageError {
+fn malformed(info: &FrameInfo) -> StorageError {
     damaged(info.id, "its units are malformed")
 }
 
 /// Finds the sorted `wanted` revisions in a body; `None` if the body is malformed.
-fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, Lying<'b>)>> {
+fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, RecordRef<'b>)>> {
     let (mut wanted, mut found) = (wanted.iter().peekable(), Vec::new());
-    for record in Skim::new(body) {
+    for record in RecordRefs::new(body) {
         let record = record.ok()?;
         // Both sequences ascend, so one pass is enough.
         while wanted.next_if(|(revision, _)| *revision < record.revision).is_some() {}
@@ -227,7 +227,7 @@ fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, 
 
 /// Stores the found records at their indexes in `records`. They share the body if possible and if
 /// they make up at least half of it; otherwise they share one copy.
-fn take_out(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Record>]) {
+fn extract(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Record>]) {
     let bytes: usize = found.iter().map(|(_, record)| record.bytes()).sum();
     if let Some(body) = body.filter(|body| bytes >= body.len() / 2) {
         found.iter().for_each(|(place, record)| records[*place] = Some(record.record(|part| body.slice_ref(part))));
@@ -243,7 +243,7 @@ fn take_out(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Recor
 }
 
 /// Copies a record into its own allocation.
-fn apart(record: &Lying<'_>) -> Record {
+fn copy_record(record: &RecordRef<'_>) -> Record {
     let mut copy = Bytes::from([record.key, record.value].concat());
     record.record(|part| copy.split_to(part.len()))
 }

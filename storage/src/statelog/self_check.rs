@@ -8,7 +8,7 @@ use crate::error::StorageError;
 use crate::types::Record;
 
 /// How many frames are added up per lock hold.
-const COUNTED_AT_ONCE: usize = 1024;
+const COUNT_BATCH_SIZE: usize = 1024;
 
 impl StateLog {
     /// The log index at which the last frame begins; 0 if there is none.
@@ -47,7 +47,7 @@ impl StateLog {
     /// entry is being applied. The error describes an inconsistency in the frame table.
     pub(crate) fn count_alive(&self, others: impl FnOnce() -> usize) -> Result<Option<(usize, usize)>, String> {
         let mut totals = Totals::default();
-        while !self.table.read().check_next(&mut totals, COUNTED_AT_ONCE)? {}
+        while !self.table.read().check_next(&mut totals, COUNT_BATCH_SIZE)? {}
         let open = self.open.lock();
         if open.in_unit() {
             return Ok(None);

@@ -11,7 +11,7 @@
 
 use super::frame_table::{FrameInfo, FrameTable, key_hash};
 use super::recovery::damaged;
-use super::unit::{Change, Located, Units, encode_head, encode_raw_delta, encode_record};
+use super::unit::{Change, LocatedChange, Units, encode_head, encode_raw_delta, encode_record};
 use super::{FULL_BYTES, StateLog};
 use crate::engine::{Span, StateFrame};
 use crate::error::StorageError;
@@ -22,21 +22,21 @@ use parking_lot::RwLock;
 /// Frames below this size are merged with their neighbours.
 const SMALL_BYTES: usize = 16 << 10;
 /// Maximum frames examined per step.
-const LOOKS_PER_STEP: usize = 256;
+const FRAMES_PER_STEP: usize = 256;
 /// How many frames one step merges at most.
 const MERGES_PER_STEP: usize = 16;
 /// A step reads no further frame when it would exceed this many bytes.
 const READ_PER_STEP: usize = 1 << 20;
 /// A frame is rewritten when more than 1/N of it is garbage.
-const SHARE: usize = 2;
+const GARBAGE_DIVISOR: usize = 2;
 /// The same for a thorough cycle.
-const THOROUGH_SHARE: usize = 16;
+const THOROUGH_GARBAGE_DIVISOR: usize = 16;
 /// This many bytes of obsolete deltas trigger a cycle without a compaction.
-const VOID_BYTES: usize = 1 << 20;
+const OBSOLETE_BYTES_TRIGGER: usize = 1 << 20;
 
 /// The progress of GC.
 #[derive(Debug, Default)]
-pub struct Sweep {
+pub struct GcState {
     /// Log index at which the next step resumes; 0 between cycles.
     next: u64,
     /// A thorough cycle is requested.
@@ -49,7 +49,7 @@ pub struct Sweep {
 
 /// What remains of the frames being merged.
 #[derive(Default)]
-struct Merged {
+struct MergedFrame {
     body: Vec<u8>,
     span: Span,
     records: usize,
@@ -68,26 +68,26 @@ impl FrameInfo {
         self.dead * share > self.records || self.dead_bytes(image) * share > self.bytes
     }
 
-    fn needless(&self, image: Option<u64>) -> bool {
-        self.dead >= self.records && (self.last_delta.is_none() || self.void(image))
+    fn is_all_garbage(&self, image: Option<u64>) -> bool {
+        self.dead >= self.records && (self.last_delta.is_none() || self.obsolete(image))
     }
 
-    fn worth(&self, image: Option<u64>, thorough: bool) -> bool {
+    fn is_worth_rewriting(&self, image: Option<u64>, thorough: bool) -> bool {
         // Tombstones kept by the last rewrite are dead, but would be kept again.
         let all_held = self.dead == self.held;
-        let share = if thorough && !all_held { THOROUGH_SHARE } else { SHARE };
-        self.is_dead(image, share) || self.needless(image)
+        let share = if thorough && !all_held { THOROUGH_GARBAGE_DIVISOR } else { GARBAGE_DIVISOR };
+        self.is_dead(image, share) || self.is_all_garbage(image)
     }
 
     /// Whether the frame can be freed without reading it: it is all garbage and has no records, so
     /// no dead puts need subtracting from the table.
-    fn hollow(&self, image: Option<u64>) -> bool {
-        self.records == 0 && self.needless(image)
+    fn can_free_unread(&self, image: Option<u64>) -> bool {
+        self.records == 0 && self.is_all_garbage(image)
     }
 
     /// Estimate of the bytes that remain of the frame, including dead tombstones that
     /// may have to stay.
-    fn rest(&self, image: Option<u64>) -> usize {
+    fn surviving_bytes(&self, image: Option<u64>) -> usize {
         let held = self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0) * self.held;
         (self.bytes + held).saturating_sub(self.dead_bytes(image))
     }
@@ -99,12 +99,12 @@ impl StateLog {
     /// next call starts a new one. `try_flush` must be called once before each cycle.
     pub fn compact_step(&self, alive: &dyn Fn(&Record) -> bool) -> Result<bool, StorageError> {
         self.frames.wait_for_queue();
-        let mut sweep = self.sweep.lock();
+        let mut sweep = self.gc.lock();
         if sweep.retired {
             return Ok(false);
         }
         if sweep.next == 0 {
-            self.table.write().forget_void();
+            self.table.write().reset_obsolete_bytes();
             sweep.thorough = std::mem::take(&mut sweep.wanted);
         }
         let (chosen, next) = choose(&self.table.read(), sweep.next, sweep.thorough);
@@ -116,29 +116,29 @@ impl StateLog {
     }
 
     /// Requests a thorough cycle, which runs even if nothing was compacted.
-    pub fn sweep_thoroughly(&self) {
-        self.sweep.lock().wanted = true;
+    pub fn request_thorough_gc(&self) {
+        self.gc.lock().wanted = true;
     }
 
     /// Whether a thorough cycle is requested and has not started.
-    pub fn wants_thorough_sweep(&self) -> bool {
-        self.sweep.lock().wanted
+    pub fn wants_thorough_gc(&self) -> bool {
+        self.gc.lock().wanted
     }
 
     /// Whether a cycle is due without a compaction: enough deltas are obsolete, or one was
     /// requested.
-    pub fn wants_sweep(&self) -> bool {
+    pub fn wants_gc(&self) -> bool {
         // Take the locks one at a time, since other code nests them in the opposite order.
-        let wanted = self.wants_thorough_sweep();
-        wanted || self.table.read().void_bytes() >= VOID_BYTES
+        let wanted = self.wants_thorough_gc();
+        wanted || self.table.read().obsolete_bytes() >= OBSOLETE_BYTES_TRIGGER
     }
 
     fn rewrite(&self, chosen: Vec<FrameInfo>, alive: &dyn Fn(&Record) -> bool) -> Result<(), StorageError> {
-        let mut merged = Merged::default();
+        let mut merged = MergedFrame::default();
         merged.span.first = chosen[0].span.first;
         let image = self.table.read().image;
         for info in chosen {
-            if info.hollow(image) {
+            if info.can_free_unread(image) {
                 merged.free(info);
                 continue;
             }
@@ -147,7 +147,7 @@ impl StateLog {
                 // Nothing was erased from disk, so the dead puts are counted again. Otherwise the
                 // next try might erase a tombstone before them.
                 let mut table = self.table.write();
-                merged.erased_puts.iter().for_each(|hash| table.put_died(*hash));
+                merged.erased_puts.iter().for_each(|hash| table.add_dead_put(*hash));
                 return Err(error);
             }
         }
@@ -179,16 +179,16 @@ fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Opt
     let mut chosen: Vec<FrameInfo> = Vec::new();
     let (mut bytes, mut read) = (0, 0);
     let mut next = from;
-    for _ in 0..LOOKS_PER_STEP {
+    for _ in 0..FRAMES_PER_STEP {
         let Some(info) = table.from_index(next).filter(|info| !table.is_last(info)) else {
-            return (settle(chosen, table, thorough), None);
+            return (drop_if_pointless(chosen, table, thorough), None);
         };
-        let rest = info.rest(table.image);
-        let to_read = if info.hollow(table.image) { 0 } else { info.bytes };
-        let fits = info.worth(table.image, thorough) || info.bytes < SMALL_BYTES;
+        let rest = info.surviving_bytes(table.image);
+        let to_read = if info.can_free_unread(table.image) { 0 } else { info.bytes };
+        let fits = info.is_worth_rewriting(table.image, thorough) || info.bytes < SMALL_BYTES;
         let full = bytes + rest > FULL_BYTES || read + to_read > READ_PER_STEP || chosen.len() == MERGES_PER_STEP;
         if !chosen.is_empty() && (!fits || full) {
-            let settled = settle(std::mem::take(&mut chosen), table, thorough);
+            let settled = drop_if_pointless(std::mem::take(&mut chosen), table, thorough);
             if !settled.is_empty() {
                 return (settled, Some(next));
             }
@@ -201,23 +201,23 @@ fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Opt
         }
         next = info.span.first.index + 1;
     }
-    (settle(chosen, table, thorough), Some(next))
+    (drop_if_pointless(chosen, table, thorough), Some(next))
 }
 
 /// Drops a choice that isn't worth the work: a single small frame with nothing dead in it.
-fn settle(chosen: Vec<FrameInfo>, table: &FrameTable, thorough: bool) -> Vec<FrameInfo> {
-    if chosen.len() == 1 && !chosen[0].worth(table.image, thorough) { Vec::new() } else { chosen }
+fn drop_if_pointless(chosen: Vec<FrameInfo>, table: &FrameTable, thorough: bool) -> Vec<FrameInfo> {
+    if chosen.len() == 1 && !chosen[0].is_worth_rewriting(table.image, thorough) { Vec::new() } else { chosen }
 }
 
 /// The changes of one entry that stay.
 #[derive(Default)]
-struct Kept {
+struct KeptUnit {
     position: LogPosition,
     changes: u64,
     body: Vec<u8>,
 }
 
-impl Merged {
+impl MergedFrame {
     /// Adds a frame of which nothing stays.
     fn free(&mut self, info: FrameInfo) {
         self.erased += 1;
@@ -235,13 +235,13 @@ impl Merged {
         alive: &dyn Fn(&Record) -> bool,
     ) -> Result<(), StorageError> {
         let mut units = Units::new(body);
-        let judge = |located: Located| (matches!(&located.change, Change::Record(record) if alive(record)), located);
-        let changes: Vec<(bool, Located)> = units.by_ref().map(judge).collect();
+        let judge = |located: LocatedChange| (matches!(&located.change, Change::Record(record) if alive(record)), located);
+        let changes: Vec<(bool, LocatedChange)> = units.by_ref().map(judge).collect();
         if units.broken() {
             return Err(damaged(info.id, "its units are malformed"));
         }
         let mut table = table.write();
-        let mut kept = Kept::default();
+        let mut kept = KeptUnit::default();
         for (alive, located) in changes {
             if located.position != kept.position {
                 self.flush(&mut kept);
@@ -264,12 +264,12 @@ impl Merged {
         Ok(())
     }
 
-    fn record(&mut self, record: &Record, kept: &mut Kept, table: &mut FrameTable, alive: bool) {
-        if !alive && !table.holds(record) {
+    fn record(&mut self, record: &Record, kept: &mut KeptUnit, table: &mut FrameTable, alive: bool) {
+        if !alive && !table.must_keep(record) {
             self.erased += 1;
             if !record.tombstone {
                 let hash = key_hash(&record.kv.key);
-                table.put_erased(hash);
+                table.remove_dead_put(hash);
                 self.erased_puts.push(hash);
             }
             return;
@@ -284,7 +284,7 @@ impl Merged {
         kept.changes += 1;
     }
 
-    fn flush(&mut self, kept: &mut Kept) {
+    fn flush(&mut self, kept: &mut KeptUnit) {
         if kept.changes > 0 {
             encode_head(&mut self.body, kept.position, kept.changes);
             self.body.append(&mut kept.body);

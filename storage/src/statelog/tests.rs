@@ -49,7 +49,7 @@ fn recover(frames: &FakeFrames) -> (Vec<Record>, Recovered) {
 }
 
 #[test]
-fn what_is_written_is_read_open_handed_over_and_recovered() {
+fn records_are_readable_when_buffered_flushed_and_recovered() {
     let (frames, log) = log();
     let mut all = Vec::new();
     for index in 0..200 {
@@ -67,7 +67,7 @@ fn what_is_written_is_read_open_handed_over_and_recovered() {
     assert_eq!((records.len(), next), (97 / 2 * 2 + 2, 101));
     let (records, next) = log.history(4, i64::MAX - 1, 1).expect("readable");
     assert_eq!((records.len(), next), (2, 6), "a main revision is whole");
-    log.hand_over();
+    log.flush();
     let (records, (applied, _, table)) = recover(&frames);
     assert_eq!((&records, applied), (&all, Some(at(199))));
     let again = StateLog::with_frames(frames, table, applied);
@@ -89,13 +89,13 @@ fn a_big_unit_makes_one_big_frame() {
 fn deltas_count_from_the_newest_image_on() {
     let (frames, log) = log();
     write(&log, 1, &[], &[version("1")]);
-    log.hand_over();
+    log.flush();
     write(&log, 2, &[], &[version("2"), delta::Delta::Image(Image::default()), version("3")]);
-    log.hand_over();
+    log.flush();
     write(&log, 3, &[], &[version("4")]);
-    log.hand_over();
+    log.flush();
     write(&log, 4, &[], &[]);
-    log.hand_over();
+    log.flush();
     let check = |frames: &FakeFrames| {
         let (_, (applied, deltas, _)) = recover(frames);
         let found: Vec<_> = deltas.into_iter().map(|(position, delta)| (position.index, delta.delta.expect("set"))).collect();
@@ -114,8 +114,8 @@ fn the_last_frame_stays_for_what_was_applied() {
     for index in 1..4i64 {
         let main = 1 + index;
         write(&log, main.unsigned_abs(), &[record(main, 0, 10)], &[]);
-        log.hand_over();
-        log.died(b"k", Revision::new(main, 0), false);
+        log.flush();
+        log.mark_dead(b"k", Revision::new(main, 0), false);
     }
     while log.compact_step(&|_| false).expect("sound") {}
     let (records, (applied, ..)) = recover(&frames);
@@ -140,11 +140,11 @@ fn a_tombstone_outlives_the_puts_before_it() {
         kv: KeyValue { key: put.kv.key.clone(), mod_revision: 20, ..KeyValue::default() },
     };
     write(&log, 20, std::slice::from_ref(&tombstone), &[]);
-    log.hand_over();
+    log.flush();
     write(&log, 21, &[alive(21)], &[]);
-    log.hand_over();
-    log.died(&put.kv.key, put.revision, false);
-    log.died(&put.kv.key, tombstone.revision, true);
+    log.flush();
+    log.mark_dead(&put.kv.key, put.revision, false);
+    log.mark_dead(&put.kv.key, tombstone.revision, true);
     let live = |record: &Record| record.kv.value.len() == 4000;
     while log.compact_step(&live).expect("sound") {}
     let (records, _) = recover(&frames);
@@ -174,14 +174,14 @@ fn thousands_of_frames_hold_through_every_step() {
                 alive.extend(unit.into_iter().map(|record| (record.revision, record)));
                 next += 1;
             }
-            log.hand_over();
+            log.flush();
         }
         log.verify();
         let most = log.frame_count();
         assert!(most > 2000, "{most} frames");
         let dead: Vec<Record> =
             alive.values().filter(|record| record.revision.main / 50 % 2 == round % 2 || random(9) == 0).cloned().collect();
-        log.died_all(dead.iter().map(|record| (&record.kv.key[..], record.revision, false)));
+        log.mark_all_dead(dead.iter().map(|record| (&record.kv.key[..], record.revision, false)));
         dead.iter().for_each(|record| drop(alive.remove(&record.revision)));
         let mut steps = 0;
         while log.compact_step(&|record| alive.contains_key(&record.revision)).expect("sound") {
@@ -194,7 +194,7 @@ fn thousands_of_frames_hold_through_every_step() {
         assert!(steps > 10 && log.frame_count() < most / 10, "{steps} steps, {} frames of {most}", log.frame_count());
         assert_eq!(log.alive(), alive.len());
     }
-    log.hand_over();
+    log.flush();
     let (records, (applied, _, table)) = recover(&frames);
     table.verify();
     let living: Vec<&Record> = records.iter().filter(|record| alive.contains_key(&record.revision)).collect();
@@ -203,7 +203,7 @@ fn thousands_of_frames_hold_through_every_step() {
 }
 
 #[test]
-fn nonsense_is_an_error() {
+fn a_malformed_frame_is_an_error() {
     for body in [&b"\x01\x01\x01\x09"[..], b"\x01\x01\x05", b"\xff\xff", b"\x01\x01\x01\x01\x00\x02\x00\x02\x01\x00\xff\xff\xff\xff\x0f"] {
         let frame = StateFrame { span: Default::default(), body: Bytes::from_static(body) };
         let error = Recovery::new().frame(FrameId(7), frame, &mut |_| {}).expect_err("nonsense");

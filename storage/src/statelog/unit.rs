@@ -31,7 +31,7 @@ pub enum Change {
 
 /// A change in a frame, with its log entry and its location in the body.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Located {
+pub struct LocatedChange {
     /// Position of the entry.
     pub position: LogPosition,
     /// Byte offset of the change's tag in the body.
@@ -109,7 +109,7 @@ pub fn decode_change(input: &mut Bytes) -> Option<Change> {
 /// A zero-copy view of a record in a frame's body. It makes scanning many records cheap when few
 /// are wanted.
 #[derive(Clone, Copy, Debug)]
-pub struct Lying<'b> {
+pub struct RecordRef<'b> {
     /// The revision of the change.
     pub revision: Revision,
     /// Whether the key was deleted.
@@ -126,7 +126,7 @@ pub struct Lying<'b> {
     pub value: &'b [u8],
 }
 
-impl<'b> Lying<'b> {
+impl<'b> RecordRef<'b> {
     /// Borrows from an owned record.
     pub fn of(record: &'b Record) -> Self {
         let (Record { revision, tombstone, kv }, lease) = (record, record.kv.lease);
@@ -149,12 +149,12 @@ impl<'b> Lying<'b> {
 }
 
 /// Iterates over the records of a body without copying them. Nothing follows after an `Err`.
-pub struct Skim<'b> {
+pub struct RecordRefs<'b> {
     rest: &'b [u8],
     left: u64,
 }
 
-impl<'b> Skim<'b> {
+impl<'b> RecordRefs<'b> {
     /// Starts at the beginning of `body`.
     pub fn new(body: &'b [u8]) -> Self {
         Self { rest: body, left: 0 }
@@ -187,21 +187,21 @@ impl<'b> Skim<'b> {
     }
 
     /// The next change, where `Some(None)` is a delta; `None` if it is malformed.
-    fn change(&mut self) -> Option<Option<Lying<'b>>> {
+    fn change(&mut self) -> Option<Option<RecordRef<'b>>> {
         match self.byte()? {
             RECORD => {
                 let tombstone = self.byte()? & TOMBSTONE != 0;
                 let revision = Revision::new(self.signed()?, self.signed()?);
                 let (create_revision, version, lease) = (self.signed()?, self.signed()?, self.signed()?);
                 let (key, value) = (self.sized()?, self.sized()?);
-                Some(Some(Lying { revision, tombstone, create_revision, version, lease, key, value }))
+                Some(Some(RecordRef { revision, tombstone, create_revision, version, lease, key, value }))
             }
             DELTA => self.sized().map(|_| None),
             _ => None,
         }
     }
 
-    fn step(&mut self) -> Option<Option<Lying<'b>>> {
+    fn step(&mut self) -> Option<Option<RecordRef<'b>>> {
         loop {
             while self.left == 0 {
                 if self.rest.is_empty() {
@@ -219,8 +219,8 @@ impl<'b> Skim<'b> {
     }
 }
 
-impl<'b> Iterator for Skim<'b> {
-    type Item = Result<Lying<'b>, ()>;
+impl<'b> Iterator for RecordRefs<'b> {
+    type Item = Result<RecordRef<'b>, ()>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let step = self.step();
@@ -252,7 +252,7 @@ impl Units {
     }
 
     /// The next change; `Ok(None)` at the end, `Err` if it is malformed.
-    fn step(&mut self) -> Result<Option<Located>, ()> {
+    fn step(&mut self) -> Result<Option<LocatedChange>, ()> {
         while self.left == 0 {
             if self.body.is_empty() {
                 return Ok(None);
@@ -264,14 +264,14 @@ impl Units {
         let offset = self.len - self.body.len();
         let change = decode_change(&mut self.body).ok_or(())?;
         self.left -= 1;
-        Ok(Some(Located { position: self.position, offset, len: self.len - self.body.len() - offset, change }))
+        Ok(Some(LocatedChange { position: self.position, offset, len: self.len - self.body.len() - offset, change }))
     }
 }
 
 impl Iterator for Units {
-    type Item = Located;
+    type Item = LocatedChange;
 
-    fn next(&mut self) -> Option<Located> {
+    fn next(&mut self) -> Option<LocatedChange> {
         if self.broken {
             return None;
         }

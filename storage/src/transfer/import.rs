@@ -1,17 +1,17 @@
 //! Bulk loading of an external state into a new store, record by record, through the snapshot
 //! receiver.
 
-use super::{FRAME_BYTES, Received, Receiver, Transferred, garbled};
+use super::{FRAME_BYTES, Received, Receiver, SnapshotPayload, malformed};
 use crate::command::state::Image;
 use crate::engine::Engine;
 use crate::error::StorageError;
-use crate::statelog::open::Open;
+use crate::statelog::open::OpenFrame;
 use crate::types::{LogPosition, Record, Revision};
 
 /// Takes records in the order of their revisions.
 pub struct Import {
     receiver: Receiver,
-    open: Open,
+    open: OpenFrame,
     /// The revision of the newest record.
     last: Option<Revision>,
     /// Number of revisions so far.
@@ -24,7 +24,7 @@ impl Import {
     /// # Errors
     /// The disk fails.
     pub fn begin(engine: Engine) -> Result<Self, StorageError> {
-        Ok(Self { receiver: Receiver::begin(engine)?, open: Open::new(None), last: None, units: 0 })
+        Ok(Self { receiver: Receiver::begin(engine)?, open: OpenFrame::new(None), last: None, units: 0 })
     }
 
     /// The newest revision so far; 0 before the first.
@@ -39,7 +39,7 @@ impl Import {
     pub fn record(&mut self, record: &Record) -> Result<(), StorageError> {
         let revision = record.revision;
         if self.last.is_some_and(|last| revision <= last) {
-            return Err(garbled("order of revisions"));
+            return Err(malformed("order of revisions"));
         }
         if self.last.is_none_or(|last| last.main < revision.main) {
             self.end_revision(FRAME_BYTES)?;
@@ -59,13 +59,13 @@ impl Import {
     /// An I/O error.
     pub(crate) fn finish(mut self, position: LogPosition, image: Image) -> Result<Box<Received>, StorageError> {
         if self.units > position.index {
-            return Err(garbled("number of revisions"));
+            return Err(malformed("number of revisions"));
         }
         self.end_revision(0)?;
         (self.receiver.head, self.receiver.done) = (Some((position, image)), true);
         match self.receiver.finish()? {
-            Transferred::Received(received) => Ok(received),
-            Transferred::Outgoing(_) | Transferred::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
+            SnapshotPayload::Received(received) => Ok(received),
+            SnapshotPayload::Outgoing(_) | SnapshotPayload::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
         }
     }
 

@@ -23,16 +23,16 @@ mod moment;
 mod progress;
 
 pub use import::Import;
-pub use moment::Moment;
-pub use progress::{Hold, Progress};
+pub use moment::PinnedState;
+pub use progress::{SnapshotGuard, Progress};
 
-use crate::apply::{Parts, Recovering};
+use crate::apply::{StateParts, StateRecovery};
 use crate::command::state::Image;
-use crate::engine::{Engine, Incoming, Span, StateFrame};
+use crate::engine::{Engine, IncomingDb, Span, StateFrame};
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use crate::mvcc::{Pin, Store};
-use crate::statelog::open::Open;
+use crate::statelog::open::OpenFrame;
 use crate::statelog::{Recovery, StateLog};
 use crate::types::{LogPosition, Record};
 use bytes::{Buf, BufMut, Bytes};
@@ -61,7 +61,7 @@ const IMAGE_BYTES_MAX: usize = 60 << 20;
 const BODY_BYTES_MAX: usize = 1 << 30;
 
 /// What openraft carries as its snapshot data.
-pub enum Transferred {
+pub enum SnapshotPayload {
     /// A state to be sent.
     Outgoing(Outgoing),
     /// The local durable state, as returned by the snapshot builder. Only its position matters; it
@@ -79,7 +79,7 @@ pub struct Outgoing {
     watch: Stopwatch,
     image: Bytes,
     position: LogPosition,
-    next: Next,
+    next: NextChunk,
     /// The first revision to be sent.
     from: i64,
     frames: u64,
@@ -87,13 +87,13 @@ pub struct Outgoing {
     /// Number of units sent, one per revision.
     units: u64,
     /// Approximate size on disk in bytes.
-    weight: u64,
+    size_estimate: u64,
     ready: VecDeque<StateFrame>,
     /// How many bytes of the image, and later of the first frame in `ready`, were sent.
     sent: usize,
 }
 
-enum Next {
+enum NextChunk {
     Head,
     Records(i64),
     End,
@@ -102,7 +102,7 @@ enum Next {
 
 impl Outgoing {
     pub(crate) fn new(store: Arc<Store>, pin: Arc<Pin>, image: Bytes, position: LogPosition, weight: u64) -> Self {
-        let (next, ready) = (Next::Head, VecDeque::new());
+        let (next, ready) = (NextChunk::Head, VecDeque::new());
         Self {
             store,
             pin,
@@ -114,15 +114,15 @@ impl Outgoing {
             frames: 0,
             records: 0,
             units: 0,
-            weight,
+            size_estimate: weight,
             ready,
             sent: 0,
         }
     }
 
     /// Approximate size on disk in bytes.
-    pub fn weight(&self) -> u64 {
-        self.weight
+    pub fn size_estimate(&self) -> u64 {
+        self.size_estimate
     }
 
     /// The applied position of the snapshot.
@@ -131,15 +131,15 @@ impl Outgoing {
     }
 
     /// As long as the returned value lives, `get_current_snapshot` returns this snapshot again.
-    pub fn hold(&self) -> Hold {
-        Hold { _pin: Arc::clone(&self.pin) }
+    pub fn hold(&self) -> SnapshotGuard {
+        SnapshotGuard { _pin: Arc::clone(&self.pin) }
     }
 
     /// Resumes after the part that a receiver already has. Returns false and changes nothing if
     /// that is not allowed. Call it before the first chunk.
     pub fn resume(&mut self, held: &Progress) -> bool {
         let follows = held.precedes(self.position, self.pin.compact_revision()) && held.revision <= self.pin.revision();
-        let may = matches!(self.next, Next::Head) && follows && held.is_plausible();
+        let may = matches!(self.next, NextChunk::Head) && follows && held.is_plausible();
         if may {
             (self.from, self.units) = (held.revision + 1, held.units);
             (self.frames, self.records) = (held.frames, held.records);
@@ -165,19 +165,19 @@ impl Outgoing {
                 return Ok(Some(chunk));
             }
             match self.next {
-                Next::Head if self.image.len() - self.sent > IMAGE_BYTES_MAX => {
+                NextChunk::Head if self.image.len() - self.sent > IMAGE_BYTES_MAX => {
                     let part = self.image.slice(self.sent..self.sent + IMAGE_BYTES_MAX);
                     self.sent += IMAGE_BYTES_MAX;
                     return Ok(Some([&[HEAD_PART], &part[..]].concat().into()));
                 }
-                Next::Head => {
+                NextChunk::Head => {
                     self.watch = Stopwatch::start();
-                    self.next = Next::Records(self.from);
+                    self.next = NextChunk::Records(self.from);
                     let head = self.head();
                     self.sent = 0;
                     return Ok(Some(head));
                 }
-                Next::Records(from) if from <= self.pin.revision() => {
+                NextChunk::Records(from) if from <= self.pin.revision() => {
                     self.fill(from)?;
                     // Everything read was dead. Send an empty chunk as a keepalive, so that neither
                     // side mistakes this for a stall.
@@ -185,16 +185,16 @@ impl Outgoing {
                         return Ok(Some(Bytes::from_static(&[FRAME_PART])));
                     }
                 }
-                Next::Records(_) => self.next = Next::End,
-                Next::End => {
-                    self.next = Next::Nothing;
+                NextChunk::Records(_) => self.next = NextChunk::End,
+                NextChunk::End => {
+                    self.next = NextChunk::Nothing;
                     self.store.measures().snapshots.sent.took(self.watch.elapsed());
                     let mut chunk = vec![END];
                     chunk.put_u64_le(self.frames);
                     chunk.put_u64_le(self.records);
                     return Ok(Some(chunk.into()));
                 }
-                Next::Nothing => return Ok(None),
+                NextChunk::Nothing => return Ok(None),
             }
         }
     }
@@ -212,7 +212,7 @@ impl Outgoing {
     fn fill(&mut self, from: i64) -> Result<(), StorageError> {
         let (records, next) = self.store.pinned_history(&self.pin, from, CHUNK_BYTES)?;
         self.records += records.len() as u64;
-        let mut open = Open::new(None);
+        let mut open = OpenFrame::new(None);
         let mut main = None;
         for record in &records {
             if main != Some(record.revision.main) {
@@ -224,11 +224,11 @@ impl Outgoing {
             open.record(record);
         }
         self.close(&mut open, main.is_some(), 0);
-        self.next = Next::Records(next);
+        self.next = NextChunk::Records(next);
         Ok(())
     }
 
-    fn close(&mut self, open: &mut Open, in_unit: bool, at_least: usize) {
+    fn close(&mut self, open: &mut OpenFrame, in_unit: bool, at_least: usize) {
         if in_unit {
             open.end();
         }
@@ -259,8 +259,8 @@ fn frame_chunk(frame: &StateFrame, rest: &[u8]) -> Bytes {
 
 /// A received snapshot, ready to be installed.
 pub struct Received {
-    pub(crate) incoming: Incoming,
-    pub(crate) parts: Parts,
+    pub(crate) incoming: IncomingDb,
+    pub(crate) parts: StateParts,
     pub(crate) position: LogPosition,
 }
 
@@ -269,9 +269,9 @@ pub struct Received {
 pub struct Receiver {
     engine: Engine,
     watch: Stopwatch,
-    incoming: Incoming,
+    incoming: IncomingDb,
     recovery: Recovery,
-    state: Recovering,
+    state: StateRecovery,
     head: Option<(LogPosition, Image)>,
     parts: Vec<u8>,
     /// The transfer's progress. The next frame must not start before entry `progress.units`.
@@ -281,7 +281,7 @@ pub struct Receiver {
     done: bool,
 }
 
-fn garbled(what: &str) -> StorageError {
+fn malformed(what: &str) -> StorageError {
     StorageError::Damaged {
         path: PathBuf::from("(snapshot being received)"),
         what: what.into(),
@@ -302,7 +302,7 @@ impl Receiver {
             watch: Stopwatch::start(),
             incoming,
             recovery: Recovery::new(),
-            state: Recovering::new(memory_bytes)?,
+            state: StateRecovery::new(memory_bytes)?,
             head: None,
             parts: Vec::new(),
             progress: Progress::default(),
@@ -347,14 +347,14 @@ impl Receiver {
             }
             END if self.head.is_some() && chunk.len() == 16 => {
                 self.done = chunk.get_u64_le() == self.progress.frames && chunk.get_u64_le() == self.progress.records;
-                if self.done { Ok(()) } else { Err(garbled("end of the snapshot")) }
+                if self.done { Ok(()) } else { Err(malformed("end of the snapshot")) }
             }
-            _ => Err(garbled("order of chunks")),
+            _ => Err(malformed("order of chunks")),
         }
     }
 
     /// Joins the parts that were received before with the last one.
-    fn whole(&mut self, last: Bytes) -> Bytes {
+    fn reassemble(&mut self, last: Bytes) -> Bytes {
         let mut parts = std::mem::take(&mut self.parts);
         if parts.is_empty() {
             return last;
@@ -367,15 +367,15 @@ impl Receiver {
     fn take_head(&mut self, mut chunk: Bytes) -> Result<(), StorageError> {
         let position = LogPosition { term: chunk.get_u64_le(), index: chunk.get_u64_le() };
         let checksum = chunk.get_u32_le();
-        let chunk = self.whole(chunk);
+        let chunk = self.reassemble(chunk);
         if checksum != crc32c::crc32c(&chunk) {
-            return Err(garbled("image"));
+            return Err(malformed("image"));
         }
-        let image = Image::decode(chunk).map_err(|_| garbled("image"))?;
+        let image = Image::decode(chunk).map_err(|_| malformed("image"))?;
         if self.progress.revision == 0 {
             self.progress.compact_revision = image.compact_revision;
         } else if !self.progress.precedes(position, image.compact_revision) {
-            return Err(garbled("head of a resumed snapshot"));
+            return Err(malformed("head of a resumed snapshot"));
         }
         self.progress.position = position;
         // A resumed transfer measures only its own time.
@@ -389,12 +389,12 @@ impl Receiver {
         let first = LogPosition { term: chunk.get_u64_le(), index: chunk.get_u64_le() };
         let last = LogPosition { term: chunk.get_u64_le(), index: chunk.get_u64_le() };
         let span = Span { first, last, first_revision: chunk.get_i64_le(), last_revision: chunk.get_i64_le() };
-        let body = self.whole(chunk);
+        let body = self.reassemble(chunk);
         let progress = &mut self.progress;
         let follows = span.first.index >= progress.units && span.first_revision > progress.revision;
         let ascends = span.first <= span.last && span.first_revision <= span.last_revision && span.last.index < progress.position.index;
         if checksum != crc32c::crc32c(&body) || !follows || !ascends {
-            return Err(garbled("frame"));
+            return Err(malformed("frame"));
         }
         (progress.units, progress.revision) = (span.last.index + 1, span.last_revision);
         progress.frames += 1;
@@ -416,9 +416,9 @@ impl Receiver {
     ///
     /// # Errors
     /// The end is missing, or the disk fails.
-    pub fn finish(mut self) -> Result<Transferred, StorageError> {
-        let (Some((position, image)), true) = (self.head.take(), self.done) else { return Err(garbled("end of the snapshot")) };
-        let mut open = Open::new(None);
+    pub fn finish(mut self) -> Result<SnapshotPayload, StorageError> {
+        let (Some((position, image)), true) = (self.head.take(), self.done) else { return Err(malformed("end of the snapshot")) };
+        let mut open = OpenFrame::new(None);
         open.begin(position);
         image.stored().for_each(|delta| open.delta(&delta));
         open.end();
@@ -432,6 +432,6 @@ impl Receiver {
         let (applied, deltas, directory) = self.recovery.finish()?;
         let log = StateLog::new(self.engine.clone(), directory, applied);
         let parts = self.state.finish(log, deltas)?;
-        Ok(Transferred::Received(Box::new(Received { incoming: self.incoming, parts, position })))
+        Ok(SnapshotPayload::Received(Box::new(Received { incoming: self.incoming, parts, position })))
     }
 }

@@ -7,7 +7,7 @@ use crate::types::{LogPosition, Record};
 use std::sync::Arc;
 
 /// The state at one applied position. While it lives, compaction keeps the history that it needs.
-pub struct Moment {
+pub struct PinnedState {
     /// The last entry that was applied; `None` in an empty state.
     pub applied: Option<LogPosition>,
     /// Everything but keys and values.
@@ -16,7 +16,7 @@ pub struct Moment {
     pin: Pin,
 }
 
-impl Moment {
+impl PinnedState {
     pub(crate) fn new(applied: Option<LogPosition>, image: Image, store: Arc<Store>, pin: Pin) -> Self {
         Self { applied, image, store, pin }
     }

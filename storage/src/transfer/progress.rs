@@ -51,7 +51,7 @@ impl Progress {
 
 /// While this lives, the state machine hands out the same snapshot again, whatever is
 /// compacted meanwhile.
-pub struct Hold {
+pub struct SnapshotGuard {
     pub(super) _pin: Arc<Pin>,
 }
 

@@ -7,12 +7,12 @@ use tempfile::TempDir;
 
 /// Copies the files whenever they are about to be synced.
 #[derive(Debug)]
-pub struct Copies {
+pub struct SyncCopies {
     from: PathBuf,
     taken: Mutex<Vec<TempDir>>,
 }
 
-impl Copies {
+impl SyncCopies {
     /// Copies the store in this directory.
     pub fn of(directory: &Path) -> Self {
         Self { from: directory.into(), taken: Mutex::default() }
@@ -24,7 +24,7 @@ impl Copies {
     }
 }
 
-impl Faults for Copies {
+impl Faults for SyncCopies {
     fn before_sync(&self) -> std::io::Result<()> {
         self.taken.lock().expect("no panic while held").push(copy(&self.from)?);
         Ok(())

@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use prost::Message;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::{ApplyResult, Compact, DeleteRange, Proposal, Put, Range, Response, TokenChange};
-use rusd_storage::mvcc::Check;
+use rusd_storage::mvcc::CheckProgress;
 use rusd_storage::raft::log_store::{encode, encode_vote};
 use rusd_storage::raft::types::{Command, Entry, Membership, Payload, Vote, log_id};
-use rusd_storage::raft::{Opened, Options, ResultSink, open};
+use rusd_storage::raft::{OpenedStore, Options, ResultSink, open};
 use rusd_storage::{KeyValue, LogPosition, StorageError};
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ static JOURNALS: AtomicU64 = AtomicU64::new(0);
 
 /// Collects the results of applied entries.
 #[derive(Default)]
-pub struct Answers {
+pub struct ResultCollector {
     pub results: Mutex<Vec<(u64, ApplyResult)>>,
     pub advanced: Mutex<Vec<LogPosition>>,
     /// Token changes by entry index: `alice=TOKEN`, `alice=` when her tokens are revoked, `=` when
@@ -37,7 +37,7 @@ pub struct Answers {
     pub unread: Mutex<Option<Vec<(Response, Response)>>>,
 }
 
-impl ResultSink for Answers {
+impl ResultSink for ResultCollector {
     fn applied(&self, _: u64, sequence: u64, _: LogPosition, result: ApplyResult) {
         // Resolve the response as for a client: previous values may still have to be read from
         // disk.
@@ -65,21 +65,21 @@ impl ResultSink for Answers {
 }
 
 pub struct Member {
-    pub opened: Opened,
-    pub answers: Arc<Answers>,
+    pub opened: OpenedStore,
+    pub answers: Arc<ResultCollector>,
     pub next: u64,
 }
 
 /// The identity behind a proposal: a user, and the auth revision that its token or certificate is
 /// valid for.
-pub type Asker<'a> = (&'a str, u64);
+pub type Identity<'a> = (&'a str, u64);
 
 /// An encoded proposal, whose sequence number is its log index.
 pub fn proposal(sequence: u64, command: Kind) -> Command {
     proposal_as(("", 0), sequence, command)
 }
 
-fn proposal_as((user, auth_revision): Asker<'_>, sequence: u64, command: Kind) -> Command {
+fn proposal_as((user, auth_revision): Identity<'_>, sequence: u64, command: Kind) -> Command {
     let proposal = Proposal { origin: 1, sequence, user: user.into(), auth_revision, command: Some(command), ..Proposal::default() };
     Command::logged(proposal.encode_to_vec().into())
 }
@@ -97,12 +97,12 @@ impl Member {
 
     /// Opens a member, or returns the reason if it doesn't open.
     pub fn try_open(directory: &Path, memory_bytes: u64) -> Result<Self, String> {
-        let answers = Arc::new(Answers::default());
+        let answers = Arc::new(ResultCollector::default());
         let options = Options { memory_bytes, ..Options::default() };
         let opened = open(directory, options, answers.clone()).map_err(|error| format!("it does not open: {error}"))?;
         // As in production, each journal of a store gets a unique id.
         let id = u64::from(std::process::id()) << 32 | JOURNALS.fetch_add(1, Ordering::Relaxed);
-        opened.engine.keep_journal(directory, id).map_err(|error| format!("it has no journal: {error}"))?;
+        opened.engine.enable_journal(directory, id).map_err(|error| format!("it has no journal: {error}"))?;
         if opened.engine.log_bounds().0.is_none() && opened.state.applied().is_none() {
             opened.engine.save_vote(encode_vote(&Vote::new(1, 1)), Box::new(|result| result.expect("no disk error")));
             let blank = |index| encode(&Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()));
@@ -143,14 +143,14 @@ impl Member {
     }
 
     /// Applies one command on behalf of a user and returns its result.
-    pub async fn apply_as(&mut self, asker: Asker<'_>, command: Kind) -> ApplyResult {
+    pub async fn apply_as(&mut self, asker: Identity<'_>, command: Kind) -> ApplyResult {
         self.apply_all(vec![(asker, command)]).await.remove(0)
     }
 
     /// Applies commands as one batch, as openraft does under load, and returns their results.
-    pub async fn apply_all(&mut self, commands: Vec<(Asker<'_>, Kind)>) -> Vec<ApplyResult> {
+    pub async fn apply_all(&mut self, commands: Vec<(Identity<'_>, Kind)>) -> Vec<ApplyResult> {
         let count = commands.len();
-        let entry = |(index, (asker, command)): (u64, (Asker<'_>, Kind))| {
+        let entry = |(index, (asker, command)): (u64, (Identity<'_>, Kind))| {
             let payload = Payload { command: Some(proposal_as(asker, index, command)), membership: None };
             Entry::new(log_id(LogPosition { term: 1, index }), payload)
         };
@@ -184,14 +184,14 @@ impl Member {
     }
 
     /// Garbage-collects compacted revisions.
-    pub fn sweep(&self) {
+    pub fn run_gc(&self) {
         let store = self.opened.state.store();
         while store.compact_step().expect("a step") {}
     }
 
     /// Runs the store's full self-check.
     pub fn self_check(&self) -> Result<(), StorageError> {
-        let (store, mut check) = (self.opened.state.store(), Check::default());
+        let (store, mut check) = (self.opened.state.store(), CheckProgress::default());
         while !store.check_step(&mut check)? {}
         Ok(())
     }

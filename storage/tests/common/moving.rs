@@ -4,16 +4,16 @@ use super::Member;
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
 use rusd_storage::raft::types::{SnapshotMeta, TypeConfig};
-use rusd_storage::transfer::{Outgoing, Receiver, Transferred};
+use rusd_storage::transfer::{Outgoing, Receiver, SnapshotPayload};
 use rusd_storage::{LogPosition, Record};
 
 /// Maximum chunk size. It fits into the largest peer message.
 const CHUNK_BYTES_MAX: usize = 600 << 10;
 
 pub async fn outgoing(member: &mut Member) -> (SnapshotMeta, Outgoing) {
-    let snapshot: openraft::alias::SnapshotOf<TypeConfig, Transferred> =
+    let snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload> =
         member.opened.state_machine.get_current_snapshot().await.expect("no error").expect("something was applied");
-    let Transferred::Outgoing(outgoing) = snapshot.snapshot else { panic!("something to send") };
+    let SnapshotPayload::Outgoing(outgoing) = snapshot.snapshot else { panic!("something to send") };
     (snapshot.meta, outgoing)
 }
 
@@ -43,9 +43,9 @@ pub async fn switch(member: &mut Member, meta: &SnapshotMeta, receiver: Receiver
 
 /// All observable state: keys, history, leases with their keys, the number of alarms, the KV hash,
 /// and the applied position.
-pub type Visible = (Vec<rusd_storage::KeyValue>, Vec<Record>, Vec<(i64, Vec<Bytes>)>, usize, (u32, i64, i64), Option<LogPosition>);
+pub type VisibleState = (Vec<rusd_storage::KeyValue>, Vec<Record>, Vec<(i64, Vec<Bytes>)>, usize, (u32, i64, i64), Option<LogPosition>);
 
-pub fn visible(member: &Member) -> Visible {
+pub fn visible(member: &Member) -> VisibleState {
     member.self_check().expect("nothing is wrong with it");
     let state = &member.opened.state;
     let store = state.store();

@@ -22,13 +22,13 @@ enum Node {
 
 /// A change of a directory entry.
 #[derive(Clone, Debug)]
-enum Name {
+enum DirChange {
     Add(PathBuf, Node),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
 }
 
-impl Name {
+impl DirChange {
     fn concerns(&self, directory: &Path) -> bool {
         let within = |path: &Path| path.parent() == Some(directory);
         match self {
@@ -43,7 +43,7 @@ impl Name {
 }
 
 #[derive(Clone, Debug)]
-enum Change {
+enum DataChange {
     Write(u64, Arc<[u8]>),
     SetLen(u64),
 }
@@ -56,11 +56,11 @@ pub struct Disk {
     /// The names as the process sees them.
     current: Names,
     durable: Names,
-    names: Vec<Name>,
+    names: Vec<DirChange>,
     /// The durable contents of the files.
     files: Vec<Vec<u8>>,
     /// Pending changes of file contents (file, change), in the order in which they were made.
-    data: Vec<(usize, Change)>,
+    data: Vec<(usize, DataChange)>,
 }
 
 /// What happens to the pending changes.
@@ -128,13 +128,13 @@ impl Disk {
             Op::Mark(_) => {}
             Op::Create(path) => {
                 self.files.push(Vec::new());
-                self.name(Name::Add(path.clone(), Node::File(self.files.len() - 1)));
+                self.name(DirChange::Add(path.clone(), Node::File(self.files.len() - 1)));
             }
-            Op::Mkdir(path) => self.name(Name::Add(path.clone(), Node::Directory)),
-            Op::Rename(from, to) => self.name(Name::Rename(from.clone(), to.clone())),
-            Op::Remove(path) => self.name(Name::Remove(path.clone())),
-            Op::Write(path, at, bytes) => self.data.push((self.file(path), Change::Write(*at, bytes.clone()))),
-            Op::SetLen(path, len) => self.data.push((self.file(path), Change::SetLen(*len))),
+            Op::Mkdir(path) => self.name(DirChange::Add(path.clone(), Node::Directory)),
+            Op::Rename(from, to) => self.name(DirChange::Rename(from.clone(), to.clone())),
+            Op::Remove(path) => self.name(DirChange::Remove(path.clone())),
+            Op::Write(path, at, bytes) => self.data.push((self.file(path), DataChange::Write(*at, bytes.clone()))),
+            Op::SetLen(path, len) => self.data.push((self.file(path), DataChange::SetLen(*len))),
             Op::Sync(path) => {
                 let synced = self.file(path);
                 let files = &mut self.files;
@@ -160,7 +160,7 @@ impl Disk {
         }
     }
 
-    fn name(&mut self, name: Name) {
+    fn name(&mut self, name: DirChange) {
         make(&name, &mut self.current);
         self.names.push(name);
     }
@@ -173,7 +173,7 @@ impl Disk {
     }
 
     /// Whether any change is pending, and could be lost now.
-    pub fn waits(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         !self.data.is_empty() || !self.names.is_empty()
     }
 
@@ -236,22 +236,22 @@ impl Disk {
 }
 
 /// Applies a change of a name, as far as the image has the file or directory that it concerns.
-fn make(name: &Name, names: &mut Names) {
+fn make(name: &DirChange, names: &mut Names) {
     match name {
-        Name::Add(path, node) => {
+        DirChange::Add(path, node) => {
             names.insert(path.clone(), *node);
         }
-        Name::Rename(from, to) => {
+        DirChange::Rename(from, to) => {
             if let Some(node) = names.remove(from) {
                 names.insert(to.clone(), node);
             }
         }
         // Removes the name and everything below it that is still there.
-        Name::Remove(path) => names.retain(|known, _| !known.starts_with(path)),
+        DirChange::Remove(path) => names.retain(|known, _| !known.starts_with(path)),
     }
 }
 
-impl Change {
+impl DataChange {
     /// Applies the sectors of this change that `keep` accepts. `keep` receives the number of
     /// sectors that follow.
     fn make(&self, content: &mut Vec<u8>, mut keep: impl FnMut(u64) -> bool) {

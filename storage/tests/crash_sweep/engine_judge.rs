@@ -1,10 +1,10 @@
 //! Crash-consistency checker for the engine: opens a crash image and compares it with the model.
 
-use crate::engine_model::{Log, States, Step, entry, frame, states_after, states_on_the_way};
+use crate::engine_model::{Log, States, Step, entry, frame, states_after, states_are_intermediate};
 use crate::engine_trace::{ACKNOWLEDGED, Trace, options};
 use crate::record::Op;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, Shown, StateFrame};
+use rusd_storage::engine::{Completion, Engine, RecoveryEvent, StateFrame};
 use std::path::Path;
 use std::sync::mpsc::channel;
 
@@ -36,18 +36,18 @@ impl Progress {
 }
 
 /// The contents recovered from an image.
-struct Found {
+struct RecoveredState {
     log: Log,
     states: States,
     committed: Option<LogPosition>,
 }
 
-fn open(directory: &Path) -> Result<(Engine, Found), String> {
+fn open(directory: &Path) -> Result<(Engine, RecoveredState), String> {
     let mut frames: Vec<StateFrame> = Vec::new();
     let opened = Engine::open(directory, options(directory), &mut |shown| {
         match shown {
-            Shown::Frame(_, frame) => frames.push(frame),
-            Shown::Anew => frames.clear(),
+            RecoveryEvent::Frame(_, frame) => frames.push(frame),
+            RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
     });
@@ -73,20 +73,20 @@ fn open(directory: &Path) -> Result<(Engine, Found), String> {
     if recovered.last != log.last() {
         return Err(format!("it says that it reaches {:?}, its log reaches {:?}", recovered.last, log.last()));
     }
-    Ok((engine, Found { log, states, committed: recovered.committed }))
+    Ok((engine, RecoveredState { log, states, committed: recovered.committed }))
 }
 
 /// Checks an image. If `deep`, also appends an entry, reopens the store, and checks again.
-pub fn judge(directory: &Path, trace: &Trace, progress: &Progress, deep: bool) -> Result<(), String> {
+pub fn check_image(directory: &Path, trace: &Trace, progress: &Progress, deep: bool) -> Result<(), String> {
     let (engine, found) = open(directory)?;
     check(&found, trace, progress)?;
     if deep {
-        go_on(engine, directory, &found)?;
+        check_still_writable(engine, directory, &found)?;
     }
     Ok(())
 }
 
-fn check(found: &Found, trace: &Trace, progress: &Progress) -> Result<(), String> {
+fn check(found: &RecoveredState, trace: &Trace, progress: &Progress) -> Result<(), String> {
     let applied = found.states.last_key_value().map(|(_, span)| span.last);
     let last = found.log.last();
     if applied.map(|at| at.index) > last.map(|at| at.index) {
@@ -97,10 +97,10 @@ fn check(found: &Found, trace: &Trace, progress: &Progress) -> Result<(), String
     }
     // The log must be explained by one prefix of the steps, and the state by another. A snapshot is
     // in both or in neither.
-    let logs = explained(trace, progress, |step| !matches!(step, Step::State(_) | Step::Replace(..)), |log: &Log, step| log.after(step))
-        .filter(|(_, log, next)| *log == found.log || next.is_some_and(|next| log.on_the_way(next, &found.log)));
-    let states = explained(trace, progress, |step| matches!(step, Step::State(_) | Step::Replace(..) | Step::Install(_)), states_after)
-        .filter(|(_, states, next)| *states == found.states || next.is_some_and(|next| states_on_the_way(states, next, &found.states)));
+    let logs = allowed_values(trace, progress, |step| !matches!(step, Step::State(_) | Step::Replace(..)), |log: &Log, step| log.after(step))
+        .filter(|(_, log, next)| *log == found.log || next.is_some_and(|next| log.is_intermediate(next, &found.log)));
+    let states = allowed_values(trace, progress, |step| matches!(step, Step::State(_) | Step::Replace(..) | Step::Install(_)), states_after)
+        .filter(|(_, states, next)| *states == found.states || next.is_some_and(|next| states_are_intermediate(states, next, &found.states)));
     let (logs, states): (Vec<usize>, Vec<usize>) = (logs.map(|found| found.0).collect(), states.map(|found| found.0).collect());
     if logs.is_empty() {
         return Err(format!("its log matches no prefix of the steps: floor {:?}, last {last:?}, vote {}", found.log.floor, found.log.vote));
@@ -117,7 +117,7 @@ fn check(found: &Found, trace: &Trace, progress: &Progress) -> Result<(), String
 /// All values that the log or the state may have: one for each prefix of the steps that
 /// includes everything acknowledged. Each comes with the number of snapshots installed so far
 /// and the step after it.
-fn explained<'t, T: Clone + Default + 't>(
+fn allowed_values<'t, T: Clone + Default + 't>(
     trace: &'t Trace,
     progress: &'t Progress,
     concerns: impl Fn(&Step) -> bool + 't,
@@ -139,7 +139,7 @@ fn explained<'t, T: Clone + Default + 't>(
 }
 
 /// Checks that the store still works: it accepts another entry, and has everything after reopening.
-fn go_on(engine: Engine, directory: &Path, found: &Found) -> Result<(), String> {
+fn check_still_writable(engine: Engine, directory: &Path, found: &RecoveredState) -> Result<(), String> {
     let index = found.log.last().map_or(0, |last| last.index + 1);
     let position = LogPosition { term: 1 << 20, index };
     let (sender, receiver) = channel();

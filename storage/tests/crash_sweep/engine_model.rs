@@ -63,7 +63,7 @@ impl Log {
     }
 
     /// Whether `found` lies between this log and the log after `step`.
-    pub fn on_the_way(&self, step: &Step, found: &Self) -> bool {
+    pub fn is_intermediate(&self, step: &Step, found: &Self) -> bool {
         let after = self.after(step);
         if *found == after {
             return true;
@@ -99,7 +99,7 @@ pub fn states_after(states: &States, step: &Step) -> States {
 
 /// Whether `found` lies between `states` and the state after `step`. Frames are freed one after the
 /// other, so some of them may be left.
-pub fn states_on_the_way(states: &States, step: &Step, found: &States) -> bool {
+pub fn states_are_intermediate(states: &States, step: &Step, found: &States) -> bool {
     if *found == states_after(states, step) {
         return true;
     }

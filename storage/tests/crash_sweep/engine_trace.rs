@@ -5,7 +5,7 @@ use crate::engine_model::{Log, States, Step, entry, frame, installed, states_aft
 use crate::record::{self, Op};
 use crate::rng::Rng;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, FrameId, Options, Shown, Span};
+use rusd_storage::engine::{Completion, Engine, FrameId, Options, RecoveryEvent, Span};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
@@ -24,7 +24,7 @@ pub struct Trace {
 
 /// What kind of trace is recorded.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
+pub struct TraceOptions {
     pub steps: usize,
     /// Whether snapshots are installed, each from a Db of its own.
     pub installs: bool,
@@ -35,7 +35,7 @@ pub struct Shape {
 }
 
 struct Tracer {
-    shape: Shape,
+    shape: TraceOptions,
     /// `None` only between closing the engine and opening it again.
     engine: Option<Engine>,
     rng: Rng,
@@ -56,12 +56,12 @@ pub fn options(directory: &Path) -> Options {
 }
 
 /// Runs random steps, and records them.
-pub fn trace(directory: &Path, seed: u64, shape: Shape) -> Trace {
+pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
     let steps = shape.steps;
     record::start(directory);
     let (engine, _) = Engine::open(directory, options(directory), &mut |_| Ok(())).expect("a new store");
     if shape.journal {
-        engine.keep_journal(&directory.join(JOURNAL), u64::MAX).expect("a journal");
+        engine.enable_journal(&directory.join(JOURNAL), u64::MAX).expect("a journal");
     }
     let (log, states, ids) = (Log::default(), States::new(), BTreeMap::new());
     let known = BTreeMap::new();
@@ -257,14 +257,14 @@ impl Tracer {
         self.engine = None;
         let opened = Engine::open(directory, options(directory), &mut |shown| {
             match shown {
-                Shown::Frame(id, frame) => drop(ids.insert(frame.span.first.index, id)),
-                Shown::Anew => ids.clear(),
+                RecoveryEvent::Frame(id, frame) => drop(ids.insert(frame.span.first.index, id)),
+                RecoveryEvent::Reset => ids.clear(),
             }
             Ok(())
         });
         self.engine = Some(opened.expect("a whole store").0);
         if self.shape.journal {
-            self.engine().keep_journal(&directory.join(JOURNAL), self.steps.len() as u64).expect("a journal");
+            self.engine().enable_journal(&directory.join(JOURNAL), self.steps.len() as u64).expect("a journal");
         }
         self.ids = ids;
     }

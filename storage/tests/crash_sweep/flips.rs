@@ -4,7 +4,7 @@
 use crate::rng::Rng;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, FrameId, LogEntry, Options, Shown, Span, StateFrame};
+use rusd_storage::engine::{Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
@@ -34,7 +34,7 @@ fn wait(start: impl FnOnce(Completion)) {
 
 /// The content of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct Contents {
     log: Vec<LogEntry>,
     vote: Option<Bytes>,
     floor: Option<LogPosition>,
@@ -42,13 +42,13 @@ pub struct Held {
 }
 
 /// Opens a store, reads everything, and closes it.
-fn held(directory: &Path) -> Result<Held, String> {
+fn read_contents(directory: &Path) -> Result<Contents, String> {
     let mut frames = Vec::new();
     let options = Options { cache_bytes: 1 << 20, ..Options::default() };
     let opened = Engine::open(directory, options, &mut |shown| {
         match shown {
-            Shown::Frame(_, frame) => frames.push((frame.span.first.index, frame.span.last.index, frame.body)),
-            Shown::Anew => frames.clear(),
+            RecoveryEvent::Frame(_, frame) => frames.push((frame.span.first.index, frame.span.last.index, frame.body)),
+            RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
     });
@@ -56,12 +56,12 @@ fn held(directory: &Path) -> Result<Held, String> {
     frames.sort_unstable();
     let oldest = engine.log_bounds().0.map_or(0, |(oldest, _)| oldest);
     let log = engine.read_log(oldest, u64::MAX, usize::MAX).map_err(|error| error.to_string())?;
-    Ok(Held { log, vote: recovered.vote, floor: recovered.purged, frames })
+    Ok(Contents { log, vote: recovered.vote, floor: recovered.purged, frames })
 }
 
 /// Makes a small store that holds everything a store can hold: entries that were truncated and
 /// purged, a vote, frames of which some have replaced others, and runs if `runs` is set.
-pub fn store(directory: &Path, runs: bool) -> Held {
+pub fn store(directory: &Path, runs: bool) -> Contents {
     let (engine, _) = Engine::open(directory, Options::default(), &mut |_| Ok(())).expect("a new store");
     let len = if runs { 70_000 } else { 200 };
     for first in [0, 4, 8] {
@@ -76,7 +76,7 @@ pub fn store(directory: &Path, runs: bool) -> Held {
     wait(|done| engine.purge(position(3), done));
     engine.close().expect("a healthy disk");
     drop(engine);
-    held(directory).expect("a healthy store")
+    read_contents(directory).expect("a healthy store")
 }
 
 /// A file of the store.
@@ -153,16 +153,16 @@ pub fn damages(file: &File, bits: bool) -> Vec<Damage> {
 
 /// How many corruptions were detected, and how many were harmless.
 #[derive(Debug, Default)]
-pub struct Count {
+pub struct Outcomes {
     pub refused: usize,
     pub harmless: usize,
 }
 
 /// Corrupts one file of the store, opens the store, and counts the outcome.
-pub fn damage(directory: &Path, files: &[File], at: usize, damage: Damage, expected: &Held, count: &mut Count) {
-    put_back(directory, files, at, damage);
+pub fn damage(directory: &Path, files: &[File], at: usize, damage: Damage, expected: &Contents, count: &mut Outcomes) {
+    restore(directory, files, at, damage);
     let case = || format!("{} with {damage:?}", files[at].path.strip_prefix(directory).expect("inside").display());
-    match catch_unwind(AssertUnwindSafe(|| held(directory))) {
+    match catch_unwind(AssertUnwindSafe(|| read_contents(directory))) {
         Err(_) => panic!("{}: it panics", case()),
         Ok(Ok(found)) => {
             assert!(found == *expected, "{}: something else is served: {found:?}", case());
@@ -175,7 +175,7 @@ pub fn damage(directory: &Path, files: &[File], at: usize, damage: Damage, expec
     }
 }
 
-fn put_back(directory: &Path, files: &[File], damaged: usize, damage: Damage) {
+fn restore(directory: &Path, files: &[File], damaged: usize, damage: Damage) {
     std::fs::remove_dir_all(directory).expect("removable");
     for (at, File { path, content, len }) in files.iter().enumerate() {
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("creatable");

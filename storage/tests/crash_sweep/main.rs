@@ -20,14 +20,14 @@ mod rng;
 
 use disk::{Disk, LOSSES, Loss};
 use engine_judge::Progress;
-use engine_trace::{Shape, Trace};
+use engine_trace::{TraceOptions, Trace};
 use rng::Rng;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 /// Only one test may run at a time, because there is one recorder, and because `skip_syncs` affects
 /// the whole process.
-static ALONE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+static SERIAL: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
@@ -66,7 +66,7 @@ fn seed() -> u64 {
 }
 
 /// A crash point: the number of operations before the power cut, and what is lost.
-struct Point {
+struct CrashPoint {
     at: usize,
     loss: Loss,
     seed: u64,
@@ -74,17 +74,17 @@ struct Point {
 
 /// The points to be tested when `ops` are applied to `disk`: all that differ from the previous one,
 /// or `some` of them.
-fn points(disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point> {
+fn points(disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<CrashPoint> {
     points_of(part(), disk, ops, seed, some)
 }
 
 /// Like `points`, for a given shard.
-fn points_of(part: (u64, u64), mut disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<Point> {
+fn points_of(part: (u64, u64), mut disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<CrashPoint> {
     let mut all = Vec::new();
     for at in 0..=ops.len() {
         if !matches!(ops.get(at), Some(record::Op::Mark(_))) {
-            let losses = (0..).zip(LOSSES).filter(|(_, loss)| disk.waits() || *loss == Loss::Nothing);
-            all.extend(losses.map(|(number, loss)| Point { at, loss, seed: seed ^ (at as u64) << 4 ^ number }));
+            let losses = (0..).zip(LOSSES).filter(|(_, loss)| disk.has_pending() || *loss == Loss::Nothing);
+            all.extend(losses.map(|(number, loss)| CrashPoint { at, loss, seed: seed ^ (at as u64) << 4 ^ number }));
         }
         ops.get(at).into_iter().for_each(|op| disk.apply(op));
     }
@@ -97,9 +97,9 @@ fn points_of(part: (u64, u64), mut disk: Disk, ops: &[record::Op], seed: u64, so
 
 /// Replays the operations up to each point, builds its image, and checks it with `judge`. Returns
 /// the number of points.
-fn sweep<J>(mut disk: Disk, ops: &[record::Op], points: &[Point], mut judge: J) -> usize
+fn sweep<J>(mut disk: Disk, ops: &[record::Op], points: &[CrashPoint], mut judge: J) -> usize
 where
-    J: FnMut(&Path, &Point, &[record::Op]) -> Result<(), String>,
+    J: FnMut(&Path, &CrashPoint, &[record::Op]) -> Result<(), String>,
 {
     let (mut made, mut judged) = (0, 0);
     for point in points {
@@ -142,7 +142,7 @@ fn check_recording(ops: &[record::Op], directory: &Path) {
     assert!(same.status.success(), "something was not recorded:\n{}", String::from_utf8_lossy(&same.stdout));
 }
 
-fn engine_trace(seed: u64, shape: Shape) -> Trace {
+fn engine_trace(seed: u64, shape: TraceOptions) -> Trace {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path().join("member");
     std::fs::create_dir(&directory).expect("creatable");
@@ -166,13 +166,13 @@ fn rewritten(ops: &[record::Op]) -> u64 {
 }
 
 /// Sweeps a trace of the engine.
-fn sweep_engine(trace: &Trace, points: &[Point]) -> usize {
+fn sweep_engine(trace: &Trace, points: &[CrashPoint]) -> usize {
     record::skip_syncs(true);
     let (mut progress, mut seen) = (Progress::default(), 0);
     let judged = sweep(Disk::default(), &trace.ops, points, |image, point, made| {
         made[seen..].iter().for_each(|op| progress.see(op, trace));
         seen = made.len();
-        engine_judge::judge(image, trace, &progress, point.at % 4 == 0)
+        engine_judge::check_image(image, trace, &progress, point.at % 4 == 0)
     });
     record::skip_syncs(false);
     println!("{} steps, {} operations, {judged} images judged", trace.steps.len(), trace.ops.len());
@@ -181,15 +181,15 @@ fn sweep_engine(trace: &Trace, points: &[Point]) -> usize {
 
 #[test]
 fn the_recorder_sees_everything() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     assert!(record::works());
 }
 
 #[test]
 fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, Shape { steps: if full() { 500 } else { 250 }, installs: true, bulk: false, journal: false });
+    let trace = engine_trace(seed, TraceOptions { steps: if full() { 500 } else { 250 }, installs: true, bulk: false, journal: false });
     let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
     assert!(judged > 40, "only {judged} images were judged");
 }
@@ -197,9 +197,9 @@ fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
 /// Writes are acknowledged once the journal is synced, so the Db may lack them.
 #[test]
 fn the_journal_keeps_what_it_promised_at_every_cut() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, Shape { steps: if full() { 500 } else { 250 }, installs: true, bulk: false, journal: true });
+    let trace = engine_trace(seed, TraceOptions { steps: if full() { 500 } else { 250 }, installs: true, bulk: false, journal: true });
     let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
     assert!(judged > 40, "only {judged} images were judged");
 }
@@ -208,9 +208,9 @@ fn the_journal_keeps_what_it_promised_at_every_cut() {
 /// being overwritten.
 #[test]
 fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, Shape { steps: 1400, installs: false, bulk: true, journal: true });
+    let trace = engine_trace(seed, TraceOptions { steps: 1400, installs: false, bulk: true, journal: true });
     let mut points = points(Disk::default(), &trace.ops, seed, 8);
     // These images are large, so a full sweep takes only a quarter of the points.
     points.retain(|point| !full() || Rng::new(point.seed).below(4) == 0);
@@ -222,9 +222,9 @@ fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
 /// A second power cut hits during recovery.
 #[test]
 fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, Shape { steps: 150, installs: true, bulk: false, journal: false });
+    let trace = engine_trace(seed, TraceOptions { steps: 150, installs: true, bulk: false, journal: false });
     let mut first = points(Disk::default(), &trace.ops, seed, 3);
     first.retain(|point| !full() || Rng::new(point.seed).below(16) == 0);
     let (mut progress, mut seen, mut judged) = (Progress::default(), 0, 0);
@@ -233,7 +233,7 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
         seen = made.len();
         let before = Disk::of(image);
         record::start(image);
-        let result = engine_judge::judge(image, &trace, &progress, false);
+        let result = engine_judge::check_image(image, &trace, &progress, false);
         let ops = record::stop();
         result?;
         // The first cuts are already sharded. Sharding these too would leave most of them in no
@@ -241,7 +241,7 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
         let mut second = points_of(WHOLE, before.clone(), &ops, point.seed, 5);
         second.retain(|point| !full() || Rng::new(point.seed).below(2) == 0);
         record::skip_syncs(true);
-        judged += sweep(before, &ops, &second, |image, _, _| engine_judge::judge(image, &trace, &progress, true));
+        judged += sweep(before, &ops, &second, |image, _, _| engine_judge::check_image(image, &trace, &progress, true));
         record::skip_syncs(false);
         Ok(())
     });
@@ -251,7 +251,7 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
 
 #[test]
 fn a_member_keeps_what_it_acknowledged_at_every_cut() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     let seed = seed();
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let place = tempfile::tempdir().expect("a directory");
@@ -266,12 +266,12 @@ fn a_member_keeps_what_it_acknowledged_at_every_cut() {
         let marks = made[seen..].iter().filter_map(|op| if let record::Op::Mark(index) = op { Some(*index) } else { None });
         acknowledged = acknowledged.max(marks.max());
         seen = made.len();
-        runtime.block_on(member_trace::judge(image, &trace, acknowledged, point.at % 3 == 0))
+        runtime.block_on(member_trace::check_image(image, &trace, acknowledged, point.at % 3 == 0))
     });
     record::skip_syncs(false);
     println!(
         "{} entries, {} compactions, {} installs ({} resumed), {} operations, {judged} images judged",
-        trace.told.len(),
+        trace.states.len(),
         trace.compactions,
         trace.installs,
         trace.resumed,
@@ -281,13 +281,13 @@ fn a_member_keeps_what_it_acknowledged_at_every_cut() {
 }
 
 /// Flips bits or corrupts sectors in every file of a store: `some` of them, or all in a full sweep.
-fn spoil(bits: bool, some: u64) {
-    let _alone = ALONE.lock();
+fn corrupt(bits: bool, some: u64) {
+    let _alone = SERIAL.lock();
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path().join("member");
     let expected = flips::store(&directory, !bits);
     let files = flips::files(&directory);
-    let (mut rng, mut count) = (Rng::new(seed()), flips::Count::default());
+    let (mut rng, mut count) = (Rng::new(seed()), flips::Outcomes::default());
     record::skip_syncs(true);
     for (at, file) in files.iter().enumerate() {
         let mut damages = flips::damages(file, bits);
@@ -301,10 +301,10 @@ fn spoil(bits: bool, some: u64) {
 
 #[test]
 fn a_flipped_bit_is_never_served() {
-    spoil(true, 40);
+    corrupt(true, 40);
 }
 
 #[test]
 fn a_spoiled_sector_is_never_served() {
-    spoil(false, 30);
+    corrupt(false, 30);
 }

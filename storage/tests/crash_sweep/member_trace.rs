@@ -23,7 +23,7 @@ pub struct Trace {
     /// The file operations. A mark is the index of an entry that was acknowledged.
     pub ops: Vec<Op>,
     /// The expected state after each entry.
-    pub told: BTreeMap<u64, Told>,
+    pub states: BTreeMap<u64, ObservedState>,
     pub compactions: u64,
     pub installs: u64,
     /// Number of installs that resumed an interrupted transfer.
@@ -32,7 +32,7 @@ pub struct Trace {
 
 /// All state that readers can observe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct ObservedState {
     revision: i64,
     compact_revision: i64,
     hash: u32,
@@ -44,7 +44,7 @@ pub struct Told {
     alarms: usize,
 }
 
-impl Told {
+impl ObservedState {
     /// Reads all of it from a state.
     pub fn of(state: &State) -> Result<Self, String> {
         let store = state.store();
@@ -87,7 +87,7 @@ impl Told {
 struct Tracer {
     member: Member,
     rng: Rng,
-    told: BTreeMap<u64, Told>,
+    states: BTreeMap<u64, ObservedState>,
     compactions: u64,
     installs: u64,
     resumed: u64,
@@ -98,7 +98,7 @@ pub async fn trace(directory: &Path, seed: u64, entries: u64) -> Trace {
     let source = tempfile::tempdir().expect("a directory");
     record::start(directory);
     let member = Member::open_with(directory, 20_000);
-    let mut tracer = Tracer { member, rng: Rng::new(seed), told: BTreeMap::new(), compactions: 0, installs: 0, resumed: 0 };
+    let mut tracer = Tracer { member, rng: Rng::new(seed), states: BTreeMap::new(), compactions: 0, installs: 0, resumed: 0 };
     while tracer.member.next < entries {
         tracer.work().await;
         if tracer.rng.below(entries / 3) == 0 {
@@ -110,10 +110,10 @@ pub async fn trace(directory: &Path, seed: u64, entries: u64) -> Trace {
         }
     }
     tracer.synced().await;
-    let Tracer { member, told, compactions, installs, resumed, .. } = tracer;
+    let Tracer { member, states: told, compactions, installs, resumed, .. } = tracer;
     member.opened.engine.close().expect("a healthy disk");
     drop(member);
-    Trace { ops: record::stop(), told, compactions, installs, resumed }
+    Trace { ops: record::stop(), states: told, compactions, installs, resumed }
 }
 
 /// One of a few keys, so that each is written many times.
@@ -143,7 +143,7 @@ impl Tracer {
     async fn apply(&mut self, command: Kind) {
         let index = self.member.next;
         let _ = self.member.apply_then(command, move || record::mark(index)).await;
-        self.told.insert(index, Told::of(&self.member.opened.state).expect("readable"));
+        self.states.insert(index, ObservedState::of(&self.member.opened.state).expect("readable"));
     }
 
     async fn put(&mut self) {
@@ -219,13 +219,13 @@ impl Tracer {
         let mut other = Member::open_with(&directory, 20_000);
         let (meta, mut whole) = outgoing(&mut self.member).await;
         install(&mut other, &meta, chunks(&mut whole)).await;
-        self.ahead(&mut other).await;
+        self.advance_other(&mut other).await;
         let (_, mut first) = outgoing(&mut other).await;
         let first = chunks(&mut first);
         let mut receiver = Receiver::begin(self.member.opened.engine.clone()).expect("a partial store");
         feed(&mut receiver, &first[..self.rng.below(first.len() as u64) as usize]);
         let left = receiver.interrupted();
-        self.ahead(&mut other).await;
+        self.advance_other(&mut other).await;
         let (meta, mut second) = outgoing(&mut other).await;
         let left = left.filter(|left| second.resume(&left.progress()));
         self.resumed += u64::from(left.is_some());
@@ -237,19 +237,19 @@ impl Tracer {
     }
 
     /// Applies some entries on the other member that this one hasn't seen.
-    async fn ahead(&mut self, other: &mut Member) {
+    async fn advance_other(&mut self, other: &mut Member) {
         for _ in 0..1 + self.rng.below(20) {
             let key = key(&mut self.rng);
             let index = other.next;
             let _ = other.apply(Kind::Put(put(&key, "from the other", 0))).await;
-            self.told.insert(index, Told::of(&other.opened.state).expect("readable"));
+            self.states.insert(index, ObservedState::of(&other.opened.state).expect("readable"));
         }
     }
 }
 
 /// Opens an image, applies the entries that its log has beyond its state, and compares the result.
 /// If `deep`, it also compacts, restarts, and compares again.
-pub async fn judge(directory: &Path, trace: &Trace, acknowledged: Option<u64>, deep: bool) -> Result<(), String> {
+pub async fn check_image(directory: &Path, trace: &Trace, acknowledged: Option<u64>, deep: bool) -> Result<(), String> {
     let mut member = Member::try_open(directory, 20_000)?.replayed().await?;
     let last = compare(&member, trace, acknowledged)?;
     if deep {
@@ -270,7 +270,7 @@ fn compare(member: &Member, trace: &Trace, acknowledged: Option<u64>) -> Result<
         return Err(format!("it reaches entry {applied:?}, {acknowledged:?} was acknowledged"));
     }
     member.self_check().map_err(|error| error.to_string())?;
-    let Some(expected) = applied.and_then(|applied| trace.told.get(&applied)) else { return Ok(applied) };
-    let found = Told::of(&member.opened.state)?;
+    let Some(expected) = applied.and_then(|applied| trace.states.get(&applied)) else { return Ok(applied) };
+    let found = ObservedState::of(&member.opened.state)?;
     if found == *expected { Ok(applied) } else { Err(format!("at entry {applied:?}:\n{}", expected.difference(&found))) }
 }

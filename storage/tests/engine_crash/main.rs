@@ -22,7 +22,7 @@ use workload::Survivors;
 
 /// What the child has reported so far.
 #[derive(Default)]
-pub struct Said {
+pub struct Reported {
     /// The term of each acknowledged entry, by its index.
     acked: BTreeMap<u64, u64>,
     vote: u64,
@@ -31,7 +31,7 @@ pub struct Said {
     acks: u64,
 }
 
-impl Said {
+impl Reported {
     fn record(&mut self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
@@ -60,12 +60,12 @@ impl Said {
 }
 
 /// A running child process and the lines that it prints.
-pub struct Work {
+pub struct ChildProcess {
     child: Child,
     lines: Receiver<String>,
 }
 
-impl Work {
+impl ChildProcess {
     fn start(directory: &Path, seed: u64, die_at: &str) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("this binary"))
             .args(["--exact", "child", "--ignored", "--nocapture", "--test-threads=1"])
@@ -86,7 +86,7 @@ impl Work {
 
     /// Reads up to `lines` lines, until the timeout expires or the child exits.
     #[allow(clippy::disallowed_methods)] // The clock only chooses when to kill.
-    fn hear(&self, said: &mut Said, lines: u64, time: Duration) {
+    fn read_reports(&self, said: &mut Reported, lines: u64, time: Duration) {
         let end = Instant::now() + time;
         for _ in 0..lines {
             match self.lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
@@ -98,7 +98,7 @@ impl Work {
 
     /// Kills the child and reads its remaining lines. Unless `quiet`, the child must not have
     /// failed by itself.
-    fn kill(mut self, said: &mut Said, quiet: bool) {
+    fn kill(mut self, said: &mut Reported, quiet: bool) {
         let _ = self.child.kill();
         let output = self.child.wait_with_output().expect("the child's end");
         self.lines.iter().for_each(|line| said.record(&line));
@@ -109,7 +109,7 @@ impl Work {
 
 /// Only one test may run at a time: a child that another test forks would inherit the lock of this
 /// test's directory for a moment.
-static ALONE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+static SERIAL: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -122,21 +122,21 @@ fn seed() -> u64 {
 }
 
 /// When to kill the child: mostly while it works, and often while it opens the store.
-fn moment(rng: &mut Rng) -> (u64, Duration) {
+fn kill_point(rng: &mut Rng) -> (u64, Duration) {
     if rng.below(3) == 0 { (u64::MAX, Duration::from_micros(rng.below(30_000))) } else { (rng.below(150), Duration::from_secs(5)) }
 }
 
 #[test]
 fn a_killed_member_keeps_what_it_acknowledged() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("member");
     let mut rng = Rng::new(seed());
-    let mut said = Said::default();
+    let mut said = Reported::default();
     for round in 0..number("RUSD_ROUNDS", 8) {
-        let work = Work::start(&path, rng.next(), "");
-        let (lines, time) = moment(&mut rng);
-        work.hear(&mut said, lines, time);
+        let work = ChildProcess::start(&path, rng.next(), "");
+        let (lines, time) = kill_point(&mut rng);
+        work.read_reports(&mut said, lines, time);
         work.kill(&mut said, false);
         said.compare(&workload::survivors(&path), round);
     }
@@ -146,13 +146,13 @@ fn a_killed_member_keeps_what_it_acknowledged() {
 
 #[test]
 fn a_kill_at_any_step_of_an_install_leaves_the_old_or_the_new_store() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     for step in ["keys copied", "log copied", "synced", "pointed", "done"] {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("member");
-        let mut said = Said::default();
-        let work = Work::start(&path, 11, &format!("switch: {step}"));
-        work.hear(&mut said, u64::MAX, Duration::from_secs(60));
+        let mut said = Reported::default();
+        let work = ChildProcess::start(&path, 11, &format!("switch: {step}"));
+        work.read_reports(&mut said, u64::MAX, Duration::from_secs(60));
         work.kill(&mut said, false);
         let survivors = workload::survivors(&path);
         said.compare(&survivors, 0);
@@ -163,15 +163,15 @@ fn a_kill_at_any_step_of_an_install_leaves_the_old_or_the_new_store() {
 
 #[test]
 fn a_kill_at_any_step_of_a_move_leaves_the_same_store() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     for step in ["begun", "synced", "pointed", "done"] {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("member");
-        let mut said = Said::default();
+        let mut said = Reported::default();
         // The first move comes at once, when there is little to move; a later round has more.
         for round in 0..3 {
-            let work = Work::start(&path, 11 + round, &format!("move: {step}"));
-            work.hear(&mut said, u64::MAX, Duration::from_secs(60));
+            let work = ChildProcess::start(&path, 11 + round, &format!("move: {step}"));
+            work.read_reports(&mut said, u64::MAX, Duration::from_secs(60));
             work.kill(&mut said, false);
             said.compare(&workload::survivors(&path), round);
             assert_eq!(workload::databases(&path), 1, "the other one is removed");

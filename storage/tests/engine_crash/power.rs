@@ -7,7 +7,7 @@
 use super::rng::Rng;
 use super::skipped::skipped;
 use super::workload;
-use super::{ALONE, Said, Work, moment, number, seed};
+use super::{SERIAL, Reported, ChildProcess, kill_point, number, seed};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
@@ -66,7 +66,7 @@ impl Drop for Disk {
 
 #[test]
 fn a_power_cut_takes_nothing_that_was_acknowledged() {
-    let _alone = ALONE.lock();
+    let _alone = SERIAL.lock();
     let directory = tempfile::tempdir().expect("a directory");
     let disk = match Disk::new(directory.path()) {
         Ok(disk) => disk,
@@ -74,11 +74,11 @@ fn a_power_cut_takes_nothing_that_was_acknowledged() {
     };
     let member = disk.mount.join("member");
     let mut rng = Rng::new(seed());
-    let mut said = Said::default();
+    let mut said = Reported::default();
     for round in 0..number("RUSD_ROUNDS", 6) {
-        let work = Work::start(&member, rng.next(), "");
-        let (lines, time) = moment(&mut rng);
-        work.hear(&mut said, lines, time);
+        let work = ChildProcess::start(&member, rng.next(), "");
+        let (lines, time) = kill_point(&mut rng);
+        work.read_reports(&mut said, lines, time);
         disk.cut();
         // The child may have noticed the failing disk and reported it.
         work.kill(&mut said, true);

@@ -7,7 +7,7 @@
 use crate::rng::Rng;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, Faults, FrameId, LogEntry, Options, Shown, Span, StateFrame};
+use rusd_storage::engine::{Completion, Engine, Faults, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::Path;
@@ -41,7 +41,7 @@ fn wait(start: impl FnOnce(Completion)) {
     receiver.recv().expect("a completion is always called").expect("a healthy disk, until it is gone");
 }
 
-fn say(line: &str) {
+fn report(line: &str) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}").and_then(|()| out.flush()).expect("the test listens");
 }
@@ -74,19 +74,19 @@ struct Worker {
 
 /// Works until the test kills this process.
 pub fn work(directory: &Path, seed: u64, die_at: &str) {
-    say("opening");
+    report("opening");
     // The tail in memory is small, so that entries are read from frames, too.
     let options = Options { tail_bytes_max: 50_000, faults: Some(Arc::new(DieAt(die_at.into()))), ..Options::default() };
     let mut states = Vec::new();
     let (engine, recovered) = Engine::open(directory, options, &mut |shown| {
         match shown {
-            Shown::Frame(id, frame) => states.push((id, frame.span)),
-            Shown::Anew => states.clear(),
+            RecoveryEvent::Frame(id, frame) => states.push((id, frame.span)),
+            RecoveryEvent::Reset => states.clear(),
         }
         Ok(())
     })
     .expect("the store opens");
-    say("opened");
+    report("opened");
     states.sort_by_key(|(_, span)| span.first.index);
     let oldest = recovered.purged.map_or(0, |floor| floor.index + 1);
     let log = engine.read_log(oldest, u64::MAX, usize::MAX).expect("a readable log");
@@ -104,7 +104,7 @@ pub fn work(directory: &Path, seed: u64, die_at: &str) {
     worker.terms.extend(recovered.purged.map(|floor| (floor.index, floor.term)));
     let install_often = die_at.starts_with("switch");
     let mover = worker.engine.clone();
-    std::thread::spawn(move || move_always(&mover));
+    std::thread::spawn(move || relocate_forever(&mover));
     loop {
         match worker.rng.below(100) {
             0..5 => worker.truncate(),
@@ -120,11 +120,11 @@ pub fn work(directory: &Path, seed: u64, die_at: &str) {
 }
 
 /// Repeatedly relocates the store into a new file while the worker writes.
-fn move_always(engine: &Engine) {
+fn relocate_forever(engine: &Engine) {
     loop {
         // A snapshot install may cancel the relocation.
         if engine.relocate(&|_| ()).is_ok() {
-            say("M");
+            report("M");
         }
     }
 }
@@ -149,7 +149,7 @@ impl Worker {
             self.engine.save_committed(self.position(applied));
         }
         wait(|done| self.engine.append(entries, done));
-        say(&format!("A {} {first} {}", self.term, self.next - 1));
+        report(&format!("A {} {first} {}", self.term, self.next - 1));
     }
 
     fn truncate(&mut self) {
@@ -158,7 +158,7 @@ impl Worker {
             return;
         }
         let from = first + self.rng.below(self.next - first);
-        say(&format!("T {from}"));
+        report(&format!("T {from}"));
         let (sender, done) = mpsc::channel();
         self.engine.truncate(from, Box::new(move |result| drop(sender.send(result))));
         self.terms.split_off(&from);
@@ -173,7 +173,7 @@ impl Worker {
         self.vote += 1;
         let bytes = Bytes::copy_from_slice(&self.vote.to_le_bytes());
         wait(|done| self.engine.save_vote(bytes, done));
-        say(&format!("V {}", self.vote));
+        report(&format!("V {}", self.vote));
     }
 
     fn apply(&mut self) {
@@ -211,7 +211,7 @@ impl Worker {
         if upto == self.floor || !self.terms.contains_key(&upto) {
             return;
         }
-        say(&format!("P {upto}"));
+        report(&format!("P {upto}"));
         wait(|done| self.engine.purge(self.position(upto), done));
         self.floor = upto;
         self.terms = self.terms.split_off(&upto);
@@ -228,9 +228,9 @@ impl Worker {
         let installed = frame(at, at);
         let id = incoming.put_state(installed.clone()).expect("written");
         incoming.finish().expect("durable");
-        say(&format!("P {last}"));
+        report(&format!("P {last}"));
         wait(|done| self.engine.switch(incoming, at, done));
-        say("S");
+        report("S");
         self.states = [(id, installed.span)].into();
         self.floor = last;
         self.terms = self.terms.split_off(&last);
@@ -251,8 +251,8 @@ pub fn survivors(directory: &Path) -> Survivors {
     let mut states: Vec<StateFrame> = Vec::new();
     let opened = Engine::open(directory, Options::default(), &mut |shown| {
         match shown {
-            Shown::Frame(_, frame) => states.push(frame),
-            Shown::Anew => states.clear(),
+            RecoveryEvent::Frame(_, frame) => states.push(frame),
+            RecoveryEvent::Reset => states.clear(),
         }
         Ok(())
     });

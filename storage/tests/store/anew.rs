@@ -2,9 +2,9 @@
 //! it finds the new one, and must then discard them.
 
 use crate::common::Member;
-use crate::common::copies::{self, Copies};
+use crate::common::copies::{self, SyncCopies};
 use crate::common::moving::visible;
-use rusd_storage::engine::{Engine, Faults, FrameId, Options, Shown, Span, StateFrame};
+use rusd_storage::engine::{Engine, Faults, FrameId, Options, RecoveryEvent, Span, StateFrame};
 use rusd_storage::raft;
 use std::sync::{Arc, mpsc};
 
@@ -14,8 +14,8 @@ fn open(directory: &std::path::Path, faults: Option<Arc<dyn Faults>>) -> (Engine
     let (mut frames, mut anew) = (Vec::new(), 0);
     let opened = Engine::open(directory, Options { faults, ..Options::default() }, &mut |shown| {
         match shown {
-            Shown::Frame(id, frame) => frames.push((id, frame)),
-            Shown::Anew => {
+            RecoveryEvent::Frame(id, frame) => frames.push((id, frame)),
+            RecoveryEvent::Reset => {
                 anew += 1;
                 frames.clear();
             }
@@ -52,7 +52,7 @@ async fn frames_beside_the_one_that_replaces_them_leave_no_trace() {
     member.opened.engine.close().expect("closes");
     drop(member);
 
-    let copies = Arc::new(Copies::of(directory.path()));
+    let copies = Arc::new(SyncCopies::of(directory.path()));
     let (engine, frames, _) = open(directory.path(), Some(copies.clone()));
     assert!(frames.len() > 250, "a frame for every put");
     drop(copies.take());
@@ -67,7 +67,7 @@ async fn frames_beside_the_one_that_replaces_them_leave_no_trace() {
     for copy in &taken {
         let second = copies::copy(copy.path()).expect("it can be copied");
         both += open(second.path(), None).2;
-        let answers = Arc::new(crate::common::Answers::default());
+        let answers = Arc::new(crate::common::ResultCollector::default());
         let opened = raft::open(copy.path(), raft::Options::default(), answers.clone()).expect("the store opens");
         let next = opened.state.applied().expect("something was applied").index + 1;
         let member = Member { opened, answers, next }.replayed().await.expect("the log applies");

@@ -13,7 +13,7 @@ async fn member() -> (tempfile::TempDir, Member) {
 }
 
 #[tokio::test]
-async fn everybody_is_told_how_far_it_is() {
+async fn the_applied_position_is_reported_to_all() {
     let (_directory, mut member) = member().await;
     let published = member.opened.state.revision();
     member.put("a", "1").await.expect("a put");

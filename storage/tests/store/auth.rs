@@ -28,7 +28,7 @@ fn login(token: &str) -> Kind {
 }
 
 /// Enables auth; `alice` may write below `a`.
-async fn secured(member: &mut Member) {
+async fn enable_auth(member: &mut Member) {
     let steps = [
         add_user("root"),
         grant_role("root", "root"),
@@ -52,7 +52,7 @@ fn revision(member: &Member) -> u64 {
 async fn a_grant_counts_for_the_next_entry_of_its_batch() {
     let (directory, _) = directories();
     let mut member = Member::open(directory.path());
-    secured(&mut member).await;
+    enable_auth(&mut member).await;
     let now = revision(&member);
     let write = |key| Kind::Put(put(key, "v", 0));
     let results = member
@@ -76,7 +76,7 @@ async fn a_grant_counts_for_the_next_entry_of_its_batch() {
 async fn every_member_learns_of_tokens_and_the_state_keeps_none() {
     let (directory, _) = directories();
     let mut member = Member::open(directory.path());
-    secured(&mut member).await;
+    enable_auth(&mut member).await;
     let now = revision(&member);
     let index = member.next;
     let given = member.apply_as(("", now), login("one")).await;
@@ -115,7 +115,7 @@ async fn a_snapshot_brings_users_and_a_restart_keeps_them() {
     let (mut sender, mut receiver) = (Member::open(from.path()), Member::open(to.path()));
     receiver.apply(add_user("of the past")).await.expect("auth is off");
     let (state, before) = (receiver.opened.state.clone(), receiver.opened.state.auth());
-    secured(&mut sender).await;
+    enable_auth(&mut sender).await;
     let (meta, mut outgoing) = outgoing(&mut sender).await;
     install(&mut receiver, &meta, chunks(&mut outgoing)).await;
     assert_eq!((seen(&receiver), visible(&receiver)), (seen(&sender), visible(&sender)));
@@ -148,7 +148,7 @@ async fn a_put_takes_as_long_however_many_keys_its_lease_has() {
     let write = |key: usize, lease| operation::Operation::Put(put(&format!("a{key:06}"), "v", lease));
     let all = (0..KEYS).map(|key| Operation { operation: Some(write(key, 7)) }).collect();
     member.apply(Kind::Txn(Txn { success: all, ..Txn::default() })).await.expect("auth is off");
-    secured(&mut member).await;
+    enable_auth(&mut member).await;
     let now = revision(&member);
     let mut took = [Duration::ZERO; 2];
     for (lease, took) in [8, 7].into_iter().zip(&mut took) {
@@ -175,7 +175,7 @@ async fn ten_thousand_users_of_a_thousand_roles_move_and_stay() {
     const ROLES: usize = 1_000;
     let (from, to) = directories();
     let mut sender = Member::open(from.path());
-    secured(&mut sender).await;
+    enable_auth(&mut sender).await;
     let watch = Stopwatch::start();
     let role = |number: usize| format!("role{:03}", number % ROLES);
     let mut commands = Vec::new();

@@ -1,14 +1,14 @@
 //! Raft safety checks: operations that correct consensus never requests are rejected, and so are
 //! stores that no correct member can leave behind.
 
-use crate::common::{Answers, Member};
+use crate::common::{ResultCollector, Member};
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use rusd_storage::command::state::Image;
 use rusd_storage::engine::{Completion, Engine};
 use rusd_storage::raft::log_store::encode;
 use rusd_storage::raft::types::{Entry, Payload, Vote, log_id};
-use rusd_storage::raft::{End, Import, Options};
+use rusd_storage::raft::{ImportEnd, Import, Options};
 use rusd_storage::{LogPosition, StorageError};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -42,7 +42,7 @@ async fn member(directory: &Path) -> Member {
 }
 
 /// The error from opening a store.
-fn refusal(directory: &Path) -> String {
+fn open_error(directory: &Path) -> String {
     Member::try_open(directory, 1 << 20).map(|_| ()).expect_err("an inconsistent store is rejected")
 }
 
@@ -85,7 +85,7 @@ async fn a_log_newer_than_the_vote_is_damage() {
     let member = member(directory.path()).await;
     append(&member.opened.engine, [at(2, 6)]);
     drop(member);
-    let refused = refusal(directory.path());
+    let refused = open_error(directory.path());
     assert!(refused.contains("order of vote and log: the vote is of term 1, the last entry of term 2"), "{refused}");
 }
 
@@ -97,7 +97,7 @@ async fn another_entry_than_the_applied_one_is_damage() {
     durably(|done| member.opened.engine.truncate(5, done));
     append(&member.opened.engine, [at(2, 5), at(2, 6)]);
     drop(member);
-    let refused = refusal(directory.path());
+    let refused = open_error(directory.path());
     assert!(refused.contains("order of log and state: entry 5 was applied in term 1, the log has it in term 2"), "{refused}");
 }
 
@@ -107,9 +107,9 @@ fn an_import_knows_the_term_of_its_last_entry() {
     for (vote, expected) in [((1, 7), (2, 0)), ((2, 7), (2, 7)), ((3, 7), (3, 7))] {
         let directory = tempfile::tempdir().expect("a directory");
         let import = Import::begin(directory.path(), Options::default()).expect("an empty directory");
-        let end = End { image: Image::default(), applied: at(1, 5), floor: at(1, 5), vote, committed: at(1, 5) };
+        let end = ImportEnd { image: Image::default(), applied: at(1, 5), floor: at(1, 5), vote, committed: at(1, 5) };
         let entries = [Ok::<_, StorageError>((at(2, 6), None))].into_iter();
-        drop(import.finish(end, entries, Arc::new(Answers::default())).expect("a healthy disk"));
+        drop(import.finish(end, entries, Arc::new(ResultCollector::default())).expect("a healthy disk"));
         let member = Member::open(directory.path());
         let vote = member.opened.log_store.vote_cell().get().expect("a vote").leader_id;
         assert_eq!((vote.term, vote.voted_for), expected);

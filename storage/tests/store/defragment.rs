@@ -1,7 +1,7 @@
 //! Defragmentation at startup: an oversized file is rewritten, with the same content.
 
-use crate::common::moving::{Visible, visible};
-use crate::common::{Answers, Member, copies, put};
+use crate::common::moving::{VisibleState, visible};
+use crate::common::{ResultCollector, Member, copies, put};
 use rusd_storage::command::LeaseGrant;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::engine::{self, Faults};
@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 async fn restart(member: Member, directory: &Path, threshold: u64) -> Member {
     member.opened.engine.close().expect("closes");
     drop(member);
-    let answers = Arc::new(Answers::default());
+    let answers = Arc::new(ResultCollector::default());
     let options = Options { memory_bytes: MIB, defragment_from_bytes: Some(threshold), ..Options::default() };
     let opened = open(directory, options, answers.clone()).expect("the store opens");
     let next = opened.state.applied().expect("something was applied").index + 1;
@@ -24,7 +24,7 @@ async fn restart(member: Member, directory: &Path, threshold: u64) -> Member {
 
 /// Writes 40 MB of values, most of which are overwritten and compacted, and then some entries that
 /// are only in the log.
-pub async fn grown(directory: &Path) -> (Member, Visible) {
+pub async fn grown(directory: &Path) -> (Member, VisibleState) {
     let mut member = Member::open(directory);
     member.apply(Kind::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 })).await.expect("a lease");
     for round in 0..20 {
@@ -37,7 +37,7 @@ pub async fn grown(directory: &Path) -> (Member, Visible) {
     }
     member.delete("key10", "key20").await;
     member.compact(member.revision() - 1).await;
-    member.sweep();
+    member.run_gc();
     member.settle().await;
     for number in 0..30 {
         member.put(&format!("late{number}"), "v").await.expect("a put");
@@ -76,16 +76,16 @@ async fn a_file_that_is_mostly_unused_is_rewritten() {
 
 /// Simulates a crash at this step of the switch.
 #[derive(Debug)]
-struct EndAt(&'static str);
+struct CrashAt(&'static str);
 
-impl Faults for EndAt {
+impl Faults for CrashAt {
     fn at(&self, step: &'static str) -> std::io::Result<()> {
         if step == self.0 { Err(std::io::Error::other("the end")) } else { Ok(()) }
     }
 }
 
 #[tokio::test]
-async fn who_is_interrupted_has_the_old_store_or_the_new_one() {
+async fn an_interrupted_defragmentation_leaves_the_old_store_or_the_new_one() {
     let directory = tempfile::tempdir().expect("a directory");
     let (member, expected) = grown(directory.path()).await;
     member.opened.engine.close().expect("closes");
@@ -93,21 +93,21 @@ async fn who_is_interrupted_has_the_old_store_or_the_new_one() {
     for step in ["keys copied", "log copied", "synced", "pointed", "done"] {
         let copy = copies::copy(directory.path()).expect("it can be copied");
         let step = format!("switch: {step}").leak();
-        let engine = engine::Options { faults: Some(Arc::new(EndAt(step))), ..engine::Options::default() };
+        let engine = engine::Options { faults: Some(Arc::new(CrashAt(step))), ..engine::Options::default() };
         let options = Options { engine, defragment_from_bytes: Some(10 * MIB), ..Options::default() };
-        assert!(open(copy.path(), options, Arc::new(Answers::default())).is_err(), "{step}");
+        assert!(open(copy.path(), options, Arc::new(ResultCollector::default())).is_err(), "{step}");
         let member = Member::open(copy.path()).replayed().await.expect("the log applies");
         assert!(visible(&member) == expected, "{step}");
     }
 }
 
 #[tokio::test]
-async fn a_new_store_has_nothing_to_give_back() {
+async fn a_new_store_has_nothing_to_reclaim() {
     let directory = tempfile::tempdir().expect("a directory");
     let options = || Options { defragment_from_bytes: Some(1), ..Options::default() };
-    let opened = open(directory.path(), options(), Arc::new(Answers::default())).expect("a new store");
+    let opened = open(directory.path(), options(), Arc::new(ResultCollector::default())).expect("a new store");
     opened.engine.close().expect("closes");
     drop(opened);
-    let opened = open(directory.path(), options(), Arc::new(Answers::default())).expect("the store opens");
+    let opened = open(directory.path(), options(), Arc::new(ResultCollector::default())).expect("the store opens");
     assert_eq!(opened.state.applied(), None);
 }

@@ -1,9 +1,9 @@
 //! Model-based tests of the engine, across restarts, kills, corruption and failing disks.
 
-use crate::common::copies::Copies;
+use crate::common::copies::SyncCopies;
 use bytes::Bytes;
 use proptest::prelude::*;
-use rusd_storage::engine::{Engine, Faults, FrameId, LogEntry, Options, Recovered, Shown, Span, StateFrame};
+use rusd_storage::engine::{Engine, Faults, FrameId, LogEntry, Options, Recovered, RecoveryEvent, Span, StateFrame};
 use rusd_storage::{LogPosition, StorageError};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,8 +23,8 @@ fn open(path: &Path, options: Options) -> Result<(Engine, Recovered, BTreeMap<u6
     let mut frames = BTreeMap::new();
     let (engine, recovered) = Engine::open(path, options, &mut |shown| {
         match shown {
-            Shown::Frame(id, frame) => drop(frames.insert(id.0, frame.body)),
-            Shown::Anew => frames.clear(),
+            RecoveryEvent::Frame(id, frame) => drop(frames.insert(id.0, frame.body)),
+            RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
     })?;
@@ -232,7 +232,7 @@ fn runs_are_shown_once_however_little_memory_they_may_take() {
     for run_bytes_max in [0, 100_000, 400_000, usize::MAX] {
         let mut shown = Vec::new();
         let opened = Engine::open(directory.path(), Options { run_bytes_max, ..Options::default() }, &mut |frame| {
-            let Shown::Frame(id, frame) = frame else { panic!("nothing is void") };
+            let RecoveryEvent::Frame(id, frame) = frame else { panic!("nothing is void") };
             assert!(frame.body.iter().all(|byte| u64::from(*byte) == frame.span.first.index));
             shown.push((id, frame.body.len()));
             Ok(())
@@ -255,7 +255,7 @@ fn frames_that_a_newer_one_replaces_do_not_count() {
     let old: Vec<FrameId> = (0..300).map(|index| engine.put_state(state_frame(index, 200))).collect();
     wait(|done| engine.sync(done)).expect("synced");
     drop(engine);
-    let copies = Arc::new(Copies::of(directory.path()));
+    let copies = Arc::new(SyncCopies::of(directory.path()));
     let (engine, ..) = open(directory.path(), Options { faults: Some(copies.clone()), ..Options::default() }).expect("a whole store");
     drop(copies.take());
     let new = engine.replace_state(Some(state_frame(300, 80_000)), old.clone()).expect("a new frame");
@@ -267,8 +267,8 @@ fn frames_that_a_newer_one_replaces_do_not_count() {
         let mut frames = Vec::new();
         let (engine, _) = Engine::open(copy.path(), Options::default(), &mut |shown| {
             match shown {
-                Shown::Frame(id, _) => frames.push(id),
-                Shown::Anew => {
+                RecoveryEvent::Frame(id, _) => frames.push(id),
+                RecoveryEvent::Reset => {
                     anew += 1;
                     frames.clear();
                 }
@@ -297,7 +297,7 @@ fn purge_never_passes_the_state() {
 
 /// A caller that requests entry 3 and gets entry 6 would mistake it for entry 3.
 #[test]
-fn who_reads_from_the_purged_part_gets_nothing() {
+fn reading_purged_entries_returns_nothing() {
     for tail_bytes_max in [0, usize::MAX] {
         let directory = tempfile::tempdir().expect("a directory");
         let (engine, ..) = open(directory.path(), Options { tail_bytes_max, ..Options::default() }).expect("a new store");

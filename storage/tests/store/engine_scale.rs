@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, FrameId, LogEntry, Options, Shown, Span, StateFrame};
+use rusd_storage::engine::{Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc;
@@ -36,8 +36,8 @@ fn open(path: &Path, options: Options) -> (Engine, BTreeMap<u64, Bytes>) {
     let mut frames = BTreeMap::new();
     let opened = Engine::open(path, options, &mut |shown| {
         match shown {
-            Shown::Frame(id, frame) => assert!(frames.insert(id.0, frame.body).is_none(), "frame {} is shown twice", id.0),
-            Shown::Anew => frames.clear(),
+            RecoveryEvent::Frame(id, frame) => assert!(frames.insert(id.0, frame.body).is_none(), "frame {} is shown twice", id.0),
+            RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
     });

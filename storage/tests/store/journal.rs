@@ -39,7 +39,7 @@ fn killed() -> (tempfile::TempDir, tempfile::TempDir) {
     wait(|done| engine.append((0..10).map(entry).collect(), done));
     let format = || std::fs::read_to_string(directory.path().join("FORMAT")).expect("it reads");
     let before = format();
-    engine.keep_journal(disk.path(), 7).expect("a journal");
+    engine.enable_journal(disk.path(), 7).expect("a journal");
     assert_ne!(format(), before, "a build that knows no journals must not open this");
     wait(|done| engine.save_vote(b"first".to_vec().into(), done));
     for index in 10..50 {
@@ -59,7 +59,7 @@ fn killed() -> (tempfile::TempDir, tempfile::TempDir) {
 }
 
 #[test]
-fn what_the_journal_promised_is_there_after_a_kill() {
+fn acknowledged_writes_survive_a_kill() {
     let (directory, disk) = killed();
     let error = open(directory.path(), None).err().expect("the newest writes are missing").to_string();
     assert!(error.contains("--wal-dir") && error.contains("rusd-0000000000000007.journal"), "{error}");
@@ -115,7 +115,7 @@ fn a_journal_that_was_cut_is_refused() {
 fn a_journal_from_before_the_last_checkpoint_is_refused() {
     let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
     let (engine, _) = open(directory.path(), None).expect("a new store");
-    engine.keep_journal(disk.path(), 7).expect("a journal");
+    engine.enable_journal(disk.path(), 7).expect("a journal");
     let (mut journals, mut synced) = (Vec::new(), Vec::new());
     for index in 0..3 {
         journals.push(copy(disk.path()).expect("copied"));
@@ -143,7 +143,7 @@ fn a_journal_leaves_no_trace_that_earlier_releases_miss() {
         let (engine, _) = open(directory.path(), None).expect("a new store");
         wait(|done| engine.append((0..10).map(entry).collect(), done));
         if with_journal {
-            engine.keep_journal(directory.path(), 7).expect("a journal");
+            engine.enable_journal(directory.path(), 7).expect("a journal");
         }
         engine.close().expect("a healthy disk");
         std::fs::read(directory.path().join("db-1/SYNCED")).expect("it reads")[..12].to_vec()
@@ -177,7 +177,7 @@ fn without_its_journal_a_store_has_the_rest() {
 fn a_journal_that_goes_on_from_later_data_is_noticed() {
     let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
     let (engine, _) = open(directory.path(), None).expect("a new store");
-    engine.keep_journal(disk.path(), 7).expect("a journal");
+    engine.enable_journal(disk.path(), 7).expect("a journal");
     wait(|done| engine.append((0..10).map(entry).collect(), done));
     let before = copy(directory.path()).expect("copied");
     // This resets the journal.
@@ -193,21 +193,21 @@ fn a_journal_that_goes_on_from_later_data_is_noticed() {
 
 /// A data disk whose syncs start to fail.
 #[derive(Debug, Default)]
-struct Refuses(AtomicBool);
+struct FailingSyncs(AtomicBool);
 
-impl Faults for Refuses {
+impl Faults for FailingSyncs {
     fn before_sync(&self) -> std::io::Result<()> {
         if self.0.load(Ordering::SeqCst) { Err(std::io::Error::other("a fault of the test")) } else { Ok(()) }
     }
 }
 
 #[test]
-fn what_was_promised_outlives_a_failure_of_the_other_disk() {
+fn acknowledged_writes_survive_a_failure_of_the_data_disk() {
     let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
-    let refuses = Arc::new(Refuses::default());
+    let refuses = Arc::new(FailingSyncs::default());
     let options = Options { faults: Some(refuses.clone()), ..Options::default() };
     let (engine, _) = Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
-    engine.keep_journal(disk.path(), 7).expect("a journal");
+    engine.enable_journal(disk.path(), 7).expect("a journal");
     wait(|done| engine.save_vote(b"second".to_vec().into(), done));
     wait(|done| engine.append((0..10).map(entry).collect(), done));
     refuses.0.store(true, Ordering::SeqCst);
@@ -229,7 +229,7 @@ fn what_a_start_that_ended_early_has_left_is_removed() {
     std::fs::write(directory.path().join("rusd-0000000000000005.journal"), [0; 100]).expect("it writes");
     let (engine, _) = open(directory.path(), None).expect("that file isn't required");
     assert_eq!(journals(), 0);
-    engine.keep_journal(directory.path(), 5).expect("its name is free");
+    engine.enable_journal(directory.path(), 5).expect("its name is free");
     wait(|done| engine.append((0..3).map(entry).collect(), done));
     let left = copy(directory.path()).expect("copied");
     drop(engine);
@@ -245,7 +245,7 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
     let directory = tempfile::tempdir().expect("a directory");
     let options = Options { tail_bytes_max: 1000, ..Options::default() };
     let (engine, _) = Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
-    engine.keep_journal(directory.path(), 1).expect("a journal");
+    engine.enable_journal(directory.path(), 1).expect("a journal");
     let all = |upto: u64| (0..upto).map(entry).collect::<Vec<_>>();
     // More than the journal holds, including one piece that is larger than the whole journal.
     for (index, bytes) in (0..4000).map(|index| (index, if index % 1000 == 999 { 3 << 20 } else { 0 })) {

@@ -47,7 +47,7 @@ fn check(member: &Member, model: &Model, when: &str) {
 }
 
 #[tokio::test]
-async fn thousands_of_keys_are_what_a_map_says() {
+async fn thousands_of_keys_match_a_map() {
     let seed = std::env::var("RUSD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
     let mut state = seed;
@@ -70,7 +70,7 @@ async fn thousands_of_keys_are_what_a_map_says() {
         }
         check(&member, &model, &format!("round {round}: mostly deleted"));
         member.compact(member.revision() - random(20) as i64).await;
-        member.sweep();
+        member.run_gc();
         check(&member, &model, &format!("round {round}: compacted"));
         write(&mut member, &mut model, (0..2000).map(|_| random(KEYS)), 1).await;
         check(&member, &model, &format!("round {round}: written again"));

@@ -2,11 +2,11 @@
 //! rejected, and nothing is lost.
 
 use crate::common::moving::{chunks, directories, install, outgoing, visible};
-use crate::common::{Answers, Member, bytes, put};
+use crate::common::{ResultCollector, Member, bytes, put};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::state::{Image, Lease};
 use rusd_storage::command::*;
-use rusd_storage::raft::{End, Import, Options};
+use rusd_storage::raft::{ImportEnd, Import, Options};
 use rusd_storage::{KeyValue, LogPosition, REVISION_MAX, Record, Rejection, Revision, StorageError};
 use std::path::Path;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ fn record(main: i64, sub: i64, key: &str) -> Record {
 }
 
 /// A store with one key, whose revision was bumped to `newest`.
-fn jumped(directory: &Path, newest: i64) -> Result<(), StorageError> {
+fn bumped_store(directory: &Path, newest: i64) -> Result<(), StorageError> {
     let mut import = Import::begin(directory, Options::default())?;
     import.record(&record(2, 0, "old"))?;
     import.record(&Record { revision: Revision::new(newest, 0), ..Record::default() })?;
     let leases = [7, 8].map(|id| Lease { id, ttl_secs: 60, remaining_ttl_secs: 0, granted: 0 });
     let image = Image { compact_revision: newest, leases: leases.into(), ..Image::default() };
     let at = LogPosition { term: 1, index: 1 << 32 };
-    let end = End { image, applied: at, floor: at, vote: (1, 1), committed: at };
-    let opened = import.finish(end, std::iter::empty::<Result<_, StorageError>>(), Arc::new(Answers::default()))?;
+    let end = ImportEnd { image, applied: at, floor: at, vote: (1, 1), committed: at };
+    let opened = import.finish(end, std::iter::empty::<Result<_, StorageError>>(), Arc::new(ResultCollector::default()))?;
     opened.engine.close()
 }
 
@@ -47,7 +47,7 @@ async fn refuses_writes(member: &mut Member) {
 #[tokio::test]
 async fn the_last_revision_is_written_and_nothing_after_it() {
     let (directory, other) = directories();
-    jumped(directory.path(), REVISION_MAX - 2).expect("two are left");
+    bumped_store(directory.path(), REVISION_MAX - 2).expect("two are left");
     let mut member = Member::open(directory.path());
     member.apply(Kind::Put(put("leased", "1", 7))).await.expect("one but last");
     let last = member.put("last", "2").await.expect("the last");
@@ -63,7 +63,7 @@ async fn the_last_revision_is_written_and_nothing_after_it() {
     let hash = store.hash_kv(REVISION_MAX).expect("a hash");
     drop(store);
     member.compact(REVISION_MAX).await;
-    member.sweep();
+    member.run_gc();
     member.self_check().expect("it is whole");
 
     let (meta, mut outgoing) = outgoing(&mut member).await;
@@ -80,7 +80,7 @@ async fn the_last_revision_is_written_and_nothing_after_it() {
 #[tokio::test]
 async fn a_store_beyond_the_last_revision_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let error = jumped(directory.path(), i64::MAX).expect_err("beyond the last");
+    let error = bumped_store(directory.path(), i64::MAX).expect_err("beyond the last");
     assert!(error.to_string().contains("it exceeds the maximum revision 9223372036854775806"), "{error}");
 }
 

@@ -47,7 +47,7 @@ async fn leases_that_only_live_on_take_no_more_disk() {
     let mut most = 0;
     for round in 0..40 {
         checkpoint(&mut member, LEASES, 300 + round).await;
-        member.sweep();
+        member.run_gc();
         most = most.max(state_bytes(&mut member).await);
     }
     println!("{most} bytes at most for {LEASES} leases");
@@ -70,7 +70,7 @@ async fn images_leave_the_disk_from_among_living_keys() {
     let before = state_bytes(&mut member).await;
     let revision = member.revision();
     member.compact(revision).await;
-    member.sweep();
+    member.run_gc();
     let after = state_bytes(&mut member).await;
     println!("{before} bytes before the sweep, {after} after it, with {LEASES} leases");
     assert!(after < 3 << 20, "{after} bytes, of {before}");

@@ -53,7 +53,7 @@ async fn the_last_byte_counts_after_all_that_can_happen_to_keys() {
     check(&mut member, "deleted in part").await;
     member.compact(member.revision() - 3).await;
     check(&mut member, "compacted").await;
-    member.sweep();
+    member.run_gc();
     check(&mut member, "swept").await;
     let mut member = member.restart_with(directory.path(), MEMORY_BYTES).await;
     check(&mut member, "opened again").await;
@@ -79,8 +79,8 @@ async fn limits_outlive_the_command_that_set_them() {
         member.apply(Kind::SetClusterVersion(SetClusterVersion { version })).await.expect("a version");
     }
     member.settle().await;
-    member.opened.state.sweep_thoroughly();
-    member.sweep();
+    member.opened.state.request_full_gc();
+    member.run_gc();
     let mut member = member.restart(directory.path()).await;
     assert_eq!(member.put("/a/x", "y").await.err(), Some(Rejection::PrefixFull(PREFIX.into())));
     member.put("/a/x", "").await.expect("it fits exactly");

@@ -10,24 +10,24 @@ use rusd_storage::command::{ApplyResult, Proposal, Put, proposal::Command};
 use rusd_storage::engine;
 use rusd_storage::raft::log_store::encode_vote;
 use rusd_storage::raft::types::{Entry, Membership, Node, Payload, TypeConfig, Vote, log_id};
-use rusd_storage::raft::{LogStore, Opened, Options, ResultSink, StateMachine, open};
-use rusd_storage::transfer::{Receiver, Transferred};
+use rusd_storage::raft::{LogStore, OpenedStore, Options, ResultSink, StateMachine, open};
+use rusd_storage::transfer::{Receiver, SnapshotPayload};
 use rusd_storage::{LogPosition, StorageError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-struct Nobody;
+struct NullSink;
 
-impl ResultSink for Nobody {
+impl ResultSink for NullSink {
     fn applied(&self, _: u64, _: u64, _: LogPosition, _: ApplyResult) {}
     fn advanced(&self, _: LogPosition) {}
 }
 
 /// Opens a store; a new one votes for the leader of term 1.
-fn opened(path: &Path) -> Result<Opened, StorageError> {
-    let opened = open(path, Options { memory_bytes: 64 << 20, ..Options::default() }, Arc::new(Nobody))?;
+fn opened(path: &Path) -> Result<OpenedStore, StorageError> {
+    let opened = open(path, Options { memory_bytes: 64 << 20, ..Options::default() }, Arc::new(NullSink))?;
     if !opened.has_vote {
         opened.engine.save_vote(encode_vote(&Vote::new(1, 1)), Box::new(|result| result.expect("the disk is well")));
     }
@@ -41,7 +41,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
         let directory = tempfile::tempdir().expect("a directory");
         let engine = engine::Options { any_order: true, ..engine::Options::default() };
         let options = Options { engine, memory_bytes: 64 << 20, ..Options::default() };
-        let opened = open(directory.path(), options, Arc::new(Nobody)).expect("a new store");
+        let opened = open(directory.path(), options, Arc::new(NullSink)).expect("a new store");
         Ok((directory, opened.log_store, opened.state_machine))
     }
 }
@@ -63,7 +63,7 @@ async fn apply(machine: &mut StateMachine, entries: Vec<Entry>) {
     machine.apply(stream).await.expect("applied");
 }
 
-fn all(opened: &Opened) -> rusd_storage::RangeResult {
+fn all(opened: &OpenedStore) -> rusd_storage::RangeResult {
     let range = rusd_storage::command::Range { key: b"\0".as_slice().into(), range_end: b"\0".as_slice().into(), ..Default::default() };
     opened.state.store().range(&range).expect("readable")
 }
@@ -75,7 +75,7 @@ async fn a_snapshot_carries_everything() {
     let entries = (1..2000).map(|index| put(index, &format!("key{}", index % 300), &format!("value{index}")));
     apply(&mut sender.state_machine, entries.collect()).await;
     let snapshot = sender.state_machine.get_current_snapshot().await.expect("readable").expect("something was applied");
-    let Transferred::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
+    let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
 
     let mut receiver = opened(to.path()).expect("a new store");
     let mut incoming = Receiver::begin(receiver.engine.clone()).expect("a partial store");
@@ -87,7 +87,7 @@ async fn a_snapshot_carries_everything() {
 
     assert_eq!(all(&receiver), all(&sender));
     assert_eq!(receiver.state.applied(), sender.state.applied());
-    let hash = |opened: &Opened| opened.state.store().hash_kv(0).expect("hashed");
+    let hash = |opened: &OpenedStore| opened.state.store().hash_kv(0).expect("hashed");
     assert_eq!(hash(&receiver), hash(&sender));
     let (expected, hashed) = (all(&sender), hash(&sender));
     drop(receiver);
@@ -101,7 +101,7 @@ async fn a_garbled_snapshot_is_refused() {
     let mut sender = opened(from.path()).expect("a new store");
     apply(&mut sender.state_machine, (1..50).map(|index| put(index, "key", "value")).collect()).await;
     let snapshot = sender.state_machine.get_current_snapshot().await.expect("readable").expect("something was applied");
-    let Transferred::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
+    let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
     let receiver = opened(to.path()).expect("a new store");
     let mut incoming = Receiver::begin(receiver.engine.clone()).expect("a partial store");
     while let Some(chunk) = outgoing.next_chunk().expect("readable") {
@@ -144,7 +144,7 @@ async fn a_build_of_nothing_is_no_error() {
     assert_eq!(snapshot.meta.last_log_id, None);
 }
 
-async fn append(store: &Opened, entries: &[Entry]) {
+async fn append(store: &OpenedStore, entries: &[Entry]) {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let records = entries.iter().map(rusd_storage::raft::log_store::encode).collect();
     store.engine.append(records, Box::new(move |result| drop(sender.send(result))));
@@ -154,7 +154,7 @@ async fn append(store: &Opened, entries: &[Entry]) {
 /// This member knows only the first entry of its log to be committed, and it has voted in a later
 /// term than that of its last entry.
 #[tokio::test]
-async fn who_goes_on_alone_keeps_its_whole_log() {
+async fn force_new_cluster_keeps_the_whole_log() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut store = opened(directory.path()).expect("a new store");
     let nodes: BTreeMap<u64, Node> = (1..=3).map(|id| (id, Node { peer_urls: vec![format!("http://m{id}")] })).collect();
@@ -166,14 +166,14 @@ async fn who_goes_on_alone_keeps_its_whole_log() {
     append(&store, &tail).await;
     apply(&mut store.state_machine, vec![first]).await;
     store.log_store.save_vote(&Vote::new(7, 2)).await.expect("durable");
-    assert_eq!(store.will_be_alone(3).expect("readable"), None);
-    let forced = store.go_on_alone(3).await.expect("it has a node");
+    assert_eq!(store.pending_single_member_index(3).expect("readable"), None);
+    let forced = store.force_new_cluster(3).await.expect("it has a node");
     assert_eq!(forced, LogPosition { term: 8, index: 3000 });
     drop(store);
 
     let mut again = opened(directory.path()).expect("reopened");
     assert_eq!(again.newest_membership().expect("readable").voter_ids().collect::<Vec<_>>(), [3]);
-    assert_eq!(again.will_be_alone(3).expect("readable"), Some(3000), "a restart must wait for the entry");
+    assert_eq!(again.pending_single_member_index(3).expect("readable"), Some(3000), "a restart must wait for the entry");
     let vote = again.log_store.vote_cell().get().expect("a vote");
     assert_eq!((vote.leader_id.term, vote.leader_id.voted_for, vote.committed), (8, 3, false));
     let applied = again.state.applied().map_or(0, |at| at.index + 1);
@@ -182,5 +182,5 @@ async fn who_goes_on_alone_keeps_its_whole_log() {
     assert_eq!((all(&again).kvs.len(), again.state.applied()), (2999, Some(forced)));
     assert_eq!(again.state.members().iter().map(|member| member.id).collect::<Vec<_>>(), [3]);
     assert!(again.state.is_removed(1) && again.state.is_removed(2));
-    assert_eq!(again.will_be_alone(3).expect("readable"), None);
+    assert_eq!(again.pending_single_member_index(3).expect("readable"), None);
 }

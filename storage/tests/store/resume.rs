@@ -1,7 +1,7 @@
 //! Resumable snapshot transfer: an interrupted transfer continues from the same or another sender,
 //! or restarts where resuming would be wrong.
 
-use crate::common::moving::{Visible, chunks, feed, install, outgoing, switch, visible};
+use crate::common::moving::{VisibleState, chunks, feed, install, outgoing, switch, visible};
 use crate::common::{Member, put};
 use bytes::Bytes;
 use rusd_storage::command::proposal::Command as Kind;
@@ -15,7 +15,7 @@ const LEASE: i64 = 7;
 
 /// Makes revisions 2 to about 330: keys that are overwritten many times, some with a lease, some
 /// deleted, and one revision that fills several chunks.
-async fn past(member: &mut Member) {
+async fn write_history(member: &mut Member) {
     member.apply(Kind::LeaseGrant(LeaseGrant { id: LEASE, ttl_secs: 60 })).await.expect("a lease");
     for round in 0..6 {
         for key in 0..25 {
@@ -35,7 +35,7 @@ async fn past(member: &mut Member) {
 }
 
 /// The writes made after the first transfer was interrupted.
-async fn since(member: &mut Member) {
+async fn write_more(member: &mut Member) {
     // The lease may exist already.
     let _ = member.apply(Kind::LeaseGrant(LeaseGrant { id: LEASE + 1, ttl_secs: 60 })).await;
     member.apply(Kind::Put(put("key10", "another lease", LEASE + 1))).await.expect("a put");
@@ -50,12 +50,12 @@ async fn since(member: &mut Member) {
 }
 
 /// A member in a directory of its own.
-struct Home {
+struct TempMember {
     directory: TempDir,
     member: Member,
 }
 
-impl Home {
+impl TempMember {
     fn new() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let member = Member::open(directory.path());
@@ -73,14 +73,14 @@ impl Home {
 }
 
 /// What a receiver keeps after it got only these chunks.
-fn broken(home: &Home, chunks: &[Bytes]) -> Option<Receiver> {
+fn interrupted_receiver(home: &TempMember, chunks: &[Bytes]) -> Option<Receiver> {
     let mut receiver = Receiver::begin(home.member.opened.engine.clone()).expect("a partial store");
     feed(&mut receiver, chunks);
     receiver.interrupted()
 }
 
 /// Resumes or restarts the transfer. Returns whether it was resumed, and how many chunks it took.
-async fn complete(home: &mut Home, left: Option<Receiver>, meta: &SnapshotMeta, mut outgoing: Outgoing) -> (bool, usize) {
+async fn complete(home: &mut TempMember, left: Option<Receiver>, meta: &SnapshotMeta, mut outgoing: Outgoing) -> (bool, usize) {
     let resumes = left.as_ref().is_some_and(|left| outgoing.resume(&left.progress()));
     let rest = chunks(&mut outgoing);
     if !resumes {
@@ -104,7 +104,7 @@ fn hashes(member: &Member) -> Vec<(u32, i64, i64)> {
 }
 
 /// Asserts that a member has the expected state. A failure shows only what differs.
-fn assert_same(member: &Member, expected: &(Visible, Vec<(u32, i64, i64)>), when: &str) {
+fn assert_same(member: &Member, expected: &(VisibleState, Vec<(u32, i64, i64)>), when: &str) {
     let (found, wanted) = (visible(member), &expected.0);
     assert_eq!(found.0.len(), wanted.0.len(), "keys, {when}");
     let differing = found.1.iter().zip(&wanted.1).find(|(found, wanted)| found != wanted).map(|(found, _)| found.revision);
@@ -114,7 +114,7 @@ fn assert_same(member: &Member, expected: &(Visible, Vec<(u32, i64, i64)>), when
     assert_eq!(hashes(member), expected.1, "hashes, {when}");
 }
 
-fn db_directories(home: &Home) -> usize {
+fn db_directories(home: &TempMember) -> usize {
     let entries = std::fs::read_dir(home.path()).expect("a directory");
     entries.filter(|entry| entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with("db-")).count()
 }
@@ -130,8 +130,8 @@ async fn break_everywhere(first: &[Bytes], sender: &mut Member) -> Vec<i64> {
     };
     let (mut resumed, mut fresh) = (Vec::new(), 0);
     for length in 0..=first.len() {
-        let mut home = Home::new();
-        let left = broken(&home, &first[..length]);
+        let mut home = TempMember::new();
+        let left = interrupted_receiver(&home, &first[..length]);
         let from = left.as_ref().map_or(0, |left| left.progress().revision);
         let (went_on, sent) = complete(&mut home, left, &meta, outgoing(sender).await.1).await;
         if went_on {
@@ -143,11 +143,11 @@ async fn break_everywhere(first: &[Bytes], sender: &mut Member) -> Vec<i64> {
         // anything else.
         home.member.settle().await;
         assert_eq!(db_directories(&home), 1, "nothing is left over");
-        home.member.sweep();
+        home.member.run_gc();
         let mut home = home.restart().await;
         assert_same(&home.member, &expected, &format!("broken after chunk {length}, opened again"));
         // The receiver garbage-collects dead records and keeps working.
-        home.member.sweep();
+        home.member.run_gc();
         home.member.settle().await;
         assert_same(&home.member, &expected, &format!("broken after chunk {length}, swept"));
         let bytes = home.member.opened.engine.usage().frame_bytes;
@@ -162,8 +162,8 @@ async fn break_everywhere(first: &[Bytes], sender: &mut Member) -> Vec<i64> {
 }
 
 async fn first_part(compact: Option<i64>) -> (Member, TempDir, Vec<Bytes>) {
-    let Home { directory, mut member } = Home::new();
-    past(&mut member).await;
+    let TempMember { directory, mut member } = TempMember::new();
+    write_history(&mut member).await;
     if let Some(revision) = compact {
         member.compact(revision).await;
     }
@@ -177,9 +177,9 @@ async fn first_part(compact: Option<i64>) -> (Member, TempDir, Vec<Bytes>) {
 async fn a_newer_snapshot_goes_on_where_any_other_broke() {
     for compact in [None, Some(120)] {
         let (mut sender, _directory, first) = first_part(compact).await;
-        since(&mut sender).await;
+        write_more(&mut sender).await;
         // The result must not depend on the sender's GC progress.
-        sender.sweep();
+        sender.run_gc();
         let resumed = break_everywhere(&first, &mut sender).await;
         let frames = first.iter().filter(|chunk| chunk[0] == 2).count();
         println!("{} chunks, {frames} frames, went on {} times", first.len(), resumed.len());
@@ -192,31 +192,31 @@ async fn a_newer_snapshot_goes_on_where_any_other_broke() {
 #[tokio::test]
 async fn a_compaction_in_between_is_gone_on_from_only_above_it() {
     let (mut sender, _directory, first) = first_part(Some(60)).await;
-    since(&mut sender).await;
+    write_more(&mut sender).await;
     let compacted = 150;
     sender.compact(compacted).await;
-    sender.sweep();
+    sender.run_gc();
     let resumed = break_everywhere(&first, &mut sender).await;
     assert!(!resumed.is_empty() && resumed.iter().all(|revision| *revision >= compacted), "{resumed:?}");
     sender.compact(sender.revision()).await;
-    sender.sweep();
+    sender.run_gc();
     assert_eq!(break_everywhere(&first, &mut sender).await, []);
 }
 
 /// The content of a snapshot depends neither on the sender nor on its GC progress.
 #[tokio::test]
 async fn all_members_send_the_same() {
-    let (mut one, mut two) = (Home::new(), Home::new());
-    past(&mut one.member).await;
-    past(&mut two.member).await;
+    let (mut one, mut two) = (TempMember::new(), TempMember::new());
+    write_history(&mut one.member).await;
+    write_history(&mut two.member).await;
     two.member.compact(90).await;
-    two.member.sweep();
+    two.member.run_gc();
     one.member.compact(90).await;
     for home in [&mut one, &mut two] {
-        since(&mut home.member).await;
+        write_more(&mut home.member).await;
         home.member.compact(170).await;
     }
-    two.member.sweep();
+    two.member.run_gc();
     let mut sent = Vec::new();
     for home in [&mut one, &mut two] {
         let (_, mut outgoing) = outgoing(&mut home.member).await;
@@ -239,13 +239,13 @@ fn bodies(chunks: &[Bytes]) -> Vec<u8> {
 #[tokio::test]
 async fn a_transfer_may_break_again_and_again() {
     let (mut sender, _directory, first) = first_part(Some(60)).await;
-    let mut home = Home::new();
-    let mut left = broken(&home, &first[..first.len() - 2]).expect("nearly all of it");
+    let mut home = TempMember::new();
+    let mut left = interrupted_receiver(&home, &first[..first.len() - 2]).expect("nearly all of it");
     for round in 0..3 {
-        since(&mut sender).await;
+        write_more(&mut sender).await;
         if round == 1 {
             sender.compact(left.progress().revision).await;
-            sender.sweep();
+            sender.run_gc();
         }
         let (_, mut next) = outgoing(&mut sender).await;
         let before = left.progress();
@@ -258,22 +258,22 @@ async fn a_transfer_may_break_again_and_again() {
     let (meta, outgoing) = outgoing(&mut sender).await;
     assert!(complete(&mut home, Some(left), &meta, outgoing).await.0);
     assert_same(&home.member, &(visible(&sender), hashes(&sender)), "in the end");
-    home.member.sweep();
+    home.member.run_gc();
     let home = home.restart().await;
     assert_same(&home.member, &(visible(&sender), hashes(&sender)), "in the end");
 }
 
 #[tokio::test]
-async fn what_does_not_fit_begins_anew() {
+async fn a_mismatched_transfer_restarts() {
     let (mut old, _directory, _) = first_part(Some(60)).await;
-    let Home { directory: _newer_directory, member: mut newer } = Home::new();
-    past(&mut newer).await;
-    since(&mut newer).await;
+    let TempMember { directory: _newer_directory, member: mut newer } = TempMember::new();
+    write_history(&mut newer).await;
+    write_more(&mut newer).await;
     newer.compact(120).await;
     let (_, mut sent) = outgoing(&mut newer).await;
     let sent = chunks(&mut sent);
-    let home = Home::new();
-    let left = broken(&home, &sent[..sent.len() - 1]).expect("nearly all of it");
+    let home = TempMember::new();
+    let left = interrupted_receiver(&home, &sent[..sent.len() - 1]).expect("nearly all of it");
     let held = left.progress();
     let (_, mut offered) = outgoing(&mut old).await;
     assert!(!offered.resume(&held), "an older state, with less compacted");

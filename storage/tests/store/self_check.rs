@@ -6,24 +6,24 @@ use crate::common::{Member, put};
 use rusd_storage::apply::State;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::{Operation, Txn, operation};
-use rusd_storage::mvcc::Check;
+use rusd_storage::mvcc::CheckProgress;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Checks the current store again and again, while other threads compact it.
-struct Checking {
+struct BackgroundCheck {
     stop: Arc<AtomicBool>,
     passes: Arc<AtomicU64>,
     threads: Vec<std::thread::JoinHandle<()>>,
 }
 
-impl Checking {
+impl BackgroundCheck {
     fn of(state: &Arc<State>) -> Self {
         let (stop, passes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (checked, compacted, counted) = (state.clone(), state.clone(), passes.clone());
         let (until, also_until) = (stop.clone(), stop.clone());
         let check = move || {
-            let mut check = Check::default();
+            let mut check = CheckProgress::default();
             while !until.load(Ordering::Relaxed) {
                 let done = checked.store().check_step(&mut check).expect("nothing is wrong");
                 counted.fetch_add(u64::from(done), Ordering::Relaxed);
@@ -51,11 +51,11 @@ impl Checking {
 }
 
 #[tokio::test]
-async fn nothing_that_goes_on_is_taken_for_damage() {
+async fn concurrent_changes_are_not_reported_as_corruption() {
     let (from, to) = directories();
     let (mut sender, mut receiver) = (Member::open(from.path()), Member::open_with(to.path(), 100_000));
     for round in 0..4 {
-        let checking = [Checking::of(&sender.opened.state), Checking::of(&receiver.opened.state)];
+        let checking = [BackgroundCheck::of(&sender.opened.state), BackgroundCheck::of(&receiver.opened.state)];
         for step in 0..40u64 {
             let puts = (0..200).map(|key| put(&format!("key{:05}", (step * 200 + key) * 7919 % 6007), &"v".repeat(key as usize), 0));
             let success = puts.map(|put| Operation { operation: Some(operation::Operation::Put(put)) }).collect();
@@ -72,7 +72,7 @@ async fn nothing_that_goes_on_is_taken_for_damage() {
                 _ => {}
             }
         }
-        checking.into_iter().for_each(Checking::end);
+        checking.into_iter().for_each(BackgroundCheck::end);
         if round % 2 == 0 {
             sender.settle().await;
         }

@@ -5,7 +5,7 @@ use crate::common::put;
 use crate::defragment::{file_bytes, grown};
 use rusd_storage::LogPosition;
 use rusd_storage::command::proposal::Command as Kind;
-use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, Shown, Span, StateFrame};
+use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame};
 use std::sync::{Arc, mpsc};
 
 #[tokio::test]
@@ -25,7 +25,7 @@ async fn a_move_keeps_everything_and_a_restart_finds_it() {
 
 /// Entries are applied, frames are freed and log is purged while frames are copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writers_go_on_during_a_move() {
+async fn writes_continue_during_a_move() {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut member, _) = grown(directory.path()).await;
     let engine = member.opened.engine.clone();
@@ -38,7 +38,7 @@ async fn writers_go_on_during_a_move() {
         }
         member.settle().await;
         member.compact(member.revision() - 1).await;
-        member.sweep();
+        member.run_gc();
     }
     moves.await.expect("three moves");
     assert!(round > 0, "nothing was written meanwhile");
@@ -80,7 +80,7 @@ fn a_move_that_fails_at_any_step_leaves_a_store_that_opens() {
 
         let mut found = Vec::new();
         let mut visit = |shown| {
-            if let Shown::Frame(_, frame) = shown {
+            if let RecoveryEvent::Frame(_, frame) = shown {
                 found.push(frame.body.to_vec());
             }
             Ok(())

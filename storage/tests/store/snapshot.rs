@@ -46,11 +46,11 @@ async fn the_follower_of_the_old_state_follows_the_new_one() {
     let (meta, mut outgoing) = outgoing(&mut sender).await;
     install(&mut receiver, &meta, chunks(&mut outgoing)).await;
     receiver.compact(21).await;
-    receiver.sweep();
+    receiver.run_gc();
     let store = receiver.opened.state.store();
     assert_eq!(store.remaining_history(2, 21, usize::MAX).expect("it is all there").0.len(), 20);
     store.keep_from(22);
-    receiver.sweep();
+    receiver.run_gc();
     store.remaining_history(2, 21, usize::MAX).expect_err("the history is released");
 }
 

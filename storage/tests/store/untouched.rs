@@ -34,7 +34,7 @@ fn killed() -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let engine = open(directory.path(), false).expect("a new store");
     (0..40).for_each(|index| wait(|done| engine.append(vec![entry(index)], done)).expect("appended"));
-    engine.keep_journal(directory.path(), 7).expect("a journal");
+    engine.enable_journal(directory.path(), 7).expect("a journal");
     wait(|done| engine.append((40..50).map(entry).collect(), done)).expect("appended");
     let left = copy(directory.path()).expect("copied");
     std::fs::create_dir(left.path().join("db-2")).expect("a directory");
@@ -95,7 +95,7 @@ fn neither_does_one_that_finds_a_contradiction() {
     let before = files(directory.path());
     for defragment_from_bytes in [None, Some(0)] {
         let options = raft::Options { defragment_from_bytes, ..raft::Options::default() };
-        let error = raft::open(directory.path(), options, Arc::new(crate::common::Answers::default())).err().expect("it is refused");
+        let error = raft::open(directory.path(), options, Arc::new(crate::common::ResultCollector::default())).err().expect("it is refused");
         assert!(error.to_string().contains("order of vote and log"), "{error}");
         assert!(files(directory.path()) == before);
     }

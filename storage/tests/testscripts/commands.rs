@@ -1,6 +1,6 @@
 //! Parses script lines into log commands.
 
-use crate::parse::{self, Words};
+use crate::parse::{self, Args};
 use crate::script::Command as Told;
 use rusd_storage::command::compare::{Result as Is, Target};
 use rusd_storage::command::operation::Operation as Op;
@@ -8,7 +8,7 @@ use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
 
 /// `KEY VALUE [lease=ID] [+prev_kv] [+ignore_value] [+ignore_lease]`
-pub fn put(words: &mut Words<'_>) -> Put {
+pub fn put(words: &mut Args<'_>) -> Put {
     Put {
         key: words.bytes(),
         value: words.optional().map(parse::bytes).unwrap_or_default(),
@@ -20,14 +20,14 @@ pub fn put(words: &mut Words<'_>) -> Put {
 }
 
 /// `KEY [END] [+prev_kv]`
-pub fn delete(words: &mut Words<'_>) -> DeleteRange {
+pub fn delete(words: &mut Args<'_>) -> DeleteRange {
     DeleteRange { key: words.bytes(), range_end: words.optional().map(parse::bytes).unwrap_or_default(), prev_kv: words.flag("prev_kv") }
 }
 
 /// `KEY [END] [rev=N] [limit=N] [order=ASCEND|DESCEND]
 /// [by=VERSION|CREATE|MOD|VALUE] [+keys_only] [+count_only]`, and
 /// `[min_mod=N] [max_mod=N] [min_create=N] [max_create=N]`
-pub fn get(words: &mut Words<'_>) -> Range {
+pub fn get(words: &mut Args<'_>) -> Range {
     let order = words.text("order").map_or(SortOrder::None, |name| SortOrder::from_str_name(name).expect("an order"));
     let target = words.text("by").map_or(SortTarget::Key, |name| SortTarget::from_str_name(name).expect("a target"));
     Range {
@@ -48,7 +48,7 @@ pub fn get(words: &mut Words<'_>) -> Range {
 
 /// `TARGET(KEY[,END]) OPERATOR [WANTED]`. The target `always` and the operator `?` stand for values
 /// that no current client sends.
-fn compare(words: &mut Words<'_>) -> Compare {
+fn compare(words: &mut Args<'_>) -> Compare {
     let word = words.next();
     let (target, keys) = word.strip_suffix(')').and_then(|word| word.split_once('(')).expect("target(key)");
     let (key, end) = keys.split_once(',').unwrap_or((keys, "\"\""));
@@ -83,7 +83,7 @@ fn txn(lines: &[(usize, String)]) -> Txn {
         let deeper = lines[at..].iter().take_while(|(below, _)| *below > depth).count();
         let below = &lines[at..at + deeper];
         at += deeper;
-        let mut words = Words::of(line);
+        let mut words = Args::of(line);
         match words.next() {
             "if" => txn.compare.push(compare(&mut words)),
             "then" => txn.success.push(operation(&mut words, below)),
@@ -95,7 +95,7 @@ fn txn(lines: &[(usize, String)]) -> Txn {
     txn
 }
 
-fn operation(words: &mut Words<'_>, below: &[(usize, String)]) -> Operation {
+fn operation(words: &mut Args<'_>, below: &[(usize, String)]) -> Operation {
     let operation = match words.next() {
         "put" => Op::Put(put(words)),
         "get" => Op::Range(get(words)),
@@ -106,14 +106,14 @@ fn operation(words: &mut Words<'_>, below: &[(usize, String)]) -> Operation {
     Operation { operation: Some(operation) }
 }
 
-fn alarm(words: &mut Words<'_>) -> Kind {
+fn alarm(words: &mut Args<'_>) -> Kind {
     let action = if words.next() == "on" { alarm::Action::Activate } else { alarm::Action::Deactivate };
     let kind = AlarmType::from_str_name(words.next()).expect("an alarm");
     Kind::Alarm(Alarm { action: action as i32, member_id: words.number(), r#type: kind as i32 })
 }
 
 /// `on`, `off`
-fn auth(words: &mut Words<'_>) -> Kind {
+fn auth(words: &mut Args<'_>) -> Kind {
     match words.next() {
         "on" => Kind::AuthEnable(AuthEnable {}),
         "off" => Kind::AuthDisable(AuthDisable {}),
@@ -123,7 +123,7 @@ fn auth(words: &mut Words<'_>) -> Kind {
 
 /// `add NAME [HASH] [+no_password]`, `delete NAME`, `password NAME HASH`, `grant NAME ROLE`,
 /// `revoke NAME ROLE`
-fn user(words: &mut Words<'_>) -> Kind {
+fn user(words: &mut Args<'_>) -> Kind {
     let (verb, name) = (words.next(), words.name());
     match verb {
         "add" => {
@@ -140,7 +140,7 @@ fn user(words: &mut Words<'_>) -> Kind {
 
 /// `add NAME`, `delete NAME`, `grant NAME READ|WRITE|READWRITE KEY [END] [+etcd]`, `grant NAME`
 /// without a permission, `revoke NAME KEY [END]`
-fn role(words: &mut Words<'_>) -> Kind {
+fn role(words: &mut Args<'_>) -> Kind {
     let (verb, name) = (words.next(), words.name());
     match verb {
         "add" => Kind::RoleAdd(RoleAdd { name }),
@@ -163,7 +163,7 @@ fn role(words: &mut Words<'_>) -> Kind {
 }
 
 /// `KIND NAME MOST`, or without `MOST` to remove it
-fn limit(words: &mut Words<'_>) -> Kind {
+fn limit(words: &mut Args<'_>) -> Kind {
     let kind = limit::Kind::from_str_name(words.next()).expect("a kind of limit") as i32;
     let (name, most) = (words.bytes(), words.optional().map(|most| most.parse().expect("a number")));
     let limit = Limit { kind, name, most: most.unwrap_or_default() };
@@ -172,7 +172,7 @@ fn limit(words: &mut Words<'_>) -> Kind {
 }
 
 /// The log command that a line describes; `None` if the line isn't a command of the log.
-pub fn of(told: &Told, words: &mut Words<'_>, name: &str) -> Option<Kind> {
+pub fn of(told: &Told, words: &mut Args<'_>, name: &str) -> Option<Kind> {
     Some(match name {
         "put" => Kind::Put(put(words)),
         "del" => Kind::DeleteRange(delete(words)),
@@ -204,7 +204,7 @@ pub fn of(told: &Told, words: &mut Words<'_>, name: &str) -> Option<Kind> {
 }
 
 /// `ID URL...`
-fn record(words: &mut Words<'_>) -> MemberRecord {
+fn record(words: &mut Args<'_>) -> MemberRecord {
     let pending_voter = words.flag("voter");
     MemberRecord {
         id: words.number(),
@@ -217,7 +217,7 @@ fn record(words: &mut Words<'_>) -> MemberRecord {
 
 /// A change of a member's record: `add [+voter] ID URL...`, `remove ID`, `promote ID`,
 /// `keep-only ID`, `update ID URL...`.
-pub fn change(words: &mut Words<'_>) -> change_member::Change {
+pub fn change(words: &mut Args<'_>) -> change_member::Change {
     match words.next() {
         "add" => change_member::Change::Add(record(words)),
         "update" => change_member::Change::Update(record(words)),

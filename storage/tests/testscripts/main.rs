@@ -18,11 +18,11 @@ mod teller;
 
 use script::Script;
 use std::path::{Path, PathBuf};
-use teller::Teller;
+use teller::Runner;
 
 /// How a script is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Telling {
+enum RunMode {
     /// The commands run as they are written.
     AsWritten,
     /// The commands run as they are written, and no value stays in memory.
@@ -32,14 +32,14 @@ enum Telling {
     Disturbed(usize),
 }
 
-const TELLINGS: [Telling; 4] = [Telling::AsWritten, Telling::NothingResident, Telling::Disturbed(0), Telling::Disturbed(1)];
+const RUN_MODES: [RunMode; 4] = [RunMode::AsWritten, RunMode::NothingResident, RunMode::Disturbed(0), RunMode::Disturbed(1)];
 
 /// Does one of three things in turn: a kill and log replay; a snapshot transfer to a new member; or
 /// a restart from frames.
-async fn disturb(teller: &mut Teller, turn: usize) {
+async fn disturb(teller: &mut Runner, turn: usize) {
     match turn % 3 {
         0 => teller.restart().await,
-        1 => teller.moves().await,
+        1 => teller.transfer_snapshot().await,
         _ => {
             teller.settle().await;
             teller.restart().await;
@@ -47,7 +47,7 @@ async fn disturb(teller: &mut Teller, turn: usize) {
     }
 }
 
-fn stories() -> Vec<PathBuf> {
+fn script_paths() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut directories = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts")];
     while let Some(directory) = directories.pop() {
@@ -60,12 +60,12 @@ fn stories() -> Vec<PathBuf> {
     found
 }
 
-async fn tell(script: &Script, telling: Telling) -> Vec<String> {
-    let mut teller = Teller::new(if telling == Telling::NothingResident { 0 } else { 1 << 20 });
+async fn run_script(script: &Script, telling: RunMode) -> Vec<String> {
+    let mut teller = Runner::new(if telling == RunMode::NothingResident { 0 } else { 1 << 20 });
     let mut answers = Vec::new();
     for (at, block) in script.blocks.iter().enumerate() {
         answers.push(teller.block(&block.commands).await);
-        if let Telling::Disturbed(first) = telling {
+        if let RunMode::Disturbed(first) = telling {
             disturb(&mut teller, at + first).await;
         }
     }
@@ -77,13 +77,13 @@ async fn check(path: PathBuf, rewrite: bool) -> Vec<String> {
     let text = std::fs::read_to_string(&path).expect("a readable story");
     let mut script = Script::parse(&text).unwrap_or_else(|reason| panic!("{}: {reason}", path.display()));
     if rewrite {
-        let answers = tell(&script, Telling::AsWritten).await;
+        let answers = run_script(&script, RunMode::AsWritten).await;
         script.blocks.iter_mut().zip(answers).for_each(|(block, answer)| block.answer = answer);
         std::fs::write(&path, script.text()).expect("a writable story");
     }
     let mut wrong = Vec::new();
-    for telling in TELLINGS.into_iter().filter(|telling| *telling == Telling::AsWritten || !script.once) {
-        let answers = tell(&script, telling).await;
+    for telling in RUN_MODES.into_iter().filter(|telling| *telling == RunMode::AsWritten || !script.once) {
+        let answers = run_script(&script, telling).await;
         for (block, answer) in script.blocks.iter().zip(answers) {
             if block.answer != answer {
                 wrong.push(format!("{} ({telling:?})\n{}----\n{}but now:\n{answer}", path.display(), block.commands.text(), block.answer));
@@ -94,10 +94,10 @@ async fn check(path: PathBuf, rewrite: bool) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn stories_end_as_written() {
+async fn scripts_match_their_golden_output() {
     let rewrite = std::env::var_os("RUSD_REWRITE").is_some();
     let only = std::env::var("RUSD_STORY").unwrap_or_default();
-    let stories = stories();
+    let stories = script_paths();
     assert!(stories.len() > 20, "only {} stories were found", stories.len());
     let told: Vec<_> =
         stories.into_iter().filter(|path| path.to_string_lossy().contains(&only)).map(|path| tokio::spawn(check(path, rewrite))).collect();

@@ -6,12 +6,12 @@
 use bytes::Bytes;
 
 /// The unread arguments of one command.
-pub struct Words<'a> {
+pub struct Args<'a> {
     line: &'a str,
     words: std::collections::VecDeque<&'a str>,
 }
 
-impl<'a> Words<'a> {
+impl<'a> Args<'a> {
     /// Splits a line into arguments.
     pub fn of(line: &'a str) -> Self {
         Self { line, words: line.split_whitespace().collect() }

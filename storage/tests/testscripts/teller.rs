@@ -2,7 +2,7 @@
 
 use crate::commands;
 use crate::common::Member;
-use crate::parse::{self, Words};
+use crate::parse::{self, Args};
 use crate::script::{Command, Commands};
 use crate::show;
 use openraft::storage::RaftStateMachine;
@@ -10,12 +10,12 @@ use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::{ChangeMember, change_member::Change};
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::raft::types::{Membership, Node, Payload};
-use rusd_storage::transfer::{Receiver, Transferred};
+use rusd_storage::transfer::{Receiver, SnapshotPayload};
 use std::collections::{BTreeMap, BTreeSet};
 use tempfile::TempDir;
 
 /// The member that a script runs on.
-pub struct Teller {
+pub struct Runner {
     directory: TempDir,
     member: Option<Member>,
     memory_bytes: u64,
@@ -24,7 +24,7 @@ pub struct Teller {
     nodes: BTreeMap<u64, Node>,
 }
 
-impl Teller {
+impl Runner {
     /// A new member without data.
     pub fn new(memory_bytes: u64) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
@@ -48,10 +48,10 @@ impl Teller {
     }
 
     /// Moves the state to a new member, as a snapshot.
-    pub async fn moves(&mut self) {
+    pub async fn transfer_snapshot(&mut self) {
         let snapshot = self.member().opened.state_machine.get_current_snapshot().await.expect("no error");
         let Some(snapshot) = snapshot else { return };
-        let Transferred::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("something to send") };
+        let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("something to send") };
         let directory = tempfile::tempdir().expect("a directory");
         let mut member = Member::open_with(directory.path(), self.memory_bytes);
         let mut receiver = Receiver::begin(member.opened.engine.clone()).expect("a partial store");
@@ -77,7 +77,7 @@ impl Teller {
     }
 
     async fn command(&mut self, told: &Command) -> String {
-        let mut words = Words::of(&told.line);
+        let mut words = Args::of(&told.line);
         let mut name = words.next();
         // `as USER [at=AUTH_REVISION] COMMAND`, and `login USER TOKEN [at=AUTH_REVISION]`. The
         // default is the current auth revision.
@@ -96,18 +96,18 @@ impl Teller {
         } else if let Some(answer) = self.step(name, &mut words).await {
             answer
         } else {
-            self.ask(name, &mut words).unwrap_or_else(|| panic!("{:?} is no command", told.line))
+            self.query(name, &mut words).unwrap_or_else(|| panic!("{:?} is no command", told.line))
         };
         words.end();
         answer
     }
 
     /// Runs a command that doesn't go through the log.
-    async fn step(&mut self, name: &str, words: &mut Words<'_>) -> Option<String> {
+    async fn step(&mut self, name: &str, words: &mut Args<'_>) -> Option<String> {
         match name {
             "restart" => self.restart().await,
             "settle" => self.settle().await,
-            "move" => self.moves().await,
+            "move" => self.transfer_snapshot().await,
             // This does all physical compaction.
             "erase" => while self.member().opened.state.store().compact_step().expect("no error") {},
             // This counts the bytes of all frames, including those of the log.
@@ -131,12 +131,12 @@ impl Teller {
     }
 
     /// `repeat TIMES KEY VALUE` puts a key several times. `%` stands for the number of the round.
-    async fn repeat(&mut self, words: &mut Words<'_>) -> String {
+    async fn repeat(&mut self, words: &mut Args<'_>) -> String {
         let (times, key, value) = (words.number::<u64>(), words.next(), words.next());
         let mut last = String::new();
         for round in 0..times {
             let line = format!("{} {}", key.replace('%', &round.to_string()), value.replace('%', &round.to_string()));
-            let put = commands::put(&mut Words::of(&line));
+            let put = commands::put(&mut Args::of(&line));
             last = show::result(&self.member().apply(Kind::Put(put)).await);
         }
         last
@@ -176,12 +176,12 @@ impl Teller {
     }
 
     /// Runs a read-only query.
-    fn ask(&mut self, name: &str, words: &mut Words<'_>) -> Option<String> {
+    fn query(&mut self, name: &str, words: &mut Args<'_>) -> Option<String> {
         let state = self.member().opened.state.clone();
         let store = state.store();
         Some(match name {
-            "get" => answered(store.range(&commands::get(words)), |result| show::range(&result)),
-            "history" => answered(store.history(words.number(), words.number(), usize::MAX), |(records, next)| {
+            "get" => format_read(store.range(&commands::get(words)), |result| show::range(&result)),
+            "history" => format_read(store.history(words.number(), words.number(), usize::MAX), |(records, next)| {
                 format!("{}next {next}\n", records.iter().map(show::record).collect::<String>())
             }),
             // This shows the records that a snapshot would contain.
@@ -189,7 +189,7 @@ impl Teller {
                 let (records, _) = store.pinned_history(&store.pin(), 0, usize::MAX).expect("readable");
                 records.iter().map(show::record).collect()
             }
-            "hash" => answered(store.hash_kv(words.option("rev")), |(hash, compacted, revision)| {
+            "hash" => format_read(store.hash_kv(words.option("rev")), |(hash, compacted, revision)| {
                 format!("{hash:08x} of revision {revision}, compacted at {compacted}\n")
             }),
             "state" => {
@@ -224,7 +224,7 @@ impl Teller {
             "removed" => format!("{}\n", if state.is_removed(words.number()) { "removed for ever" } else { "not removed" }),
             "cluster-version" => format!("{:?}\n", state.cluster_version()),
             // All limits, with the size of the keys that they are for.
-            "limits" => show::limits(&state.limits().view(), |prefix| store.whole(prefix).sum.bytes),
+            "limits" => show::limits(&state.limits().view(), |prefix| store.prefix_total(prefix).sum.bytes),
             "readers" => format!("from protocol {} on\n", state.oldest_reader()),
             "downgrading" => format!("{:?}, can be read from protocol {} on\n", state.downgrade(), state.oldest_reader()),
             _ => return None,
@@ -232,7 +232,7 @@ impl Teller {
     }
 }
 
-fn answered<T>(result: Result<T, impl Into<ReadError>>, show: impl FnOnce(T) -> String) -> String {
+fn format_read<T>(result: Result<T, impl Into<ReadError>>, show: impl FnOnce(T) -> String) -> String {
     match result.map_err(Into::into) {
         Ok(answer) => show(answer),
         Err(ReadError::Rejected(rejection)) => format!("refused: {rejection}\n"),

@@ -7,11 +7,11 @@ mod table;
 
 use crate::cluster::corruption::altered_cluster;
 use crate::cluster::histories::{STEADY, disaster, move_leader, must_have, put, restored, save};
-use crate::cluster::operator::{QUICK, add, id_of, insist_removed, newcomer, start_joining, wait_equal};
+use crate::cluster::operator::{QUICK, add, id_of, remove_with_retry, newcomer, start_joining, wait_equal};
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, find_tool, ports, rusd, skipped};
+use crate::harness::{TEST_TIMEOUT, find_tool, ports, rusd, skipped};
 use obey::obey;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use std::process::Command;
 const FORCE: &str = "--force-new-cluster";
 
 /// Starts a member that is expected to exit. Returns its log.
-async fn last_words(cluster: &mut Cluster, member: usize) -> String {
+async fn log_of_failed_start(cluster: &mut Cluster, member: usize) -> String {
     cluster.start(member);
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
@@ -55,7 +55,7 @@ async fn a_member_whose_disk_is_not_mounted_finds_its_data_again() {
     cluster.kill(2);
     let (data_dir, disk) = (cluster.members[2].data_dir.clone(), cluster.root().join("disk"));
     fs::rename(&data_dir, &disk).expect("unmounted");
-    let said = last_words(&mut cluster, 2).await;
+    let said = log_of_failed_start(&mut cluster, 2).await;
     let (asked, removed) = (said.find("is mounted"), said.find("replace it"));
     assert!(asked.is_some() && asked < removed, "{said}");
     let _ = fs::remove_dir_all(&data_dir);
@@ -70,7 +70,7 @@ async fn a_member_that_has_lost_its_data_is_replaced() {
     let mut cluster = three().await;
     cluster.kill(2);
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
-    let said = last_words(&mut cluster, 2).await;
+    let said = log_of_failed_start(&mut cluster, 2).await;
     obey(&mut cluster, 2, &[0, 1], &said).await;
     healthy(&cluster, &[0, 1, 2]).await;
 }
@@ -84,7 +84,7 @@ async fn without_a_majority_the_one_with_data_goes_on_first() {
         cluster.kill(member);
         fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
     }
-    let said = last_words(&mut cluster, 1).await;
+    let said = log_of_failed_start(&mut cluster, 1).await;
     assert!(said.contains("first start a member that has its data with --force-new-cluster"), "{said}");
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
@@ -94,7 +94,7 @@ async fn without_a_majority_the_one_with_data_goes_on_first() {
     obey(&mut cluster, 1, &[0], &said).await;
     // The third member keeps its original flags.
     cluster.initial_cluster = listed;
-    let said = last_words(&mut cluster, 2).await;
+    let said = log_of_failed_start(&mut cluster, 2).await;
     obey(&mut cluster, 2, &[0, 1], &said).await;
     healthy(&cluster, &[0, 1, 2]).await;
     // The leftover flag is reported as already applied.
@@ -126,11 +126,11 @@ async fn a_flag_that_is_no_longer_needed_is_taken_out() {
 async fn a_removed_member_comes_back() {
     let mut cluster = three().await;
     let id = id_of(&cluster, 0, 2).await;
-    insist_removed(&cluster, 0, id).await;
+    remove_with_retry(&cluster, 0, id).await;
     assert_eq!(cluster.members[2].process().wait().await.code(), Some(0));
     assert!(cluster.log(2).contains("To rejoin"), "{}", cluster.log(2));
     cluster.kill(2);
-    let said = last_words(&mut cluster, 2).await;
+    let said = log_of_failed_start(&mut cluster, 2).await;
     assert!(said.contains("data-dir used by this member must be removed"), "{said}");
     obey(&mut cluster, 2, &[0, 1], &said).await;
     healthy(&cluster, &[0, 1, 2]).await;
@@ -139,7 +139,7 @@ async fn a_removed_member_comes_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_differs_is_replaced() {
     let (mut cluster, _) = altered_cluster(&["--feature-gates=InitialCorruptCheck=true"]).await;
-    let said = last_words(&mut cluster, 1).await;
+    let said = log_of_failed_start(&mut cluster, 1).await;
     obey(&mut cluster, 1, &[0, 2], &said).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
     put(&cluster, 1, "after").await;
@@ -153,7 +153,7 @@ fn restore(cluster: &mut Cluster, backup: &Path) {
     let mut command = Command::new(rusd());
     command.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(&it.data_dir).args(["--name", &it.name]);
     command.args(["--initial-cluster", &cluster.initial_cluster, "--initial-advertise-peer-urls", &it.peer_url()]);
-    let ended = run(command, PATIENCE);
+    let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
@@ -165,7 +165,7 @@ async fn the_only_member_that_is_damaged_is_restored() {
     let backup = save(&cluster, "backup.db");
     cluster.kill(0);
     fs::write(cluster.members[0].data_dir.join("member/identity.json"), "{}").expect("it writes");
-    let said = last_words(&mut cluster, 0).await;
+    let said = log_of_failed_start(&mut cluster, 0).await;
     assert!(said.contains("restore from a backup if there is no quorum without it"), "{said}");
     restore(&mut cluster, &backup);
     cluster.start(0);
@@ -178,17 +178,17 @@ async fn the_only_member_that_is_damaged_is_restored() {
 async fn an_etcd_without_its_database_is_restored() {
     let Some(etcd) = find_tool("etcd") else { return skipped("an etcd's data dir", "tools/bin/etcd is missing") };
     let mut cluster = Cluster::prepare(1, &[]);
-    cluster.members[0].program = etcd;
+    cluster.members[0].binary = etcd;
     cluster.start(0);
     cluster.wait_ready(0).await;
     let url = [cluster.members[0].client_url()];
     assert_eq!(etcdctl(&url, &["put", "kept", "here"]).code, Some(0));
     let backup = save(&cluster, "backup.db");
     cluster.terminate(0).await;
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     let (database, disk) = (cluster.members[0].data_dir.join("member/snap/db"), cluster.root().join("disk"));
     fs::rename(&database, &disk).expect("unmounted");
-    let said = last_words(&mut cluster, 0).await;
+    let said = log_of_failed_start(&mut cluster, 0).await;
     assert!(said.contains("Check that its disk is mounted") && said.contains("restore a snapshot to an empty --data-dir"), "{said}");
     restore(&mut cluster, &backup);
     cluster.start(0);
@@ -208,7 +208,7 @@ async fn an_etcd_without_its_database_is_restored() {
 async fn an_etcd_that_was_killed_is_started_once_more() {
     let Some(etcd) = find_tool("etcd") else { return skipped("an etcd's data dir", "tools/bin/etcd is missing") };
     let mut cluster = Cluster::prepare(1, &[]);
-    cluster.members[0].program = etcd;
+    cluster.members[0].binary = etcd;
     cluster.start(0);
     cluster.wait_ready(0).await;
     let url = [cluster.members[0].client_url()];
@@ -221,14 +221,14 @@ async fn an_etcd_that_was_killed_is_started_once_more() {
     let added = etcdctl(&url, &["member", "add", "x", "--learner", &format!("--peer-urls=http://127.0.0.1:{}", ports::free())]);
     assert_eq!(added.code, Some(0), "{added:?}");
     cluster.kill(0);
-    let etcd = std::mem::replace(&mut cluster.members[0].program, rusd());
-    let said = last_words(&mut cluster, 0).await;
+    let etcd = std::mem::replace(&mut cluster.members[0].binary, rusd());
+    let said = log_of_failed_start(&mut cluster, 0).await;
     assert!(said.contains("start this etcd once more, and stop it with SIGTERM"), "{said}");
-    cluster.members[0].program = etcd;
+    cluster.members[0].binary = etcd;
     cluster.start(0);
     cluster.wait_ready(0).await;
     cluster.terminate(0).await;
-    cluster.members[0].program = rusd();
+    cluster.members[0].binary = rusd();
     cluster.members[0].flags.clear();
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -242,7 +242,7 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     // The other two still have a quorum.
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
-    let said = last_words(&mut cluster, 0).await;
+    let said = log_of_failed_start(&mut cluster, 0).await;
     assert!(said.contains("start without the flag. To remove them anyway, stop them first"), "{said}");
     cluster.members[0].flags.retain(|flag| flag != FORCE);
     cluster.start(0);
@@ -254,7 +254,7 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     // At first its data dir is misspelled.
     let right = cluster.members[0].data_dir.clone();
     cluster.members[0].data_dir.set_extension("wrong");
-    let said = last_words(&mut cluster, 0).await;
+    let said = log_of_failed_start(&mut cluster, 0).await;
     assert!(said.contains("holds none. Check that its disk is mounted and that --data-dir is right"), "{said}");
     cluster.members[0].data_dir = right;
     cluster.start(0);
@@ -272,7 +272,7 @@ async fn in_the_place_of_a_learner_a_voter_goes_on() {
     cluster.wait_ready(learner).await;
     (0..2).for_each(|member| cluster.kill(member));
     cluster.members[learner].flags.push(FORCE.into());
-    let said = last_words(&mut cluster, learner).await;
+    let said = log_of_failed_start(&mut cluster, learner).await;
     assert!(said.contains("use the data dir of a voter"), "{said}");
     cluster.members[0].flags.push(FORCE.into());
     cluster.start(0);
@@ -281,11 +281,11 @@ async fn in_the_place_of_a_learner_a_voter_goes_on() {
 }
 
 /// Some members were restored, and one returns with the old data. Either incarnation can be chosen.
-async fn two_histories(theirs: bool) {
+async fn two_incarnations(theirs: bool) {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let backup = disaster(&mut cluster).await;
     restored(&mut cluster, &[0, 1], &backup).await;
-    let said = last_words(&mut cluster, 2).await;
+    let said = log_of_failed_start(&mut cluster, 2).await;
     if theirs {
         assert!(said.contains("If theirs are, keep a copy of this data dir, and replace it"), "{said}");
         obey(&mut cluster, 2, &[0, 1], &said).await;
@@ -302,19 +302,19 @@ async fn two_histories(theirs: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_histories_the_restored_one_goes_on() {
-    two_histories(true).await;
+    two_incarnations(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_histories_the_old_one_goes_on() {
-    two_histories(false).await;
+    two_incarnations(false).await;
 }
 
 fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
     let mut copy = Command::new("cp");
     copy.arg("-r").args([from, to]);
-    assert_eq!(run(copy, PATIENCE).code, Some(0));
+    assert_eq!(run(copy, TEST_TIMEOUT).code, Some(0));
 }
 
 /// The last surviving member has a rolled-back disk. The marker file that blocks its start explains
@@ -333,7 +333,7 @@ async fn a_member_that_was_set_back_goes_on_if_it_is_alone() {
     wait_equal(&cluster, &[0, 1, 2]).await;
     cluster.kill(2);
     copy(&image, &data_dir);
-    last_words(&mut cluster, 2).await;
+    log_of_failed_start(&mut cluster, 2).await;
     let file = fs::read_to_string(data_dir.join("member/SET-BACK")).expect("it is marked");
     assert!(file.contains("With --force-new-cluster this member still starts"), "{file}");
     (0..2).for_each(|member| cluster.kill(member));
@@ -376,7 +376,7 @@ async fn only_one_remembers(it_counts: bool) {
     for _ in 0..60 {
         put(&cluster, 0, "instead").await;
     }
-    let said = last_words(&mut cluster, 2).await;
+    let said = log_of_failed_start(&mut cluster, 2).await;
     assert!(said.contains("has committed entries up to") && said.contains("keep this data dir"), "{said}");
     if it_counts {
         (0..2).for_each(|member| cluster.kill(member));
@@ -406,13 +406,13 @@ async fn what_only_one_remembers_is_given_up() {
 async fn a_taken_port_is_replaced() {
     let mut cluster = Cluster::prepare(1, &[]);
     let taken = std::net::TcpListener::bind(("127.0.0.1", cluster.members[0].client_port)).expect("a port");
-    let said = last_words(&mut cluster, 0).await;
+    let said = log_of_failed_start(&mut cluster, 0).await;
     assert!(said.contains("--listen-client-urls chooses another port"), "{said}");
     let port = ports::free();
     cluster.members[0].flags.push(format!("--listen-client-urls=http://127.0.0.1:{port}"));
     cluster.start(0);
     cluster.wait_ready(0).await;
-    Client::patient(&format!("http://127.0.0.1:{port}")).put("k", "v").await.expect("a put");
+    Client::long_timeout(&format!("http://127.0.0.1:{port}")).put("k", "v").await.expect("a put");
     drop(taken);
 }
 
@@ -441,7 +441,7 @@ async fn a_backup_is_unpacked_or_copied_once_more() {
     let shell = |line: &str| {
         let mut command = Command::new("sh");
         command.current_dir(cluster.root()).args(["-c", line]);
-        run(command, PATIENCE)
+        run(command, TEST_TIMEOUT)
     };
     assert_eq!(shell(&format!("gzip -c <{} >{}", backup.display(), packed.display())).code, Some(0));
     let bytes = fs::read(&backup).expect("it reads");

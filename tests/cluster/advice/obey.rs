@@ -3,7 +3,7 @@
 use crate::cluster::operator::ctl;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
-use crate::harness::{PATIENCE, eventually, rusd};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd};
 use std::fs;
 use std::process::Command;
 
@@ -29,7 +29,7 @@ async fn execute(cluster: &Cluster, member: usize, others: &[usize], command: &s
     let type_in = |words: &[String]| {
         let mut command = Command::new(rusd());
         command.args(&words[1..]).arg("--wait=false");
-        run(command, PATIENCE)
+        run(command, TEST_TIMEOUT)
     };
     let first = type_in(&[all, vec![format!("--endpoints={}", endpoints.join(","))]].concat());
     if first.code != Some(0) {

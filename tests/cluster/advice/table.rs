@@ -67,7 +67,7 @@ const FOLLOWED: &[(&str, &str)] = &[
 ];
 
 /// Phrases that mark a message as advising an action on members or data.
-const TELLING: &[&str] = &[
+const REMEDY_PHRASES: &[&str] = &[
     "remove it",
     "remove this",
     "must be removed",
@@ -144,7 +144,7 @@ fn texts(source: &str) -> Vec<String> {
 }
 
 /// All server messages that advise an action.
-fn telling() -> Vec<(String, String)> {
+fn remedies() -> Vec<(String, String)> {
     let (mut found, mut open) = (Vec::new(), CRATES.map(|folder| root().join(folder)).to_vec());
     while let Some(path) = open.pop() {
         let name = path.strip_prefix(root()).expect("it is below").display().to_string();
@@ -157,7 +157,7 @@ fn telling() -> Vec<(String, String)> {
             let all = texts(&std::fs::read_to_string(&path).expect("it reads"));
             let tells = |text: &String| {
                 let small = text.to_lowercase();
-                small.contains(' ') && TELLING.iter().any(|word| small.contains(word)) && !FACTS.iter().any(|fact| text.contains(fact))
+                small.contains(' ') && REMEDY_PHRASES.iter().any(|word| small.contains(word)) && !FACTS.iter().any(|fact| text.contains(fact))
             };
             found.extend(all.into_iter().filter(tells).map(|text| (name.clone(), text)));
         }
@@ -167,7 +167,7 @@ fn telling() -> Vec<(String, String)> {
 
 #[test]
 fn each_advice_is_followed_by_a_test() {
-    let telling = telling();
+    let telling = remedies();
     assert!(telling.len() > 30, "{telling:#?}");
     let without: Vec<_> = telling.iter().filter(|(_, text)| !FOLLOWED.iter().any(|(part, _)| text.contains(part))).collect();
     assert!(
@@ -184,8 +184,8 @@ fn each_advice_is_followed_by_a_test() {
 
 /// A remedy that deletes data must first ask whether the disk is mounted.
 #[test]
-fn nobody_deletes_data_before_looking_at_the_disk() {
-    let sentences = telling();
+fn remedies_check_the_mount_before_deleting_data() {
+    let sentences = remedies();
     let sentence = |part: &str| sentences.iter().find(|(_, text)| text.contains(part)).map(|(_, text)| text.clone()).expect(part);
     for part in ["Replace this member (rusd replace NAME)", "has lost its votes and log", "whose database is missing"] {
         let text = sentence(part);

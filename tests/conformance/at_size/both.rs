@@ -3,7 +3,7 @@
 
 use super::reply::Reply;
 use crate::conformance::call::{Call, Outcome};
-use crate::conformance::pair::{APART_RESTARTED_MAX_SECS, Pair, with_time_of};
+use crate::conformance::pair::{MAX_RESTARTED_TTL_DIFF_SECS, Pair, with_time_of};
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
 use std::collections::VecDeque;
@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// How many responses one server may be ahead of the other.
-const AHEAD_MAX: usize = 8;
+const MAX_AHEAD: usize = 8;
 /// How many of the last requests are printed when something differs.
-const TOLD_MAX: usize = 6;
+const MAX_PRINTED_REQUESTS: usize = 6;
 /// How many characters of a request or response are printed.
-const SHOWN_MAX: usize = 600;
+const MAX_PRINTED_CHARS: usize = 600;
 
 /// A list of 300,000 keys takes long with a debug build on a busy machine. Each step prints how
 /// long it took, so slow requests are still seen.
-const LIMIT: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Both servers, and the requests that they were sent.
-pub struct Both {
+pub struct PairDriver {
     pub pair: Pair,
     clients: [Client; 2],
     /// The newest revision.
@@ -38,9 +38,9 @@ pub struct Both {
     begun: Instant,
 }
 
-impl Both {
+impl PairDriver {
     pub fn new(pair: Pair) -> Self {
-        let clients = [&pair.etcd, &pair.rusd].map(|cluster| Client::over(channel(&cluster.members[0].client_url(), LIMIT)));
+        let clients = [&pair.etcd, &pair.rusd].map(|cluster| Client::over(channel(&cluster.members[0].client_url(), REQUEST_TIMEOUT)));
         Self { pair, clients, revision: 1, count: 0, over: false, last: VecDeque::new(), steps: Vec::new(), begun: Instant::now() }
     }
 
@@ -49,7 +49,7 @@ impl Both {
     pub async fn all(&mut self, what: &str, calls: Vec<Call>) {
         self.steps.push(format!("{what} ({} requests from revision {})", calls.len(), self.revision));
         let calls: Arc<[Call]> = calls.into();
-        let [(mut etcd, etcd_time), (mut rusd, rusd_time)] = self.clients.clone().map(|client| ask_all(client, calls.clone()));
+        let [(mut etcd, etcd_time), (mut rusd, rusd_time)] = self.clients.clone().map(|client| send_all(client, calls.clone()));
         for call in calls.iter() {
             if self.over {
                 break;
@@ -59,7 +59,7 @@ impl Both {
         }
         drop((etcd, rusd));
         let times = tokio::join!(etcd_time, rusd_time);
-        self.tell(times.0.unwrap_or_default(), times.1.unwrap_or_default());
+        self.print_step(times.0.unwrap_or_default(), times.1.unwrap_or_default());
     }
 
     /// Sends one request whose response the next requests depend on.
@@ -74,13 +74,13 @@ impl Both {
     async fn compare(&mut self, call: &Call, etcd: Reply, rusd: Reply) {
         let rusd = match (call, &etcd, rusd) {
             (Call::TimeToLive(_), Reply::Other(etcd), Reply::Other(rusd)) => {
-                Reply::Other(with_time_of(etcd, rusd, APART_RESTARTED_MAX_SECS))
+                Reply::Other(with_time_of(etcd, rusd, MAX_RESTARTED_TTL_DIFF_SECS))
             }
             (_, _, rusd) => rusd,
         };
         if etcd != rusd {
             if let Reply::Other(outcome @ Outcome::Refusal(..)) = &etcd
-                && self.pair.died_of(call, outcome).await
+                && self.pair.crashed_by(call, outcome).await
             {
                 println!("  etcd has died of a txn after {} requests", self.count);
                 self.over = true;
@@ -95,7 +95,7 @@ impl Both {
         }
         self.count += 1;
         self.revision = self.revision.max(rusd.revision().unwrap_or(0));
-        if self.last.len() == TOLD_MAX {
+        if self.last.len() == MAX_PRINTED_REQUESTS {
             self.last.pop_front();
         }
         self.last.push_back(call.clone());
@@ -119,7 +119,7 @@ impl Both {
     }
 
     /// Prints how long a step took, and how much memory each server has now.
-    pub fn tell(&mut self, etcd: Duration, rusd: Duration) {
+    pub fn print_step(&mut self, etcd: Duration, rusd: Duration) {
         let memory = |cluster: &Cluster| cluster.members[0].process.as_ref().map_or(0, |process| process.resident_bytes() >> 20);
         let (at, what) = (self.begun.elapsed().as_secs_f64(), self.steps.last().map_or("", String::as_str));
         let memory = [&self.pair.etcd, &self.pair.rusd].map(memory);
@@ -133,8 +133,8 @@ impl Both {
 }
 
 /// Responses arrive in request order. The task returns how long they took.
-fn ask_all(client: Client, calls: Arc<[Call]>) -> (mpsc::Receiver<Reply>, tokio::task::JoinHandle<Duration>) {
-    let (sender, receiver) = mpsc::channel(AHEAD_MAX);
+fn send_all(client: Client, calls: Arc<[Call]>) -> (mpsc::Receiver<Reply>, tokio::task::JoinHandle<Duration>) {
+    let (sender, receiver) = mpsc::channel(MAX_AHEAD);
     let asking = tokio::spawn(async move {
         let mut time = Duration::ZERO;
         for call in calls.iter() {
@@ -152,8 +152,8 @@ fn ask_all(client: Client, calls: Arc<[Call]>) -> (mpsc::Receiver<Reply>, tokio:
 
 /// The part of a text around a position.
 fn cut(text: &str, at: usize) -> String {
-    let from = at.saturating_sub(SHOWN_MAX / 2);
-    let shown: String = text.chars().skip(from).take(SHOWN_MAX).collect();
-    let (before, after) = (if from > 0 { "..." } else { "" }, if from + SHOWN_MAX < text.len() { "..." } else { "" });
+    let from = at.saturating_sub(MAX_PRINTED_CHARS / 2);
+    let shown: String = text.chars().skip(from).take(MAX_PRINTED_CHARS).collect();
+    let (before, after) = (if from > 0 { "..." } else { "" }, if from + MAX_PRINTED_CHARS < text.len() { "..." } else { "" });
     format!("{before}{shown}{after}")
 }

@@ -5,7 +5,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Length of the prefix that hundreds of keys share.
-const LONG_BEGINNING: usize = 220;
+const LONG_PREFIX_LEN: usize = 220;
 
 /// This many keys, in order. Half of them look like those of Kubernetes. The others are prefixes of
 /// each other, contain 0x00 and 0xff anywhere, or share a long prefix.
@@ -23,7 +23,7 @@ fn key(number: usize) -> Vec<u8> {
         4 => number.to_string().into_bytes(),
         5 => [&vec![0xff; number / 8 % 4][..], &u32::try_from(number).expect("it is small").to_be_bytes(), &vec![0; number / 32 % 3]]
             .concat(),
-        6 => format!("{}/{number}", "common".repeat(LONG_BEGINNING / 6)).into_bytes(),
+        6 => format!("{}/{number}", "common".repeat(LONG_PREFIX_LEN / 6)).into_bytes(),
         _ => [format!("long/{number}/").into_bytes(), vec![b'x'; if number % 5000 == 7 { 5000 } else { number % 60 }]].concat(),
     }
 }

@@ -21,7 +21,7 @@ mod story;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
-use story::{Plan, Story};
+use story::{Plan, Scenario};
 
 const KEYS: std::ops::RangeInclusive<f64> = 5_000.0..=300_000.0;
 
@@ -44,7 +44,7 @@ fn plan(seed: u64, until: Instant) -> Plan {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_keys_are_the_same() {
     let until = Instant::now() + Duration::from_secs(12);
-    Story::begin(Plan { keys: 12_000, bytes_max: 100_000, ..plan(seed(), until) }).await.tell().await;
+    Scenario::begin(Plan { keys: 12_000, bytes_max: 100_000, ..plan(seed(), until) }).await.run().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,7 +54,7 @@ async fn one_story_after_the_other() {
     let (mut stories, mut whole) = (0, 0);
     for seed in seed().. {
         stories += 1;
-        whole += u32::from(Story::begin(plan(seed, until)).await.tell().await);
+        whole += u32::from(Scenario::begin(plan(seed, until)).await.run().await);
         if Instant::now() > until {
             break;
         }

@@ -1,6 +1,6 @@
 //! Responses that are compared as messages, because formatting large ones would take too long.
 
-use crate::conformance::call::{Call, Normal, Outcome, range_stream};
+use crate::conformance::call::{Call, Normalize, Outcome, range_stream};
 use crate::harness::client::Client;
 use rusd::pb::etcdserverpb::range_request::SortTarget;
 use rusd::pb::etcdserverpb::{DeleteRangeResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, request_op, response_op};
@@ -22,10 +22,10 @@ impl Reply {
     pub async fn to(call: &Call, client: &Client) -> Self {
         let mut kv = client.kv.clone();
         match call {
-            Call::Range(request) => whole(kv.range(request.clone()).await, |answer| untie(request, answer), Self::Range),
+            Call::Range(request) => whole(kv.range(request.clone()).await, |answer| normalize_ties(request, answer), Self::Range),
             Call::RangeStream(request) => whole(range_stream(client, request.clone()).await, |_| {}, Self::Range),
             Call::Delete(request) => whole(kv.delete_range(request.clone()).await, |_| {}, Self::Delete),
-            Call::Txn(request) => whole(kv.txn(request.clone()).await, |answer| untie_txn(request, answer), Self::Txn),
+            Call::Txn(request) => whole(kv.txn(request.clone()).await, |answer| normalize_txn_ties(request, answer), Self::Txn),
             call => Self::Other(call.send(client).await),
         }
     }
@@ -51,7 +51,7 @@ impl Reply {
     }
 }
 
-fn whole<T: Normal>(result: Result<Response<T>, Status>, untie: impl FnOnce(&mut T), reply: impl FnOnce(T) -> Reply) -> Reply {
+fn whole<T: Normalize>(result: Result<Response<T>, Status>, untie: impl FnOnce(&mut T), reply: impl FnOnce(T) -> Reply) -> Reply {
     match result {
         Ok(response) => {
             let mut answer = response.into_inner();
@@ -78,7 +78,7 @@ fn sorted_by(target: SortTarget, kv: &KeyValue) -> KeyValue {
 
 /// etcd returns keys with equal sort values in random order, so it is also random which of them a
 /// limit cuts off. This makes such responses comparable.
-fn untie(request: &RangeRequest, answer: &mut RangeResponse) {
+fn normalize_ties(request: &RangeRequest, answer: &mut RangeResponse) {
     let Ok(target) = SortTarget::try_from(request.sort_target) else { return };
     if target == SortTarget::Key {
         return;
@@ -94,15 +94,15 @@ fn untie(request: &RangeRequest, answer: &mut RangeResponse) {
     }
 }
 
-fn untie_txn(request: &TxnRequest, answer: &mut TxnResponse) {
+fn normalize_txn_ties(request: &TxnRequest, answer: &mut TxnResponse) {
     let ops = if answer.succeeded { &request.success } else { &request.failure };
     for (op, answer) in ops.iter().zip(&mut answer.responses) {
         match (&op.request, &mut answer.response) {
             (Some(request_op::Request::RequestRange(request)), Some(response_op::Response::ResponseRange(answer))) => {
-                untie(request, answer)
+                normalize_ties(request, answer)
             }
             (Some(request_op::Request::RequestTxn(request)), Some(response_op::Response::ResponseTxn(answer))) => {
-                untie_txn(&request.0, answer);
+                normalize_txn_ties(&request.0, answer);
             }
             _ => {}
         }

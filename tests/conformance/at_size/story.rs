@@ -1,7 +1,7 @@
 //! A random scenario with many keys, drawn from a seed. Most keys are deleted and recreated, while
 //! history is compacted and servers are killed.
 
-use super::both::Both;
+use super::both::PairDriver;
 use super::keys::keys;
 use super::reply::Reply;
 use super::steps::{OPS, after, all_of, create_again, lists, packed, puts, thin_out};
@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 
 /// A write times out after 5 s plus two election timeouts. On a busy machine etcd needs longer than
 /// the default to delete everything.
-const PATIENT: &str = "--election-timeout=3000";
+const LONG_ELECTION_TIMEOUT: &str = "--election-timeout=3000";
 
 /// How many keys are created again or attached to a lease in one step.
-const AGAIN_MAX: usize = 40_000;
+const MAX_KEYS_PER_STEP: usize = 40_000;
 /// How many hashes of compactions are compared. Both servers remember the last ten.
 const HASHES: usize = 3;
 
@@ -40,8 +40,8 @@ pub struct Plan {
     pub until: Instant,
 }
 
-pub struct Story {
-    both: Both,
+pub struct Scenario {
+    both: PairDriver,
     random: StdRng,
     plan: Plan,
     /// All keys that may exist, in order.
@@ -50,28 +50,28 @@ pub struct Story {
     compacted: i64,
     /// Whether a compaction may still be running. If the next one begins before it ends, it
     /// leaves no hash.
-    sweeping: bool,
+    compacting: bool,
     /// The compactions whose hash both servers remember.
     hashed: Vec<i64>,
     lease: i64,
 }
 
-impl Story {
+impl Scenario {
     /// Starts both servers. The memory budget of rusd is random.
     pub async fn begin(plan: Plan) -> Self {
         let mut random = StdRng::seed_from_u64(plan.seed);
         let budget = *["0", "1000000", "50331648", "50331648", "4000000000"].choose(&mut random).expect("some");
         println!("{plan:?}, --rusd-memory-budget={budget}");
         let budget = format!("--rusd-memory-budget={budget}");
-        let pair = Pair::with_flags_each(1, [&["--unsafe-no-fsync", PATIENT], &[&budget, PATIENT]]).await;
+        let pair = Pair::with_flags_each(1, [&["--unsafe-no-fsync", LONG_ELECTION_TIMEOUT], &[&budget, LONG_ELECTION_TIMEOUT]]).await;
         let keys = keys(plan.keys);
         let generator = Generator::over(keys.clone(), 300, plan.seed);
-        let (both, hashed) = (Both::new(pair), Vec::new());
-        Self { both, random, plan, keys, generator, compacted: 0, sweeping: false, hashed, lease: 1000 }
+        let (both, hashed) = (PairDriver::new(pair), Vec::new());
+        Self { both, random, plan, keys, generator, compacted: 0, compacting: false, hashed, lease: 1000 }
     }
 
     /// Runs the scenario. Returns whether etcd took part to the end.
-    pub async fn tell(mut self) -> bool {
+    pub async fn run(mut self) -> bool {
         let ops = puts(&mut self.random, &self.keys, 0, self.plan.bytes_max);
         self.txns("load all", ops).await;
         self.thin_out_and_create_again().await;
@@ -120,7 +120,7 @@ impl Story {
         if self.random.random_bool(0.3) {
             self.restart().await;
         }
-        let region = self.region(AGAIN_MAX);
+        let region = self.region(MAX_KEYS_PER_STEP);
         let calls = create_again(&mut self.random, &self.keys[region.clone()], self.plan.bytes_max);
         self.both.all(&format!("create {region:?} where absent"), calls).await;
         if self.random.random_bool(0.5) {
@@ -138,10 +138,10 @@ impl Story {
         };
         let physical = self.random.random_bool(0.5);
         if (self.compacted + 1..=newest).contains(&revision) {
-            if !self.sweeping {
+            if !self.compacting {
                 self.hashed.push(revision);
             }
-            (self.compacted, self.sweeping) = (revision, !physical);
+            (self.compacted, self.compacting) = (revision, !physical);
         }
         let words = if physical { " and wait" } else { "" };
         self.both.all(&format!("compact {revision}{words}"), vec![CompactionRequest { revision, physical }.into()]).await;
@@ -158,7 +158,7 @@ impl Story {
         self.both.note(if gently { "terminate and start".into() } else { "kill -9 and start".into() });
         let Pair { etcd, rusd, .. } = &mut self.both.pair;
         let (etcd, rusd) = tokio::join!(restart(etcd, gently), restart(rusd, gently));
-        self.both.tell(etcd, rusd);
+        self.both.print_step(etcd, rusd);
         self.hashed.clear();
     }
 
@@ -172,7 +172,7 @@ impl Story {
     }
 
     async fn overwrite(&mut self) {
-        let region = self.region(AGAIN_MAX);
+        let region = self.region(MAX_KEYS_PER_STEP);
         let ops = puts(&mut self.random, &self.keys[region.clone()], 0, self.plan.bytes_max);
         self.txns(&format!("overwrite {region:?}"), ops).await;
     }
@@ -211,7 +211,7 @@ impl Story {
     async fn leases(&mut self) {
         self.lease += 1;
         let id = self.lease;
-        let region = self.region(AGAIN_MAX / 4);
+        let region = self.region(MAX_KEYS_PER_STEP / 4);
         let keys = self.keys[region.clone()].to_vec();
         self.both.all("a lease", vec![grant(id, 100_000).into()]).await;
         let ops = puts(&mut self.random, &keys, id, self.plan.bytes_max);
@@ -241,11 +241,11 @@ impl Story {
                 (create.key, create.range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
             }
             told.push(format!("{create:?}"));
-            streams.ask(RequestUnion::CreateRequest(create)).await;
+            streams.send(RequestUnion::CreateRequest(create)).await;
             // etcd may send a progress notification that it had queued before the next watch was
             // created, as if it were true of that watch, too.
             if self.random.random_bool(0.5) {
-                streams.0[1].ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+                streams.0[1].send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
             }
         }
         self.both.note(format!("watch {}", told.join(", ")));
@@ -276,12 +276,12 @@ impl Story {
         }
         Seen::assert_same(&seen[0], &seen[1]);
         self.both.note(format!("{} events", seen[0].count()));
-        self.both.tell(etcd, rusd);
+        self.both.print_step(etcd, rusd);
     }
 
     /// Compares the number of keys, and the hashes.
     async fn check(&mut self) {
-        if std::mem::take(&mut self.sweeping) {
+        if std::mem::take(&mut self.compacting) {
             // This request is refused as compacted, but only after the running compaction has ended
             // and left its hash.
             let again = CompactionRequest { revision: self.compacted, physical: true };

@@ -23,7 +23,7 @@ const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const CORRUPT: &str = "etcdserver: corrupt cluster";
 
 /// A response, or the error message.
-pub type Answer<T> = Result<T, &'static str>;
+pub type ModelResult<T> = Result<T, &'static str>;
 
 /// One change of one key.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ impl Model {
     }
 
     /// Refuses what the active alarms forbid. `puts` says whether the request writes a value.
-    fn guard(&self, puts: bool) -> Answer<()> {
+    fn guard(&self, puts: bool) -> ModelResult<()> {
         match () {
             () if self.is_on(pb::AlarmType::Corrupt) => Err(CORRUPT),
             () if puts && self.is_on(pb::AlarmType::Nospace) => Err(NO_SPACE),
@@ -102,7 +102,7 @@ impl Model {
     }
 
     /// Rejects a change that grows a prefix beyond its size limit. `change` is tried on a copy.
-    fn fits(&self, change: impl FnOnce(&mut Self)) -> Answer<()> {
+    fn fits(&self, change: impl FnOnce(&mut Self)) -> ModelResult<()> {
         if self.limits.is_empty() {
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Model {
     }
 
     /// Serves a range. `current` is the revision that a request without one reads at.
-    fn range_at(&self, request: &pb::RangeRequest, current: i64) -> Answer<pb::RangeResponse> {
+    fn range_at(&self, request: &pb::RangeRequest, current: i64) -> ModelResult<pb::RangeResponse> {
         let at = if request.revision <= 0 { current } else { request.revision };
         if at > current {
             return Err(FUTURE);
@@ -173,13 +173,13 @@ impl Model {
         Ok(pb::RangeResponse { header: header(current), kvs, more, count })
     }
 
-    pub fn range(&self, request: &pb::RangeRequest) -> Answer<pb::RangeResponse> {
+    pub fn range(&self, request: &pb::RangeRequest) -> ModelResult<pb::RangeResponse> {
         refuse::range(request)?;
         self.range_at(request, self.revision)
     }
 
     /// Checks that the lease exists, and that the key exists if the put keeps its value or lease.
-    fn may_put(&self, request: &pb::PutRequest) -> Answer<()> {
+    fn may_put(&self, request: &pb::PutRequest) -> ModelResult<()> {
         if request.lease != 0 && !self.leases.contains_key(&request.lease) {
             return Err(LEASE_NOT_FOUND);
         }
@@ -203,7 +203,7 @@ impl Model {
         pb::PutResponse { header: header(main), prev_kv: before.filter(|_| request.prev_kv) }
     }
 
-    pub fn put(&mut self, request: &pb::PutRequest) -> Answer<pb::PutResponse> {
+    pub fn put(&mut self, request: &pb::PutRequest) -> ModelResult<pb::PutResponse> {
         refuse::put(request)?;
         self.guard(true)?;
         self.may_put(request)?;
@@ -222,7 +222,7 @@ impl Model {
         pb::DeleteRangeResponse { header: header(revision), deleted, prev_kvs: if request.prev_kv { gone } else { Vec::new() } }
     }
 
-    pub fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> Answer<pb::DeleteRangeResponse> {
+    pub fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> ModelResult<pb::DeleteRangeResponse> {
         refuse::delete(request)?;
         self.guard(false)?;
         let mut changes = Changes::default();
@@ -231,7 +231,7 @@ impl Model {
         Ok(response)
     }
 
-    pub fn compact(&mut self, request: &pb::CompactionRequest) -> Answer<pb::CompactionResponse> {
+    pub fn compact(&mut self, request: &pb::CompactionRequest) -> ModelResult<pb::CompactionResponse> {
         self.guard(false)?;
         match request.revision {
             revision if revision <= self.compacted => return Err(COMPACTED),
@@ -241,7 +241,7 @@ impl Model {
         Ok(pb::CompactionResponse { header: header(self.revision) })
     }
 
-    pub fn grant(&mut self, request: &pb::LeaseGrantRequest) -> Answer<pb::LeaseGrantResponse> {
+    pub fn grant(&mut self, request: &pb::LeaseGrantRequest) -> ModelResult<pb::LeaseGrantResponse> {
         self.guard(true)?;
         if request.ttl > 9_000_000_000 {
             return Err(TTL_TOO_LARGE);
@@ -258,7 +258,7 @@ impl Model {
         self.all().into_iter().filter(|kv| kv.lease == id).map(|kv| kv.key).collect()
     }
 
-    pub fn revoke(&mut self, request: &pb::LeaseRevokeRequest) -> Answer<pb::LeaseRevokeResponse> {
+    pub fn revoke(&mut self, request: &pb::LeaseRevokeRequest) -> ModelResult<pb::LeaseRevokeResponse> {
         self.guard(false)?;
         self.leases.remove(&request.id).ok_or(LEASE_NOT_FOUND)?;
         let mut changes = Changes::default();
@@ -268,7 +268,7 @@ impl Model {
         Ok(pb::LeaseRevokeResponse { header: header(self.publish(&changes)) })
     }
 
-    pub fn alarm(&mut self, request: &pb::AlarmRequest) -> Answer<pb::AlarmResponse> {
+    pub fn alarm(&mut self, request: &pb::AlarmRequest) -> ModelResult<pb::AlarmResponse> {
         let alarm = (request.alarm, request.member_id);
         let touched = match request.action {
             1 if request.alarm != 0 => {

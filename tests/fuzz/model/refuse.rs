@@ -1,7 +1,7 @@
 //! etcd's stateless request validation, in etcd's order. Duplicate keys are found by comparing all
 //! pairs, without any optimization.
 
-use super::{Answer, KEY_NOT_FOUND, within};
+use super::{ModelResult, KEY_NOT_FOUND, within};
 use bytes::Bytes;
 use pb::request_op::Request;
 use rusd::pb::etcdserverpb as pb;
@@ -13,7 +13,7 @@ const OPERATIONS: &str = "etcdserver: too many operations in txn request";
 const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";
 const SORT: &str = "etcdserver: invalid sort option";
 
-pub fn range(request: &pb::RangeRequest) -> Answer<()> {
+pub fn range(request: &pb::RangeRequest) -> ModelResult<()> {
     match () {
         () if request.key.is_empty() => Err(EMPTY_KEY),
         () if !(0..3).contains(&request.sort_order) || !(0..5).contains(&request.sort_target) => Err(SORT),
@@ -21,7 +21,7 @@ pub fn range(request: &pb::RangeRequest) -> Answer<()> {
     }
 }
 
-pub fn put(request: &pb::PutRequest) -> Answer<()> {
+pub fn put(request: &pb::PutRequest) -> ModelResult<()> {
     match () {
         () if request.key.is_empty() => Err(EMPTY_KEY),
         () if request.ignore_value && !request.value.is_empty() => Err(VALUE),
@@ -30,17 +30,17 @@ pub fn put(request: &pb::PutRequest) -> Answer<()> {
     }
 }
 
-pub fn delete(request: &pb::DeleteRangeRequest) -> Answer<()> {
+pub fn delete(request: &pb::DeleteRangeRequest) -> ModelResult<()> {
     if request.key.is_empty() { Err(EMPTY_KEY) } else { Ok(()) }
 }
 
-pub fn txn(request: &pb::TxnRequest, operations_max: usize) -> Answer<()> {
-    looks(request, operations_max)?;
+pub fn txn(request: &pb::TxnRequest, operations_max: usize) -> ModelResult<()> {
+    check_shape(request, operations_max)?;
     written(&request.success)?;
     written(&request.failure).map(drop)
 }
 
-fn looks(request: &pb::TxnRequest, operations_max: usize) -> Answer<()> {
+fn check_shape(request: &pb::TxnRequest, operations_max: usize) -> ModelResult<()> {
     let most = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = operations_max.checked_sub(most).ok_or(OPERATIONS)?;
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
@@ -50,7 +50,7 @@ fn looks(request: &pb::TxnRequest, operations_max: usize) -> Answer<()> {
         Some(Request::RequestRange(request)) => range(request),
         Some(Request::RequestPut(request)) => put(request),
         Some(Request::RequestDeleteRange(request)) => delete(request),
-        Some(Request::RequestTxn(request)) => looks(&request.0, left),
+        Some(Request::RequestTxn(request)) => check_shape(&request.0, left),
         None => Err(KEY_NOT_FOUND),
     })
 }
@@ -58,7 +58,7 @@ fn looks(request: &pb::TxnRequest, operations_max: usize) -> Answer<()> {
 /// The keys that are put, and the ranges that are deleted.
 type Written = (Vec<Bytes>, Vec<(Bytes, Bytes)>);
 
-fn written(operations: &[pb::RequestOp]) -> Answer<Written> {
+fn written(operations: &[pb::RequestOp]) -> ModelResult<Written> {
     let mut deletes: Vec<(Bytes, Bytes)> = Vec::new();
     for operation in operations {
         if let Some(Request::RequestDeleteRange(delete)) = &operation.request {

@@ -1,7 +1,7 @@
 //! Transactions in the model. The path is chosen on the state before the transaction, and validated
 //! before anything is written.
 
-use super::{Answer, COMPACTED, Changes, FUTURE, KEY_NOT_FOUND, Model, header, refuse, within};
+use super::{ModelResult, COMPACTED, Changes, FUTURE, KEY_NOT_FOUND, Model, header, refuse, within};
 use bytes::Bytes;
 use pb::compare::TargetUnion;
 use pb::request_op::Request;
@@ -25,7 +25,7 @@ fn puts(request: &pb::TxnRequest) -> bool {
 }
 
 impl Model {
-    pub fn txn(&mut self, request: &pb::TxnRequest, operations_max: usize) -> Answer<pb::TxnResponse> {
+    pub fn txn(&mut self, request: &pb::TxnRequest, operations_max: usize) -> ModelResult<pb::TxnResponse> {
         refuse::txn(request, operations_max)?;
         self.guard(puts(request))?;
         let path = self.path(request);
@@ -56,7 +56,7 @@ impl Model {
 
     /// A put can't keep the value or lease of a key that an earlier operation has deleted. etcd
     /// crashes in this case.
-    fn may_run(&self, path: &Path<'_>, deleted: &mut Vec<(Bytes, Bytes)>) -> Answer<()> {
+    fn may_run(&self, path: &Path<'_>, deleted: &mut Vec<(Bytes, Bytes)>) -> ModelResult<()> {
         let mut inner = path.inner.iter();
         for operation in path.operations {
             match &operation.request {

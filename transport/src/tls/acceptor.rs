@@ -1,12 +1,12 @@
 //! The server side of the TLS handshake, with optional client certificate verification (mTLS).
 
-use super::in_use::InUse;
-use super::pair::Shown;
+use super::in_use::CertificateInUse;
+use super::pair::CertResolver;
 use super::settings::{Settings, TlsError, Versions};
 use super::verify::Verifier;
 use super::x509::Certificate;
 use super::{addresses, refusal};
-use crate::stream::{Address, Buffered, Refused, Remote, Stream};
+use crate::stream::{Address, Buffered, RejectedConnection, RemotePeer, Stream};
 use crate::words;
 use rustls::crypto::SecureRandom;
 use rustls::server::NoServerSessionStorage;
@@ -21,7 +21,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 #[derive(Debug)]
 pub struct Acceptor {
     config: Arc<ServerConfig>,
-    shown: Arc<Shown>,
+    presented: Arc<CertResolver>,
     verifier: Option<Arc<Verifier>>,
     check_addresses: bool,
 }
@@ -33,14 +33,14 @@ impl Acceptor {
     /// The settings or the files are unusable.
     pub fn new(settings: &Settings) -> Result<Self, TlsError> {
         let provider = settings.suites.provider();
-        draw_early(provider.secure_random);
+        seed_rng_early(provider.secure_random);
         let files = settings.pair.as_ref().ok_or(TlsError::NoPair)?;
-        let shown = Arc::new(Shown::new(files, &provider)?);
+        let shown = Arc::new(CertResolver::new(files, &provider)?);
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(settings.versions))?;
-        let verifier = match settings.asks_for_certificates() {
+        let verifier = match settings.requires_client_cert() {
             // Without a file Go uses the system's trust store, which would admit any holder of a
             // public CA's certificate.
-            true if settings.trusted_ca.is_none() => return Err(TlsError::NobodyToTrust),
+            true if settings.trusted_ca.is_none() => return Err(TlsError::NoTrustedCa),
             true => Some(Verifier::new(settings, &provider)?),
             false => None,
         };
@@ -54,62 +54,62 @@ impl Acceptor {
         // accepted.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Self { config: Arc::new(config), shown, verifier, check_addresses: settings.check_addresses })
+        Ok(Self { config: Arc::new(config), presented: shown, verifier, check_addresses: settings.check_addresses })
     }
 
     /// Returns when the current server certificate expires.
-    pub fn certificate_ends(&self) -> Option<SystemTime> {
-        let pair = self.shown.0.get();
+    pub fn certificate_expiry(&self) -> Option<SystemTime> {
+        let pair = self.presented.0.get();
         let secs = u64::try_from(pair.leaf.as_ref()?.valid_secs.1).unwrap_or(0);
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(secs))
     }
 
     /// Returns the server's certificates, and the CAs that are trusted for clients.
-    pub fn in_use(&self) -> Vec<InUse> {
-        self.shown.in_use().into_iter().chain(self.verifier.iter().flat_map(|verifier| verifier.in_use())).collect()
+    pub fn in_use(&self) -> Vec<CertificateInUse> {
+        self.presented.in_use().into_iter().chain(self.verifier.iter().flat_map(|verifier| verifier.in_use())).collect()
     }
 
-    pub(crate) async fn accept(&self, socket: Buffered, address: Address) -> Result<Stream, Refused> {
+    pub(crate) async fn accept(&self, socket: Buffered, address: Address) -> Result<Stream, RejectedConnection> {
         let mut server_name = String::new();
         let shaken = async {
             let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
             start.client_hello().server_name().unwrap_or_default().clone_into(&mut server_name);
             start.into_stream(self.config.clone()).await
         };
-        let stream = match refusal::shake(shaken).await {
+        let stream = match refusal::run_handshake(shaken).await {
             Ok(stream) => stream,
-            Err((error, refused)) => return Err(Refused { server_name, ..self.refused(address, &error, refused) }),
+            Err((error, refused)) => return Err(RejectedConnection { server_name, ..self.refused(address, &error, refused) }),
         };
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = shown.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
-        let remote = Remote { address, certificate };
+        let remote = RemotePeer { address, certificate };
         if let (true, Some(certificate), Address::Tcp(from)) = (self.check_addresses, &remote.certificate, address)
             && let Err(error) = addresses::check(certificate, from.ip()).await
         {
-            return Err(Refused { server_name, ..Refused::new(remote, error) });
+            return Err(RejectedConnection { server_name, ..RejectedConnection::new(remote, error) });
         }
         Ok(Stream::tls(TlsStream::Server(stream), remote))
     }
 
     /// Explains a failed handshake.
-    fn refused(&self, address: Address, error: &io::Error, refused: Option<refusal::Refused>) -> Refused {
+    fn refused(&self, address: Address, error: &io::Error, refused: Option<refusal::RejectedCertificate>) -> RejectedConnection {
         let (certificate, why) = match refused {
-            Some(refused) => (Some(refused.certificate), refused.why),
+            Some(refused) => (Some(refused.certificate), refused.explanation),
             None => {
                 let now_secs = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
                 let trusted = self.verifier.as_ref().and_then(|verifier| verifier.trusted_file());
-                (None, refusal::of_handshake(error, self.shown.0.get().leaf.as_ref(), trusted, now_secs))
+                (None, refusal::explain_handshake(error, self.presented.0.get().leaf.as_ref(), trusted, now_secs))
             }
         };
-        Refused { why, hung_up: hung_up(error), ..Refused::new(Remote { address, certificate }, words::of_io(error)) }
+        RejectedConnection { explanation: why, hung_up: hung_up(error), ..RejectedConnection::new(RemotePeer { address, certificate }, words::of_io(error)) }
     }
 }
 
 /// The random number generator is seeded from CPU jitter, which takes 100 ms or more. So do that
 /// before a client waits for it.
-fn draw_early(random: &'static dyn SecureRandom) {
-    static DRAWN: Once = Once::new();
-    DRAWN.call_once(|| {
+fn seed_rng_early(random: &'static dyn SecureRandom) {
+    static SEEDED: Once = Once::new();
+    SEEDED.call_once(|| {
         // If the thread or the call fails, the first handshake seeds it.
         let _ = std::thread::Builder::new().name("seed".into()).spawn(move || random.fill(&mut [0]));
     });

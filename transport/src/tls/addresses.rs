@@ -28,9 +28,9 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
     };
     let is_called_so = async {
         let name = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&from)).await;
-        matches!(name, Ok(Ok(name)) if fits_name(hosts, name.trim_end_matches('.')))
+        matches!(name, Ok(Ok(name)) if matches_name(hosts, name.trim_end_matches('.')))
     };
-    let has_such_a_name = async { dns::names(from).await.iter().any(|name| fits_name(hosts, name)) };
+    let has_such_a_name = async { dns::names(from).await.iter().any(|name| matches_name(hosts, name)) };
     let names = hosts.iter().filter(|host| !host.starts_with("*."));
     let mut answers: FuturesUnordered<_> = names.map(leads_here).chain([is_called_so.boxed(), has_such_a_name.boxed()]).collect();
     // One hanging lookup must not keep out a member that another name admits.
@@ -44,7 +44,7 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
 
 /// Whether the name matches one of the hosts. Here a wildcard matches any number of labels, as in
 /// etcd and unlike elsewhere.
-fn fits_name(hosts: &[String], name: &str) -> bool {
+fn matches_name(hosts: &[String], name: &str) -> bool {
     hosts.iter().any(|host| match host.strip_prefix('*') {
         Some(domain) if domain.starts_with('.') => name.ends_with(domain),
         _ => host == name,
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn a_wildcard_stands_for_all_below_it() {
         let hosts = ["*.a.b".to_owned(), "c".into()];
-        assert!(fits_name(&hosts, "x.a.b") && fits_name(&hosts, "x.y.a.b") && fits_name(&hosts, "c"));
-        assert!(!fits_name(&hosts, "a.b") && !fits_name(&hosts, "xa.b") && !fits_name(&hosts, "d"));
+        assert!(matches_name(&hosts, "x.a.b") && matches_name(&hosts, "x.y.a.b") && matches_name(&hosts, "c"));
+        assert!(!matches_name(&hosts, "a.b") && !matches_name(&hosts, "xa.b") && !matches_name(&hosts, "d"));
     }
 }

@@ -1,12 +1,12 @@
 //! The client side of the TLS handshake, used for connections to peers.
 
 use super::acceptor::versions;
-use super::in_use::InUse;
-use super::pair::Shown;
+use super::in_use::CertificateInUse;
+use super::pair::CertResolver;
 use super::settings::{Settings, TlsError};
 use super::verify::Verifier;
 use super::x509::Certificate;
-use crate::stream::{Address, Buffered, Remote, Stream};
+use crate::stream::{Address, Buffered, RemotePeer, Stream};
 use crate::words;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
@@ -18,7 +18,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 /// Connects to servers by TLS.
 pub struct Connector {
     tls: TlsConnector,
-    shown: Option<Arc<Shown>>,
+    presented: Option<Arc<CertResolver>>,
     verifier: Arc<Verifier>,
 }
 
@@ -37,7 +37,7 @@ impl Connector {
     pub fn new(settings: &Settings) -> Result<Self, TlsError> {
         let provider = settings.suites.provider();
         let verifier = Verifier::new(settings, &provider)?;
-        let shown = settings.client_pair.as_ref().or(settings.pair.as_ref()).map(|files| Shown::new(files, &provider)).transpose()?;
+        let shown = settings.client_pair.as_ref().or(settings.pair.as_ref()).map(|files| CertResolver::new(files, &provider)).transpose()?;
         let shown = shown.map(Arc::new);
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions(settings.versions))?
@@ -50,12 +50,12 @@ impl Connector {
         // A server doesn't verify a resumed session again, so a client that was revoked meanwhile
         // would be accepted.
         config.resumption = Resumption::disabled();
-        Ok(Self { tls: TlsConnector::from(Arc::new(config)), shown, verifier })
+        Ok(Self { tls: TlsConnector::from(Arc::new(config)), presented: shown, verifier })
     }
 
     /// Returns the client's certificates, and the CAs that are trusted for servers.
-    pub fn in_use(&self) -> Vec<InUse> {
-        self.shown.iter().flat_map(|shown| shown.in_use()).chain(self.verifier.in_use()).collect()
+    pub fn in_use(&self) -> Vec<CertificateInUse> {
+        self.presented.iter().flat_map(|shown| shown.in_use()).chain(self.verifier.in_use()).collect()
     }
 
     /// Performs the handshake with a server whose certificate is for `host`. With `grpc` it offers
@@ -65,9 +65,9 @@ impl Connector {
         let host = host.strip_suffix('.').unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let protocols = if grpc { vec![b"h2".to_vec()] } else { Vec::new() };
-        let stream = self.tls.with_alpn(protocols).connect(name, socket).await.map_err(words::in_gos_words)?;
+        let stream = self.tls.with_alpn(protocols).connect(name, socket).await.map_err(words::to_go_error)?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = shown.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
-        Ok(Stream::tls(TlsStream::Client(stream), Remote { address, certificate }))
+        Ok(Stream::tls(TlsStream::Client(stream), RemotePeer { address, certificate }))
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 pub struct FileContent {
     labels: Vec<String>,
     /// A description for when the PEM labels don't give one.
-    otherwise: String,
+    fallback: String,
 }
 
 impl FileContent {
@@ -17,7 +17,7 @@ impl FileContent {
     pub fn of(file: &[u8]) -> Self {
         let (blocks, broken) = pem::read(file);
         let otherwise = broken.into_iter().next().unwrap_or_else(|| if blocks.is_empty() { of_bytes(file).into() } else { String::new() });
-        Self { labels: blocks.into_iter().map(|block| block.label).collect(), otherwise }
+        Self { labels: blocks.into_iter().map(|block| block.label).collect(), fallback: otherwise }
     }
 
     /// Go's message for a missing certificate, key or CA.
@@ -42,7 +42,7 @@ impl FileContent {
 
     /// The same without the file's name.
     pub(super) fn kind(&self, what: &str) -> String {
-        let Some(label) = self.labels.first() else { return self.otherwise.clone() };
+        let Some(label) = self.labels.first() else { return self.fallback.clone() };
         let known = match label.as_str() {
             "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "it is a request, not a certificate: have a CA sign it",
             "X509 CRL" if what == "revocation list" => "its content is damaged",
@@ -55,7 +55,7 @@ impl FileContent {
             "DSA PRIVATE KEY" => "it is a key for DSA, which TLS doesn't use any more",
             _ if label.ends_with("PRIVATE KEY") && what == "key" => "its content is not an RSA, ECDSA or Ed25519 key",
             _ if label.ends_with("PRIVATE KEY") => "it is a private key",
-            _ if !self.otherwise.is_empty() => return self.otherwise.clone(),
+            _ if !self.fallback.is_empty() => return self.fallback.clone(),
             other => return format!("it holds {other}"),
         };
         known.into()

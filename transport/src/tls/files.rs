@@ -10,37 +10,37 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Device, inode, size and times of a file; `None` if it can't be found.
-type Identity = Option<[i64; 7]>;
+type FileStamp = Option<[i64; 7]>;
 
 type Read<T> = Box<dyn Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync>;
 
 /// The parsed content of some files, reloaded when one of them has changed.
-pub(super) struct Watched<T> {
+pub(super) struct Reloading<T> {
     paths: Vec<PathBuf>,
     read: Read<T>,
-    known: RwLock<(Vec<Identity>, Arc<T>)>,
+    cached: RwLock<(Vec<FileStamp>, Arc<T>)>,
 }
 
-impl<T> Watched<T> {
+impl<T> Reloading<T> {
     /// Reads the files for the first time.
     ///
     /// # Errors
     /// `read` fails.
     pub fn new(paths: Vec<PathBuf>, read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static) -> Result<Self, TlsError> {
-        let identities = identities(&paths);
+        let identities = stamps(&paths);
         let content = Arc::new(read(&paths)?);
-        Ok(Self { paths, read: Box::new(read), known: RwLock::new((identities, content)) })
+        Ok(Self { paths, read: Box::new(read), cached: RwLock::new((identities, content)) })
     }
 
     /// Reads the files for the first time. If that fails, `fallback` is used until they can be
     /// read.
     pub fn new_or(paths: Vec<PathBuf>, read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static, otherwise: T) -> Self {
-        let identities = identities(&paths);
+        let identities = stamps(&paths);
         let content = read(&paths).unwrap_or_else(|error| {
             tracing::warn!(%error, "this file can't be used yet");
             otherwise
         });
-        Self { paths, read: Box::new(read), known: RwLock::new((identities, Arc::new(content))) }
+        Self { paths, read: Box::new(read), cached: RwLock::new((identities, Arc::new(content))) }
     }
 
     /// The paths of the files.
@@ -51,14 +51,14 @@ impl<T> Watched<T> {
     /// Returns the parsed content. If the new files are unusable, or only one of two was replaced
     /// so far, the previous content stays in use.
     pub fn get(&self) -> Arc<T> {
-        let now = identities(&self.paths);
-        let known = self.known.read();
+        let now = stamps(&self.paths);
+        let known = self.cached.read();
         if known.0 == now {
             return known.1.clone();
         }
         drop(known);
         let read = (self.read)(&self.paths);
-        let mut known = self.known.write();
+        let mut known = self.cached.write();
         match read {
             Ok(content) => *known = (now, Arc::new(content)),
             Err(error) => {
@@ -71,13 +71,13 @@ impl<T> Watched<T> {
     }
 }
 
-impl<T> std::fmt::Debug for Watched<T> {
+impl<T> std::fmt::Debug for Reloading<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(&self.paths).finish()
     }
 }
 
-fn identities(paths: &[PathBuf]) -> Vec<Identity> {
+fn stamps(paths: &[PathBuf]) -> Vec<FileStamp> {
     let identity = |path: &PathBuf| {
         let file = std::fs::metadata(path).ok()?;
         let (device, inode, size) = (file.dev().cast_signed(), file.ino().cast_signed(), file.size().cast_signed());
@@ -105,7 +105,7 @@ mod tests {
             text.parse::<u8>()
                 .map_err(|_| TlsError::Key { path: paths[0].clone(), found: super::super::file_content::FileContent::default() })
         };
-        let file = Watched::new(vec![path.clone()], read).expect("a number");
+        let file = Reloading::new(vec![path.clone()], read).expect("a number");
         assert_eq!(*file.get(), 1);
         std::fs::write(&path, "no number").expect("it writes");
         assert_eq!((*file.get(), *file.get()), (1, 1));
@@ -113,8 +113,8 @@ mod tests {
         assert_eq!(*file.get(), 22);
         std::fs::remove_file(&path).expect("it is there");
         assert_eq!(*file.get(), 22);
-        assert!(matches!(Watched::new(vec![path.clone()], read), Err(TlsError::Open { .. })));
-        let later = Watched::new_or(vec![path.clone()], read, 7);
+        assert!(matches!(Reloading::new(vec![path.clone()], read), Err(TlsError::Open { .. })));
+        let later = Reloading::new_or(vec![path.clone()], read, 7);
         assert_eq!(*later.get(), 7);
         std::fs::write(&path, "3").expect("it writes");
         assert_eq!(*later.get(), 3);

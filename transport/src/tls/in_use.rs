@@ -1,43 +1,43 @@
 //! Lists the certificates that connections depend on, for expiry monitoring.
 
-use super::files::Watched;
-use super::pair::Shown;
+use super::files::Reloading;
+use super::pair::CertResolver;
 use super::x509::{Certificate, Roots};
 use std::path::{Path, PathBuf};
 
 /// A certificate that this member presents, or a CA that it trusts. Equality compares all fields.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct InUse {
+pub struct CertificateInUse {
     /// The file that holds it.
     pub file: PathBuf,
     /// Whether it is a trusted CA.
-    pub vouches: bool,
+    pub is_trusted_ca: bool,
     /// The certificate's subject.
     pub subject: String,
     /// When it expires, in Unix seconds and formatted.
-    pub ends: (i64, String),
+    pub expiry: (i64, String),
 }
 
-impl InUse {
+impl CertificateInUse {
     fn new(certificate: &Certificate, file: &Path, vouches: bool) -> Self {
-        let ends = (certificate.valid_secs.1, certificate.ends());
-        Self { file: file.to_owned(), vouches, subject: certificate.subject(), ends }
+        let ends = (certificate.valid_secs.1, certificate.not_after());
+        Self { file: file.to_owned(), is_trusted_ca: vouches, subject: certificate.subject(), expiry: ends }
     }
 }
 
-impl Shown {
+impl CertResolver {
     /// The pair's certificate, and the intermediates that are presented with it.
-    pub fn in_use(&self) -> Vec<InUse> {
+    pub fn in_use(&self) -> Vec<CertificateInUse> {
         let Some(file) = self.0.paths().first() else { return Vec::new() };
         let chain = self.0.get().chain();
         // A root may be presented too, but verifiers ignore it.
         let needed = chain.iter().enumerate().filter(|(at, certificate)| *at == 0 || !certificate.is_self_signed());
-        needed.map(|(_, certificate)| InUse::new(certificate, file, false)).collect()
+        needed.map(|(_, certificate)| CertificateInUse::new(certificate, file, false)).collect()
     }
 }
 
 /// The CAs of a CA file. The system's trust store isn't monitored.
-pub(super) fn trusted(roots: &Watched<Roots>) -> Vec<InUse> {
+pub(super) fn trusted(roots: &Reloading<Roots>) -> Vec<CertificateInUse> {
     let Some(file) = roots.paths().first() else { return Vec::new() };
-    roots.get().all().map(|certificate| InUse::new(certificate, file, true)).collect()
+    roots.get().all().map(|certificate| CertificateInUse::new(certificate, file, true)).collect()
 }

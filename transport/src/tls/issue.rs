@@ -7,7 +7,7 @@ use super::file_content::FileContent;
 use super::files::content;
 use super::pem;
 use super::settings::{PairFiles, TlsError};
-use super::x509::{Certificate, Refusal, Roots, verify};
+use super::x509::{Certificate, ChainError, Roots, verify};
 use rcgen::string::{Ia5String, PrintableString};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair,
@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 use time::{Duration, OffsetDateTime};
 
 /// How far a certificate is backdated, to allow for clock skew.
-const BEFORE: Duration = Duration::hours(1);
+const BACKDATE: Duration = Duration::hours(1);
 /// The IP SAN of client certificates. No connection has this source address, so they can't be used
 /// as peer certificates, as one without any SAN could.
-const NOWHERE: &str = "0.0.0.0";
+const CLIENT_ONLY_ADDRESS: &str = "0.0.0.0";
 /// Maximum validity, which keeps the expiry before the year 9999.
-const DAYS_MAX: u32 = 1_000_000;
+const MAX_VALID_DAYS: u32 = 1_000_000;
 
 /// Why a certificate can't be issued.
 #[derive(Debug, thiserror::Error)]
@@ -40,30 +40,30 @@ pub enum IssueError {
     Refused(String),
 }
 
-impl From<Refusal> for IssueError {
-    fn from(refusal: Refusal) -> Self {
+impl From<ChainError> for IssueError {
+    fn from(refusal: ChainError) -> Self {
         Self::Refused(refusal.to_string())
     }
 }
 
 /// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct Subject {
     /// The common name.
     pub name: String,
     /// Host names and addresses of a server. Empty for a client-only certificate.
     pub hosts: Vec<String>,
 }
 
-impl Owner {
+impl Subject {
     /// The subject of a certificate.
     pub fn of(certificate: &Certificate) -> Self {
-        let addresses = certificate.addresses.iter().map(ToString::to_string).filter(|address| address != NOWHERE);
+        let addresses = certificate.addresses.iter().map(ToString::to_string).filter(|address| address != CLIENT_ONLY_ADDRESS);
         Self { name: certificate.common_name.clone(), hosts: certificate.hosts.iter().cloned().chain(addresses).collect() }
     }
 
     /// Whether both have the same name and hosts, in any order.
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub fn is_equivalent(&self, other: &Self) -> bool {
         let sorted = |owner: &Self| {
             let mut hosts: Vec<String> = owner.hosts.iter().map(|host| host.to_lowercase()).collect();
             hosts.sort();
@@ -96,7 +96,7 @@ impl PrivateKey {
         };
         match KeyPair::try_from(&block.content[..]) {
             Ok(key) => Ok(Self(key)),
-            Err(_) if block.is_locked() => Err(TlsError::LockedKey { path }.into()),
+            Err(_) if block.is_encrypted() => Err(TlsError::EncryptedKey { path }.into()),
             Err(_) => Err(TlsError::Key { path, found: FileContent::of(&file) }.into()),
         }
     }
@@ -109,12 +109,12 @@ impl PrivateKey {
 }
 
 /// A CA's certificate and signing key.
-pub struct Authority {
+pub struct CertificateAuthority {
     certificate: Certificate,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates the PEM certificate of a new CA, valid for `days`.
     ///
     /// # Errors
@@ -156,8 +156,8 @@ impl Authority {
     ///
     /// # Errors
     /// A host name is invalid, or members wouldn't accept the certificate.
-    pub fn issue(&self, owner: &Owner, key: &PrivateKey, days: u32) -> Result<String, IssueError> {
-        let hosts = if owner.hosts.is_empty() { vec![NOWHERE.to_owned()] } else { owner.hosts.clone() };
+    pub fn issue(&self, owner: &Subject, key: &PrivateKey, days: u32) -> Result<String, IssueError> {
+        let hosts = if owner.hosts.is_empty() { vec![CLIENT_ONLY_ADDRESS.to_owned()] } else { owner.hosts.clone() };
         let mut params = dated(CertificateParams::new(hosts)?, days);
         let last = OffsetDateTime::from_unix_timestamp(self.certificate.valid_secs.1).unwrap_or(params.not_after);
         params.not_after = params.not_after.min(last);
@@ -185,8 +185,8 @@ impl Authority {
 fn dated(mut params: CertificateParams, days: u32) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
     params.distinguished_name = DistinguishedName::new();
-    params.not_before = now - BEFORE;
-    params.not_after = now + Duration::days(days.min(DAYS_MAX).into());
+    params.not_before = now - BACKDATE;
+    params.not_after = now + Duration::days(days.min(MAX_VALID_DAYS).into());
     // A renewed certificate keeps its key, from which the default serial number would be derived.
     let mut serial = rand::random::<[u8; 16]>();
     serial[0] = (serial[0] & 0x7f) | 0x40;

@@ -1,10 +1,10 @@
 //! Loads a certificate chain and its private key, and provides them to rustls.
 
 use super::file_content::FileContent;
-use super::files::{Watched, content};
+use super::files::{Reloading, content};
 use super::pem;
 use super::settings::{PairFiles, TlsError};
-use super::short_rsa::ShortKey;
+use super::short_rsa::ShortRsaKey;
 use super::x509::Certificate;
 use rustls::SignatureScheme;
 use rustls::crypto::CryptoProvider;
@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The certificate and key that one side presents to the other.
-pub(super) struct Pair {
+pub(super) struct CertKeyPair {
     key: Arc<CertifiedKey>,
     /// The parsed leaf certificate; `None` if it is malformed.
     pub leaf: Option<Certificate>,
 }
 
-impl Pair {
+impl CertKeyPair {
     /// The certificates that can be parsed, leaf first.
     pub fn chain(&self) -> Vec<Certificate> {
         self.key.cert.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
@@ -50,9 +50,9 @@ impl Certificate {
 
 /// Presents the pair that the files hold at the time of each handshake.
 #[derive(Debug)]
-pub(super) struct Shown(pub Watched<Pair>);
+pub(super) struct CertResolver(pub Reloading<CertKeyPair>);
 
-impl Shown {
+impl CertResolver {
     /// Reads the files.
     ///
     /// # Errors
@@ -60,17 +60,17 @@ impl Shown {
     pub fn new(files: &PairFiles, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let provider = provider.clone();
         let read = move |paths: &[PathBuf]| read(paths, &provider);
-        Watched::new(vec![files.certificate.clone(), files.key.clone()], read).map(Self)
+        Reloading::new(vec![files.certificate.clone(), files.key.clone()], read).map(Self)
     }
 }
 
-impl rustls::server::ResolvesServerCert for Shown {
+impl rustls::server::ResolvesServerCert for CertResolver {
     fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.get().key.clone())
     }
 }
 
-impl rustls::client::ResolvesClientCert for Shown {
+impl rustls::client::ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.get().key.clone())
     }
@@ -79,7 +79,7 @@ impl rustls::client::ResolvesClientCert for Shown {
     }
 }
 
-fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<Pair, TlsError> {
+fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<CertKeyPair, TlsError> {
     let [certificate, key] = paths else { return Err(TlsError::NoPair) };
     let file = content(certificate)?;
     let chain = pem::certificates(&file);
@@ -87,7 +87,7 @@ fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<Pair, TlsError> 
         let holds = |file: &[u8], what: fn(&pem::Block) -> bool| pem::blocks(file).iter().any(what);
         let are_exchanged = holds(&file, pem::Block::is_private_key) && holds(&content(key)?, pem::Block::is_certificate);
         return Err(match are_exchanged {
-            true => TlsError::Exchanged { certificate: certificate.clone(), key: key.clone() },
+            true => TlsError::Swapped { certificate: certificate.clone(), key: key.clone() },
             false => TlsError::NoPem { what: "certificate", path: certificate.clone(), found: FileContent::of(&file) },
         });
     };
@@ -99,7 +99,7 @@ fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<Pair, TlsError> 
     {
         return Err(TlsError::WrongKey { certificate: certificate.clone(), key: key.clone() });
     }
-    Ok(Pair { key: Arc::new(CertifiedKey::new(chain.into_iter().map(Into::into).collect(), private)), leaf })
+    Ok(CertKeyPair { key: Arc::new(CertifiedKey::new(chain.into_iter().map(Into::into).collect(), private)), leaf })
 }
 
 /// Reads a private key. The PEM label often names the wrong encoding, so all are tried, as in Go.
@@ -109,9 +109,9 @@ fn private_key(path: &Path, provider: &CryptoProvider) -> Result<Arc<dyn Signing
     let der = || block.content.clone();
     let ways = [PrivateKeyDer::Pkcs1(der().into()), PrivateKeyDer::Pkcs8(der().into()), PrivateKeyDer::Sec1(der().into())];
     let loaded = ways.into_iter().find_map(|way| provider.key_provider.load_private_key(way).ok());
-    match loaded.or_else(|| Some(Arc::new(ShortKey::new(&block.content)?))) {
+    match loaded.or_else(|| Some(Arc::new(ShortRsaKey::new(&block.content)?))) {
         Some(key) => Ok(key),
-        None if block.is_locked() => Err(TlsError::LockedKey { path }),
+        None if block.is_encrypted() => Err(TlsError::EncryptedKey { path }),
         None => Err(TlsError::Key { path, found: FileContent::of(&file) }),
     }
 }
@@ -120,7 +120,7 @@ fn private_key(path: &Path, provider: &CryptoProvider) -> Result<Arc<dyn Signing
 mod tests {
     use super::*;
     use crate::tls::suites::Suites;
-    use crate::tls::x509::tests::answers;
+    use crate::tls::x509::tests::go_results;
 
     /// Go finds no certificate in these, but other tools do.
     const LIKE_OTHERS: [&str; 6] = [
@@ -142,7 +142,7 @@ mod tests {
             ("key of another certificate", "is the key of another certificate than"),
             ("certificate nothing", "certificate: it is empty"),
         ] {
-            let all = answers("certificates-files");
+            let all = go_results("certificates-files");
             let answer = all.iter().find(|answer| answer["sample"] == sample).expect(sample);
             let paths = ["certificate", "key"].map(|name| {
                 std::fs::write(directory.path().join(name), answer["value"][name].as_str().expect("a text")).expect("it writes");
@@ -154,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_taken_as_go_takes_them() {
+    fn pairs_are_accepted_as_in_go() {
         let directory = tempfile::tempdir().expect("a directory");
         let provider = Suites::default().provider();
-        for answer in answers("certificates-files").iter().filter(|answer| answer["value"]["key"].is_string()) {
+        for answer in go_results("certificates-files").iter().filter(|answer| answer["value"]["key"].is_string()) {
             let paths = ["certificate", "key"].map(|name| {
                 let path = directory.path().join(name);
                 std::fs::write(&path, answer["value"][name].as_str().expect("a text")).expect("it writes");

@@ -20,7 +20,7 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use std::borrow::Cow;
 
 /// Go ignores the trailing bits of the last base64 character.
-const LETTERS: GeneralPurpose = GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
+const BASE64: GeneralPurpose = GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
@@ -39,7 +39,7 @@ pub struct Block {
 
 impl Block {
     /// Whether its content is encrypted with a passphrase.
-    pub fn is_locked(&self) -> bool {
+    pub fn is_encrypted(&self) -> bool {
         self.label.starts_with("ENCRYPTED") || self.headers.iter().any(|header| header.contains("ENCRYPTED"))
     }
 
@@ -87,7 +87,7 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
             let (label, after) = end.split_once(DASHES).unwrap_or((end, ""));
             rest = Some(after.trim_matches(is_blank)).filter(|after| !after.is_empty());
             letters.extend(before.chars().filter(|letter| !is_blank(*letter)));
-            match LETTERS.decode(&*letters) {
+            match BASE64.decode(&*letters) {
                 _ if label != block.label => {
                     broken.push(format!("a block {} has the end of another one", block.label));
                 }
@@ -154,7 +154,7 @@ pub fn private_key(file: &[u8]) -> Option<Block> {
 /// ignored.
 pub fn public_key(file: &[u8]) -> Option<Key> {
     let first = blocks(file).into_iter().next()?.content;
-    Certificate::parse(&first).map_or_else(|_| Key::alone(&first), |certificate| Some(certificate.key))
+    Certificate::parse(&first).map_or_else(|_| Key::parse_bare(&first), |certificate| Some(certificate.key))
 }
 
 #[cfg(test)]
@@ -164,7 +164,7 @@ mod tests {
     const BLOCK: &str = "-----BEGIN X-----\nMAMCAQU=\n-----END X-----\n";
 
     #[test]
-    fn what_only_looks_different_is_taken() {
+    fn formatting_differences_are_accepted() {
         let expected = blocks(BLOCK.as_bytes());
         assert_eq!((expected.len(), &expected[0].content[..]), (1, &[0x30, 3, 2, 1, 5][..]));
         let wide = |begin: [u8; 2], bytes: fn(u16) -> [u8; 2]| [begin.to_vec(), BLOCK.encode_utf16().flat_map(bytes).collect()].concat();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_out_or_broken_is_not() {
+    fn commented_out_or_broken_blocks_are_skipped() {
         for (file, why) in [
             (format!("#{BLOCK}"), None),
             (BLOCK.replace("MAMC", "MA%C"), Some("it isn't all base64")),

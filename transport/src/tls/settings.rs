@@ -61,7 +61,7 @@ pub struct Settings {
     pub check_addresses: bool,
     /// Skips server verification. Set with auto TLS, because other members' self-signed
     /// certificates can't be verified.
-    pub trusts_anybody: bool,
+    pub insecure_skip_verify: bool,
     /// Protocol versions.
     pub versions: Versions,
     /// Cipher suites of TLS 1.2.
@@ -70,7 +70,7 @@ pub struct Settings {
 
 impl Settings {
     /// Whether a server requires a client certificate.
-    pub fn asks_for_certificates(&self) -> bool {
+    pub fn requires_client_cert(&self) -> bool {
         self.client_cert_auth || self.trusted_ca.is_some()
     }
 }
@@ -87,7 +87,7 @@ pub enum TlsError {
         "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched \
          (they are exchanged: {} holds the key, and {} the certificate)", certificate.display(), key.display()
     )]
-    Exchanged { certificate: PathBuf, key: PathBuf },
+    Swapped { certificate: PathBuf, key: PathBuf },
     #[error("tls: private key does not match public key ({} is the key of another certificate than {})", key.display(), certificate.display())]
     WrongKey { certificate: PathBuf, key: PathBuf },
     #[error("tls: failed to parse private key ({})", found.describe("key", path))]
@@ -95,7 +95,7 @@ pub enum TlsError {
     #[error(
         "tls: failed to parse private key ({file} has a passphrase: it is encrypted, and the passphrase can't be entered here. `openssl pkey -in {file} -out NEW` writes it without one)", file = path.display()
     )]
-    LockedKey { path: PathBuf },
+    EncryptedKey { path: PathBuf },
     #[error("{detail} (a certificate in {})", path.display())]
     Malformed { path: PathBuf, detail: String },
     #[error("{detail} (the revocation list {})", path.display())]
@@ -103,7 +103,7 @@ pub enum TlsError {
     #[error("KeyFile and CertFile must both be present")]
     NoPair,
     #[error("client certificates are required, but there is no CA to verify them: set --trusted-ca-file")]
-    NobodyToTrust,
+    NoTrustedCa,
     #[error("{0}")]
     Rustls(#[from] rustls::Error),
 }

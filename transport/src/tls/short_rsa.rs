@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// A private key that aws-lc rejects.
 #[derive(Clone, Debug)]
-pub struct ShortKey {
+pub struct ShortRsaKey {
     secret: Arc<PrivateKey>,
     /// The public key.
     pub public: Key,
@@ -23,7 +23,7 @@ pub struct ShortKey {
     info: Vec<u8>,
 }
 
-impl ShortKey {
+impl ShortRsaKey {
     /// Parses a PKCS#1 or PKCS#8 key. `None` if it is invalid, or has fewer than 1024 or more than
     /// 2047 bits.
     pub fn new(der: &[u8]) -> Option<Self> {
@@ -59,12 +59,12 @@ const SCHEMES: [(SignatureScheme, Scheme); 4] = [
 ];
 
 #[derive(Debug)]
-struct Chosen(ShortKey, SignatureScheme, Scheme);
+struct ShortRsaSigner(ShortRsaKey, SignatureScheme, Scheme);
 
-impl SigningKey for ShortKey {
+impl SigningKey for ShortRsaKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         let (name, scheme) = SCHEMES.into_iter().find(|(name, _)| offered.contains(name))?;
-        Some(Box::new(Chosen(self.clone(), name, scheme)))
+        Some(Box::new(ShortRsaSigner(self.clone(), name, scheme)))
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
@@ -76,7 +76,7 @@ impl SigningKey for ShortKey {
     }
 }
 
-impl Signer for Chosen {
+impl Signer for ShortRsaSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         self.0.sign(message, self.2).ok_or_else(|| Error::General("the key can't sign".into()))
     }

@@ -9,7 +9,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use std::sync::Arc;
 
 /// The suites that rustls has, by all names that Go knows for them.
-const BUILT: &[(&str, CipherSuite)] = &[
+const SUPPORTED: &[(&str, CipherSuite)] = &[
     ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
     ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
     ("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
@@ -24,7 +24,7 @@ const BUILT: &[(&str, CipherSuite)] = &[
 ];
 
 /// The suites that Go knows and rustls doesn't have.
-const MISSING: &[&str] = &[
+const UNSUPPORTED: &[&str] = &[
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
@@ -59,7 +59,7 @@ pub struct UnknownSuite(pub String);
 impl Suites {
     /// Returns the names that can be chosen.
     pub fn known() -> impl Iterator<Item = &'static str> {
-        BUILT.iter().map(|(name, _)| *name)
+        SUPPORTED.iter().map(|(name, _)| *name)
     }
 
     /// Chooses suites by name. No names at all mean all suites.
@@ -70,9 +70,9 @@ impl Suites {
         let mut suites = Self::default();
         for name in names {
             let chosen = suites.chosen.get_or_insert_default();
-            match BUILT.iter().find(|(built, _)| *built == name) {
+            match SUPPORTED.iter().find(|(built, _)| *built == name) {
                 Some((_, suite)) => chosen.push(*suite),
-                None if MISSING.contains(&name) => suites.missing.push(name.to_owned()),
+                None if UNSUPPORTED.contains(&name) => suites.missing.push(name.to_owned()),
                 None => return Err(UnknownSuite(name.to_owned())),
             }
         }

@@ -1,7 +1,7 @@
 //! Loads the trust anchors from a CA file or the system's trust store.
 
 use super::file_content::FileContent;
-use super::files::{Watched, content};
+use super::files::{Reloading, content};
 use super::pem;
 use super::settings::TlsError;
 use super::x509::{Certificate, Roots};
@@ -12,16 +12,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 ///
 /// # Errors
 /// The file can't be read, holds no certificate, or holds a malformed one.
-pub(super) fn roots(file: Option<&Path>) -> Result<Watched<Roots>, TlsError> {
+pub(super) fn roots(file: Option<&Path>) -> Result<Reloading<Roots>, TlsError> {
     let read = |paths: &[PathBuf]| match paths.first() {
-        Some(path) => chosen(path).map(Roots::new),
+        Some(path) => read_ca_file(path).map(Roots::new),
         // The operator didn't choose these, so a malformed one is skipped.
         None => Ok(Roots::new(rustls_native_certs::load_native_certs().certs.iter().filter_map(|der| Certificate::parse(der).ok()))),
     };
-    Watched::new(file.map(Path::to_owned).into_iter().collect(), read)
+    Reloading::new(file.map(Path::to_owned).into_iter().collect(), read)
 }
 
-fn chosen(path: &Path) -> Result<Vec<Certificate>, TlsError> {
+fn read_ca_file(path: &Path) -> Result<Vec<Certificate>, TlsError> {
     let (file, mut found) = (content(path)?, Vec::new());
     let now_secs = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
     let blocks = pem::blocks(&file);
@@ -49,15 +49,15 @@ fn chosen(path: &Path) -> Result<Vec<Certificate>, TlsError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::x509::tests::answers;
+    use crate::tls::x509::tests::go_results;
 
     #[test]
-    fn ca_files_hold_whom_go_finds_in_them() {
+    fn ca_files_yield_the_same_certificates_as_in_go() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("ca.pem");
-        for answer in answers("certificates-files").iter().filter(|answer| answer["value"]["trusted"].is_string()) {
+        for answer in go_results("certificates-files").iter().filter(|answer| answer["value"]["trusted"].is_string()) {
             std::fs::write(&path, answer["value"]["trusted"].as_str().expect("a text")).expect("it writes");
-            let found = chosen(&path).map(|found| found.into_iter().map(|one| one.common_name).collect::<Vec<_>>());
+            let found = read_ca_file(&path).map(|found| found.into_iter().map(|one| one.common_name).collect::<Vec<_>>());
             match (&answer["value"]["found"], found) {
                 // etcd starts with an empty file, and rejects all clients.
                 (go, Err(error)) if go.as_array().is_some_and(Vec::is_empty) => {

@@ -2,13 +2,13 @@
 //! revoked, and must pass the allow list.
 
 use super::file_content::FileContent;
-use super::files::{Watched, content};
-use super::in_use::{self, InUse};
+use super::files::{Reloading, content};
+use super::in_use::{self, CertificateInUse};
 use super::pem;
 use super::refusal;
 use super::settings::{Allowed, Settings, TlsError};
 use super::trust::roots;
-use super::x509::{Certificate, Hash, Refusal, Roots, Scheme, revoked, verify};
+use super::x509::{Certificate, Hash, ChainError, Roots, Scheme, revoked, verify};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -23,12 +23,12 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(super) struct Verifier {
     schemes: Vec<SignatureScheme>,
-    roots: Watched<Roots>,
+    roots: Reloading<Roots>,
     /// The revoked serial numbers. While the CRL is unreadable, all certificates are rejected (fail
     /// closed).
-    revoked: Option<Watched<Option<HashSet<Vec<u8>>>>>,
+    revoked: Option<Reloading<Option<HashSet<Vec<u8>>>>>,
     allowed: Allowed,
-    trusts_anybody: bool,
+    insecure_skip_verify: bool,
 }
 
 impl Verifier {
@@ -43,9 +43,9 @@ impl Verifier {
             revoked: settings
                 .revoked
                 .clone()
-                .map(|path| Watched::new_or(vec![path], |paths: &[PathBuf]| read_revoked(&paths[0]).map(Some), None)),
+                .map(|path| Reloading::new_or(vec![path], |paths: &[PathBuf]| read_revoked(&paths[0]).map(Some), None)),
             allowed: settings.allowed.clone(),
-            trusts_anybody: settings.trusts_anybody,
+            insecure_skip_verify: settings.insecure_skip_verify,
         }))
     }
 
@@ -54,38 +54,38 @@ impl Verifier {
     fn check(&self, leaf: &[u8], sent: &[CertificateDer<'_>], host: Option<&str>, now: UnixTime) -> Result<(), Error> {
         let leaf = parse(leaf)?;
         let sent = sent.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
-        let Err((error, why)) = self.judge(&leaf, &sent, host, now.as_secs().cast_signed()) else { return Ok(()) };
+        let Err((error, why)) = self.verify_peer(&leaf, &sent, host, now.as_secs().cast_signed()) else { return Ok(()) };
         if host.is_none() {
-            refusal::note(leaf, why);
+            refusal::record(leaf, why);
         }
         Err(error)
     }
 
     /// Verifies the parsed certificates. An error comes with an explanation for the operator.
-    fn judge(&self, leaf: &Certificate, sent: &[Certificate], host: Option<&str>, now_secs: i64) -> Result<(), (Error, String)> {
+    fn verify_peer(&self, leaf: &Certificate, sent: &[Certificate], host: Option<&str>, now_secs: i64) -> Result<(), (Error, String)> {
         verify(leaf, sent, &self.roots.get(), host, now_secs)
-            .map_err(|refusal| (refused(&refusal, host.is_some()), refusal::of_chain(&refusal, leaf, self.roots.paths(), now_secs)))?;
+            .map_err(|refusal| (to_rustls_error(&refusal, host.is_some()), refusal::explain_chain(&refusal, leaf, self.roots.paths(), now_secs)))?;
         // As in etcd, a CRL applies regardless of its issuer, and to every certificate that was
         // sent.
         if let Some(file) = &self.revoked {
             let list = file.get();
             let is_revoked = |one: &Certificate| (*list).as_ref().is_none_or(|serials| serials.contains(&one.serial));
             if is_revoked(leaf) || sent.iter().any(is_revoked) {
-                return Err((CertificateError::Revoked.into(), refusal::of_list(file.paths(), list.is_some())));
+                return Err((CertificateError::Revoked.into(), refusal::explain_revocation(file.paths(), list.is_some())));
             }
         }
         let is_allowed = match &self.allowed {
             Allowed::All => true,
             Allowed::CommonNames(names) => names.contains(&leaf.common_name),
-            Allowed::Hosts(hosts) => hosts.iter().any(|host| leaf.is_for(host)),
+            Allowed::Hosts(hosts) => hosts.iter().any(|host| leaf.matches_host(host)),
         };
         // The alert that follows is `bad certificate`, which etcd's clients know.
-        if is_allowed { Ok(()) } else { Err((CertificateError::NotValidForName.into(), refusal::of_owner(&self.allowed))) }
+        if is_allowed { Ok(()) } else { Err((CertificateError::NotValidForName.into(), refusal::explain_allow_list(&self.allowed))) }
     }
 
     /// The trusted CAs, unless verification is skipped.
-    pub fn in_use(&self) -> Vec<InUse> {
-        if self.trusts_anybody { Vec::new() } else { in_use::trusted(&self.roots) }
+    pub fn in_use(&self) -> Vec<CertificateInUse> {
+        if self.insecure_skip_verify { Vec::new() } else { in_use::trusted(&self.roots) }
     }
 
     /// The file that these CAs are in.
@@ -100,10 +100,10 @@ fn parse(der: &[u8]) -> Result<Certificate, Error> {
 
 /// Returns the error that makes rustls send the same alert as Go. A Go client has only one alert
 /// for all server certificate errors.
-fn refused(refusal: &Refusal, is_server: bool) -> Error {
+fn to_rustls_error(refusal: &ChainError, is_server: bool) -> Error {
     match refusal {
-        Refusal::UnknownAuthority if !is_server => CertificateError::UnknownIssuer.into(),
-        Refusal::Expired if !is_server => CertificateError::Expired.into(),
+        ChainError::UnknownAuthority if !is_server => CertificateError::UnknownIssuer.into(),
+        ChainError::Expired if !is_server => CertificateError::Expired.into(),
         refusal => bad_certificate(refusal.to_string()),
     }
 }
@@ -220,7 +220,7 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.trusts_anybody {
+        if !self.insecure_skip_verify {
             self.check(leaf, chain, Some(&name.to_str()), now)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -18,9 +18,9 @@ mod wire;
 mod write;
 
 pub use read::read;
-pub use scan::{Ending, Scan};
-pub use unreadable::Unreadable;
-pub use write::{Writer, escape};
+pub use scan::{EofState, JsonScanner};
+pub use unreadable::ParseError;
+pub use write::{JsonWriter, escape};
 
 #[cfg(test)]
 mod tests {
@@ -48,13 +48,13 @@ mod tests {
         /// The scanner agrees with serde on what is valid JSON, and the reader emits valid
         /// protobuf.
         #[test]
-        fn garbled_requests_are_refused_or_read(changes in prop::collection::vec(change(), 1..4)) {
+        fn mutated_requests_are_rejected_or_parsed(changes in prop::collection::vec(change(), 1..4)) {
             let mut text = TXN.as_bytes().to_vec();
             for (at, removed, new) in changes {
                 let at = at.index(text.len() - 4);
                 text.splice(at..at + removed, new.bytes());
             }
-            let end = Scan::default().read(&text);
+            let end = JsonScanner::default().read(&text);
             if text.trim_ascii().starts_with(b"{") {
                 let first = serde_json::Deserializer::from_slice(&text).into_iter::<IgnoredAny>().next();
                 prop_assert_eq!(matches!(end, Ok(Some(_))), matches!(first, Some(Ok(_))), "{}", String::from_utf8_lossy(&text));

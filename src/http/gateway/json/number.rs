@@ -1,12 +1,12 @@
 //! Parses integers in any JSON number notation.
 
-use super::scan::{Ending, Scan};
+use super::scan::{EofState, JsonScanner};
 
 /// Maximum digits of a number with a positive exponent, as in Go. No integer type has more.
 const DIGITS_MAX: usize = 20;
 
 /// Parses a JSON number if it is an integer: `100`, `1e2` and `100.0` are equal.
-pub fn whole(number: &str) -> Option<i128> {
+pub fn parse_integer(number: &str) -> Option<i128> {
     let (negative, size) = number.strip_prefix('-').map_or((false, number), |size| (true, size));
     let (mantissa, exponent) = size.split_once(['e', 'E']).unwrap_or((size, "0"));
     let (before, after) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -29,11 +29,11 @@ pub fn whole(number: &str) -> Option<i128> {
 }
 
 /// Parses an integer from a JSON string, the usual encoding of 64-bit integers.
-pub fn whole_in_text(text: &str) -> Option<i128> {
-    let mut scan = Scan::default();
+pub fn parse_quoted_integer(text: &str) -> Option<i128> {
+    let mut scan = JsonScanner::default();
     let begins = text.starts_with(|first: char| first == '-' || first.is_ascii_digit());
-    let is_number = begins && scan.read(text.as_bytes()) == Ok(None) && scan.ending() == Ending::Value;
-    if is_number { whole(text) } else { None }
+    let is_number = begins && scan.read(text.as_bytes()) == Ok(None) && scan.ending() == EofState::Value;
+    if is_number { parse_integer(text) } else { None }
 }
 
 #[cfg(test)]
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_numbers_are_whole_however_they_are_written() {
+    fn integers_parse_in_any_notation() {
         for (text, number) in [
             ("0", Some(0)),
             ("-0", Some(0)),
@@ -57,14 +57,14 @@ mod tests {
             ("1e20", None),
             ("1e99999999999", None),
         ] {
-            assert_eq!((whole(text), whole_in_text(text)), (number, number), "{text}");
+            assert_eq!((parse_integer(text), parse_quoted_integer(text)), (number, number), "{text}");
         }
     }
 
     #[test]
-    fn a_text_is_a_number_or_none() {
+    fn malformed_quoted_numbers_are_rejected() {
         for text in ["5 6", "5,x", " 5", "5 ", "5x", "05", "", "-", "true", "1e"] {
-            assert_eq!(whole_in_text(text), None, "{text:?}");
+            assert_eq!(parse_quoted_integer(text), None, "{text:?}");
         }
     }
 }

@@ -3,10 +3,10 @@
 //! enums by name or number. `null` and unknown fields are ignored.
 
 use super::super::schema::{Field, FieldKind, SCHEMA};
-use super::number::{whole, whole_in_text};
+use super::number::{parse_integer, parse_quoted_integer};
 use super::text;
-use super::unreadable::Unreadable;
-use super::wire::Wire;
+use super::unreadable::ParseError;
+use super::wire::WireEncoder;
 use base64::Engine;
 use base64::alphabet::{self, Alphabet};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -15,15 +15,15 @@ use rusd_storage::command::NESTED_MAX;
 use std::borrow::Cow;
 
 /// Maximum message nesting. Only txns nest deeply, by two messages per level.
-const LEVELS_MAX: usize = 2 * NESTED_MAX + 8;
+const DEPTH_MAX: usize = 2 * NESTED_MAX + 8;
 
 /// Parses a message of the given type and returns it as a length-prefixed gRPC message. `json` is
 /// exactly one value, as delimited by [`Scan`](super::Scan).
 ///
 /// # Errors
 /// It is not a valid message of that type.
-pub fn read(json: &[u8], message: usize) -> Result<Bytes, Unreadable> {
-    let mut reader = Reader { json, at: 0, wire: Wire::default() };
+pub fn read(json: &[u8], message: usize) -> Result<Bytes, ParseError> {
+    let mut reader = Reader { json, at: 0, wire: WireEncoder::default() };
     reader.message(message, 0)?;
     Ok(reader.wire.framed())
 }
@@ -31,17 +31,17 @@ pub fn read(json: &[u8], message: usize) -> Result<Bytes, Unreadable> {
 struct Reader<'a> {
     json: &'a [u8],
     at: usize,
-    wire: Wire,
+    wire: WireEncoder,
 }
 
 /// A JSON token and its position.
 struct Token<'a> {
     from: usize,
     to: usize,
-    what: What<'a>,
+    what: TokenKind<'a>,
 }
 
-enum What<'a> {
+enum TokenKind<'a> {
     Object,
     Array,
     /// The end of an object or an array.
@@ -61,24 +61,24 @@ impl<'a> Reader<'a> {
         &rest[blanks..]
     }
 
-    fn next(&mut self) -> Result<Token<'a>, Unreadable> {
+    fn next(&mut self) -> Result<Token<'a>, ParseError> {
         let rest = self.rest();
         let from = self.json.len() - rest.len();
-        let (length, what) = match rest.first().ok_or(Unreadable::Cut)? {
-            b'{' => (1, What::Object),
-            b'[' => (1, What::Array),
-            b'}' | b']' => (1, What::End),
-            b't' => (4, What::Bool(true)),
-            b'f' => (5, What::Bool(false)),
-            b'n' => (4, What::Null),
+        let (length, what) = match rest.first().ok_or(ParseError::Truncated)? {
+            b'{' => (1, TokenKind::Object),
+            b'[' => (1, TokenKind::Array),
+            b'}' | b']' => (1, TokenKind::End),
+            b't' => (4, TokenKind::Bool(true)),
+            b'f' => (5, TokenKind::Bool(false)),
+            b'n' => (4, TokenKind::Null),
             b'"' => {
-                let (text, length) = text::read(&rest[1..]).map_err(|error| self.placed(error, from))?;
-                (length + 2, What::Text(text))
+                let (text, length) = text::read(&rest[1..]).map_err(|error| self.with_position(error, from))?;
+                (length + 2, TokenKind::Text(text))
             }
             _ => {
                 let belongs = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
                 let length = rest.iter().take_while(belongs).count().max(1);
-                (length, What::Number(std::str::from_utf8(&rest[..length]).unwrap_or_default()))
+                (length, TokenKind::Number(std::str::from_utf8(&rest[..length]).unwrap_or_default()))
             }
         };
         self.at = from + length;
@@ -86,12 +86,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips the value of an unknown field.
-    fn skip(&mut self) -> Result<(), Unreadable> {
+    fn skip(&mut self) -> Result<(), ParseError> {
         let mut open = 0_usize;
         loop {
             match self.next()?.what {
-                What::Object | What::Array => open += 1,
-                What::End => open = open.saturating_sub(1),
+                TokenKind::Object | TokenKind::Array => open += 1,
+                TokenKind::End => open = open.saturating_sub(1),
                 _ => {}
             }
             if open == 0 {
@@ -100,19 +100,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn message(&mut self, message: usize, level: usize) -> Result<(), Unreadable> {
-        if level > LEVELS_MAX {
-            return Err(Unreadable::TooDeep);
+    fn message(&mut self, message: usize, level: usize) -> Result<(), ParseError> {
+        if level > DEPTH_MAX {
+            return Err(ParseError::TooDeep);
         }
         let token = self.next()?;
-        let What::Object = token.what else { return Err(self.unexpected(&token)) };
+        let TokenKind::Object = token.what else { return Err(self.unexpected(&token)) };
         let message = &SCHEMA.messages[message];
         let (mut seen, mut chosen) = (0_u64, 0_u64);
         loop {
             let token = self.next()?;
             let name = match &token.what {
-                What::End => return Ok(()),
-                What::Text(name) => name,
+                TokenKind::End => return Ok(()),
+                TokenKind::Text(name) => name,
                 _ => return Err(self.unexpected(&token)),
             };
             let Some((index, field)) = message.field(name) else {
@@ -120,7 +120,7 @@ impl<'a> Reader<'a> {
                 continue;
             };
             if !mark(&mut seen, index) {
-                return Err(self.unfit(&token, |raw| format!("duplicate field {raw}")));
+                return Err(self.invalid(&token, |raw| format!("duplicate field {raw}")));
             }
             if self.rest().starts_with(b"n") {
                 // null
@@ -130,23 +130,23 @@ impl<'a> Reader<'a> {
             } else {
                 if let Some(oneof) = field.oneof.filter(|oneof| !mark(&mut chosen, *oneof)) {
                     let oneof = &message.oneofs[oneof];
-                    return Err(self.unfit(&token, |raw| format!("error parsing {raw}, oneof {oneof} is already set")));
+                    return Err(self.invalid(&token, |raw| format!("error parsing {raw}, oneof {oneof} is already set")));
                 }
                 self.value(field, level)?;
             }
         }
     }
 
-    fn list(&mut self, field: &Field, level: usize) -> Result<(), Unreadable> {
+    fn list(&mut self, field: &Field, level: usize) -> Result<(), ParseError> {
         let token = self.next()?;
-        let What::Array = token.what else { return Err(self.unexpected(&token)) };
+        let TokenKind::Array = token.what else { return Err(self.unexpected(&token)) };
         while !self.rest().starts_with(b"]") {
             self.value(field, level)?;
         }
         self.next().map(drop)
     }
 
-    fn value(&mut self, field: &Field, level: usize) -> Result<(), Unreadable> {
+    fn value(&mut self, field: &Field, level: usize) -> Result<(), ParseError> {
         if let FieldKind::Message(inner) = field.kind {
             let open = self.wire.open(field.number);
             self.message(inner, level + 1)?;
@@ -155,35 +155,35 @@ impl<'a> Reader<'a> {
         }
         let token = self.next()?;
         if self.scalar(field, &token.what).is_none() {
-            return Err(self.unfit(&token, |raw| format!("invalid value for {} field {}: {raw}", field.kind.name(), field.json_name)));
+            return Err(self.invalid(&token, |raw| format!("invalid value for {} field {}: {raw}", field.kind.name(), field.json_name)));
         }
         Ok(())
     }
 
     /// Writes a scalar value; `None` if it does not match the field's type.
-    fn scalar(&mut self, field: &Field, what: &What<'_>) -> Option<()> {
+    fn scalar(&mut self, field: &Field, what: &TokenKind<'_>) -> Option<()> {
         let number = || match what {
-            What::Number(number) => whole(number),
-            What::Text(text) => whole_in_text(text),
+            TokenKind::Number(number) => parse_integer(number),
+            TokenKind::Text(text) => parse_quoted_integer(text),
             _ => None,
         };
         let value = match (field.kind, what) {
-            (FieldKind::Bool, What::Bool(value)) => u64::from(*value),
+            (FieldKind::Bool, TokenKind::Bool(value)) => u64::from(*value),
             (FieldKind::Int64, _) => i64::try_from(number()?).ok()?.cast_unsigned(),
             (FieldKind::Uint64, _) => u64::try_from(number()?).ok()?,
             (FieldKind::Uint32, _) => u32::try_from(number()?).ok()?.into(),
-            (FieldKind::Enum(names), What::Text(text)) => match SCHEMA.enums[names].iter().find(|(_, name)| name == text) {
+            (FieldKind::Enum(names), TokenKind::Text(text)) => match SCHEMA.enums[names].iter().find(|(_, name)| name == text) {
                 Some((value, _)) => sign_extended(*value),
                 None => return Some(()),
             },
-            (FieldKind::Enum(_), What::Number(number)) => sign_extended(i32::try_from(whole(number)?).ok()?),
-            (FieldKind::Text, What::Text(text)) => {
+            (FieldKind::Enum(_), TokenKind::Number(number)) => sign_extended(i32::try_from(parse_integer(number)?).ok()?),
+            (FieldKind::Text, TokenKind::Text(text)) => {
                 let open = self.wire.open(field.number);
                 self.wire.content().extend_from_slice(text.as_bytes());
                 self.wire.close(open);
                 return Some(());
             }
-            (FieldKind::Bytes, What::Text(text)) => {
+            (FieldKind::Bytes, TokenKind::Text(text)) => {
                 let open = self.wire.open(field.number);
                 decode(text, self.wire.content())?;
                 self.wire.close(open);
@@ -195,18 +195,18 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    fn unexpected(&self, token: &Token<'_>) -> Unreadable {
+    fn unexpected(&self, token: &Token<'_>) -> ParseError {
         let what = format!("unexpected token {}", self.raw(token));
-        Unreadable::Unfit { syntax: true, place: self.place(token.from), what }
+        ParseError::Invalid { syntax: true, place: self.place(token.from), what }
     }
 
-    fn unfit(&self, token: &Token<'_>, what: impl FnOnce(Cow<'_, str>) -> String) -> Unreadable {
-        Unreadable::Unfit { syntax: false, place: self.place(token.from), what: what(self.raw(token)) }
+    fn invalid(&self, token: &Token<'_>, what: impl FnOnce(Cow<'_, str>) -> String) -> ParseError {
+        ParseError::Invalid { syntax: false, place: self.place(token.from), what: what(self.raw(token)) }
     }
 
-    fn placed(&self, error: Unreadable, at: usize) -> Unreadable {
+    fn with_position(&self, error: ParseError, at: usize) -> ParseError {
         match error {
-            Unreadable::Unfit { syntax, what, .. } => Unreadable::Unfit { syntax, place: self.place(at), what },
+            ParseError::Invalid { syntax, what, .. } => ParseError::Invalid { syntax, place: self.place(at), what },
             other => other,
         }
     }
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_told_with_its_place() {
+    fn errors_have_their_position() {
         for (json, error) in [
             ("null", "proto: syntax error (line 1:1): unexpected token null"),
             ("[]", "proto: syntax error (line 1:1): unexpected token ["),
@@ -318,11 +318,11 @@ mod tests {
         assert_eq!(txn(both), Err(error.into()));
         let deep = |levels| format!("{}{{}}{}", r#"{"success":[{"request_txn":"#.repeat(levels), "}]}".repeat(levels));
         assert!(txn(&deep(128)).is_ok());
-        assert_eq!(txn(&deep(3000)), Err(Unreadable::TooDeep.to_string()));
+        assert_eq!(txn(&deep(3000)), Err(ParseError::TooDeep.to_string()));
     }
 
     #[test]
-    fn unknown_names_of_values_are_left_out() {
+    fn unknown_enum_names_are_ignored() {
         let json = r#"{"create_request":{"key":"YQ==","filters":["NODELETE","WHAT",0],"start_revision":"3"}}"#;
         let read: WatchRequest = request("etcdserverpb.Watch", "Watch", json).expect("a request");
         let Some(watch_request::RequestUnion::CreateRequest(create)) = read.request_union else { panic!("{read:?}") };

@@ -4,25 +4,25 @@
 use rusd_gocompat::quote_char;
 
 /// Maximum nesting of objects and arrays, as in Go.
-const LEVELS_MAX: usize = 10_000;
+const DEPTH_MAX: usize = 10_000;
 
 /// Scans one value.
 #[derive(Debug)]
-pub struct Scan {
-    open: Vec<Open>,
-    step: Step,
+pub struct JsonScanner {
+    open: Vec<Container>,
+    step: ScanState,
 }
 
 /// An unclosed object or array, and the current position within it.
 #[derive(Clone, Copy, Debug)]
-enum Open {
+enum Container {
     Key,
     Value,
     Element,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum ScanState {
     /// A value comes next.
     Value,
     /// After `[`: an element or `]` comes next.
@@ -46,47 +46,47 @@ enum Step {
     ExponentSign,
     ExponentDigits,
     /// In a literal such as `true`: the remaining characters, and the whole literal.
-    Word(&'static str, &'static str),
+    Literal(&'static str, &'static str),
 }
 
 /// What the end of the input means if no value was completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum EofState {
     /// There was only whitespace.
-    Nothing,
+    Empty,
     /// A number, which the end of the input completes.
     Value,
     /// The value is incomplete.
-    Cut,
+    Truncated,
 }
 
 /// A JSON syntax error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid character {letter} {place}")]
-pub struct NotJson {
+pub struct SyntaxError {
     letter: String,
     place: String,
 }
 
-fn wrong<T>(byte: u8, place: impl Into<String>) -> Result<T, NotJson> {
-    Err(NotJson { letter: quote_char(byte.into()), place: place.into() })
+fn syntax_error<T>(byte: u8, place: impl Into<String>) -> Result<T, SyntaxError> {
+    Err(SyntaxError { letter: quote_char(byte.into()), place: place.into() })
 }
 
-impl Default for Scan {
+impl Default for JsonScanner {
     fn default() -> Self {
-        Self { open: Vec::new(), step: Step::Value }
+        Self { open: Vec::new(), step: ScanState::Value }
     }
 }
 
-impl Scan {
+impl JsonScanner {
     /// Scans the next bytes. Returns the end offset if the value ends in them.
     ///
     /// # Errors
     /// The input is not valid JSON.
-    pub fn read(&mut self, bytes: &[u8]) -> Result<Option<usize>, NotJson> {
+    pub fn read(&mut self, bytes: &[u8]) -> Result<Option<usize>, SyntaxError> {
         let mut at = 0;
         while let Some(byte) = bytes.get(at) {
-            if self.step == Step::Text {
+            if self.step == ScanState::Text {
                 // Fast path: most bytes are in long strings.
                 let rest = &bytes[at..];
                 at += rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..0x20)).unwrap_or(rest.len());
@@ -96,7 +96,7 @@ impl Scan {
                 return Ok(Some(at));
             }
             at += 1;
-            if self.open.is_empty() && self.step == Step::After {
+            if self.open.is_empty() && self.step == ScanState::After {
                 return Ok(Some(at));
             }
         }
@@ -104,31 +104,31 @@ impl Scan {
     }
 
     /// Classifies the end of the input at this point.
-    pub fn ending(&self) -> Ending {
+    pub fn ending(&self) -> EofState {
         match self.step {
-            _ if !self.open.is_empty() => Ending::Cut,
-            Step::Value => Ending::Nothing,
-            Step::After | Step::Zero | Step::Digits | Step::Fraction | Step::ExponentDigits => Ending::Value,
-            _ => Ending::Cut,
+            _ if !self.open.is_empty() => EofState::Truncated,
+            ScanState::Value => EofState::Empty,
+            ScanState::After | ScanState::Zero | ScanState::Digits | ScanState::Fraction | ScanState::ExponentDigits => EofState::Value,
+            _ => EofState::Truncated,
         }
     }
 
     /// Consumes one byte. Returns whether the value ended before it.
-    fn take(&mut self, byte: u8) -> Result<bool, NotJson> {
-        use Step::*;
+    fn take(&mut self, byte: u8) -> Result<bool, SyntaxError> {
+        use ScanState::*;
         self.step = match (self.step, byte) {
             (Value | FirstElement | Key | FirstKey, b' ' | b'\t' | b'\r' | b'\n') => self.step,
             (FirstElement, b']') | (FirstKey, b'}') => self.close(),
             (Value | FirstElement, _) => self.begin(byte)?,
             (Key | FirstKey, b'"') => Text,
-            (Key | FirstKey, _) => return wrong(byte, "looking for beginning of object key string"),
+            (Key | FirstKey, _) => return syntax_error(byte, "looking for beginning of object key string"),
             (Text, b'"') => After,
             (Text, b'\\') => Escape,
-            (Text, 0..0x20) => return wrong(byte, "in string literal"),
+            (Text, 0..0x20) => return syntax_error(byte, "in string literal"),
             (Text, _) => Text,
             (Escape, b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"') => Text,
             (Escape, b'u') => Hex(4),
-            (Escape, _) => return wrong(byte, "in string escape code"),
+            (Escape, _) => return syntax_error(byte, "in string escape code"),
             (Hex(left), _) if byte.is_ascii_hexdigit() => {
                 if left == 1 {
                     Text
@@ -136,21 +136,21 @@ impl Scan {
                     Hex(left - 1)
                 }
             }
-            (Hex(_), _) => return wrong(byte, "in \\u hexadecimal character escape"),
+            (Hex(_), _) => return syntax_error(byte, "in \\u hexadecimal character escape"),
             (Minus, b'0') => Zero,
             (Minus | Digits, b'0'..=b'9') => Digits,
-            (Minus, _) => return wrong(byte, "in numeric literal"),
+            (Minus, _) => return syntax_error(byte, "in numeric literal"),
             (Zero | Digits, b'.') => Point,
             (Zero | Digits | Fraction, b'e' | b'E') => Exponent,
             (Point | Fraction, b'0'..=b'9') => Fraction,
-            (Point, _) => return wrong(byte, "after decimal point in numeric literal"),
+            (Point, _) => return syntax_error(byte, "after decimal point in numeric literal"),
             (Exponent, b'+' | b'-') => ExponentSign,
             (Exponent | ExponentSign | ExponentDigits, b'0'..=b'9') => ExponentDigits,
-            (Exponent | ExponentSign, _) => return wrong(byte, "in exponent of numeric literal"),
-            (Word(rest, word), _) => match rest.as_bytes() {
+            (Exponent | ExponentSign, _) => return syntax_error(byte, "in exponent of numeric literal"),
+            (Literal(rest, word), _) => match rest.as_bytes() {
                 [next] if *next == byte => After,
-                [next, ..] if *next == byte => Word(&rest[1..], word),
-                _ => return wrong(byte, format!("in literal {word} (expecting '{}')", &rest[..1])),
+                [next, ..] if *next == byte => Literal(&rest[1..], word),
+                _ => return syntax_error(byte, format!("in literal {word} (expecting '{}')", &rest[..1])),
             },
             (After | Zero | Digits | Fraction | ExponentDigits, _) => match self.after(byte)? {
                 Some(step) => step,
@@ -160,52 +160,52 @@ impl Scan {
         Ok(false)
     }
 
-    fn begin(&mut self, byte: u8) -> Result<Step, NotJson> {
+    fn begin(&mut self, byte: u8) -> Result<ScanState, SyntaxError> {
         Ok(match byte {
-            b'{' => self.enter(byte, Open::Key, Step::FirstKey)?,
-            b'[' => self.enter(byte, Open::Element, Step::FirstElement)?,
-            b'"' => Step::Text,
-            b'-' => Step::Minus,
-            b'0' => Step::Zero,
-            b'1'..=b'9' => Step::Digits,
-            b't' => Step::Word("rue", "true"),
-            b'f' => Step::Word("alse", "false"),
-            b'n' => Step::Word("ull", "null"),
-            _ => return wrong(byte, "looking for beginning of value"),
+            b'{' => self.enter(byte, Container::Key, ScanState::FirstKey)?,
+            b'[' => self.enter(byte, Container::Element, ScanState::FirstElement)?,
+            b'"' => ScanState::Text,
+            b'-' => ScanState::Minus,
+            b'0' => ScanState::Zero,
+            b'1'..=b'9' => ScanState::Digits,
+            b't' => ScanState::Literal("rue", "true"),
+            b'f' => ScanState::Literal("alse", "false"),
+            b'n' => ScanState::Literal("ull", "null"),
+            _ => return syntax_error(byte, "looking for beginning of value"),
         })
     }
 
-    fn enter(&mut self, byte: u8, open: Open, step: Step) -> Result<Step, NotJson> {
+    fn enter(&mut self, byte: u8, open: Container, step: ScanState) -> Result<ScanState, SyntaxError> {
         self.open.push(open);
-        if self.open.len() > LEVELS_MAX { wrong(byte, "exceeded max depth") } else { Ok(step) }
+        if self.open.len() > DEPTH_MAX { syntax_error(byte, "exceeded max depth") } else { Ok(step) }
     }
 
-    fn close(&mut self) -> Step {
+    fn close(&mut self) -> ScanState {
         self.open.pop();
-        Step::After
+        ScanState::After
     }
 
     /// Returns the state for a byte after a value or key; `None` if the top-level value is
     /// complete.
-    fn after(&mut self, byte: u8) -> Result<Option<Step>, NotJson> {
+    fn after(&mut self, byte: u8) -> Result<Option<ScanState>, SyntaxError> {
         let Some(open) = self.open.last_mut() else { return Ok(None) };
         let (step, place) = match (*open, byte) {
-            (_, b' ' | b'\t' | b'\r' | b'\n') => (Some(Step::After), ""),
-            (Open::Key, b':') => {
-                *open = Open::Value;
-                (Some(Step::Value), "")
+            (_, b' ' | b'\t' | b'\r' | b'\n') => (Some(ScanState::After), ""),
+            (Container::Key, b':') => {
+                *open = Container::Value;
+                (Some(ScanState::Value), "")
             }
-            (Open::Value, b',') => {
-                *open = Open::Key;
-                (Some(Step::Key), "")
+            (Container::Value, b',') => {
+                *open = Container::Key;
+                (Some(ScanState::Key), "")
             }
-            (Open::Element, b',') => (Some(Step::Value), ""),
-            (Open::Value, b'}') | (Open::Element, b']') => (Some(self.close()), ""),
-            (Open::Key, _) => (None, "after object key"),
-            (Open::Value, _) => (None, "after object key:value pair"),
-            (Open::Element, _) => (None, "after array element"),
+            (Container::Element, b',') => (Some(ScanState::Value), ""),
+            (Container::Value, b'}') | (Container::Element, b']') => (Some(self.close()), ""),
+            (Container::Key, _) => (None, "after object key"),
+            (Container::Value, _) => (None, "after object key:value pair"),
+            (Container::Element, _) => (None, "after array element"),
         };
-        if step.is_none() { wrong(byte, place) } else { Ok(step) }
+        if step.is_none() { syntax_error(byte, place) } else { Ok(step) }
     }
 }
 
@@ -214,10 +214,10 @@ mod tests {
     use super::*;
 
     /// Scans the input both byte by byte and at once. The results must agree.
-    fn scan(text: &str) -> Result<Result<usize, Ending>, String> {
-        let mut scan = Scan::default();
+    fn scan(text: &str) -> Result<Result<usize, EofState>, String> {
+        let mut scan = JsonScanner::default();
         let at_once = scan.read(text.as_bytes()).map(|end| end.ok_or_else(|| scan.ending())).map_err(|error| error.to_string());
-        let mut scan = Scan::default();
+        let mut scan = JsonScanner::default();
         for (at, byte) in text.bytes().enumerate() {
             match scan.read(&[byte]) {
                 Ok(None) => {}
@@ -229,15 +229,15 @@ mod tests {
     }
 
     fn same(
-        at_once: Result<Result<usize, Ending>, String>,
-        bytewise: Result<Result<usize, Ending>, String>,
-    ) -> Result<Result<usize, Ending>, String> {
+        at_once: Result<Result<usize, EofState>, String>,
+        bytewise: Result<Result<usize, EofState>, String>,
+    ) -> Result<Result<usize, EofState>, String> {
         assert_eq!(at_once, bytewise);
         bytewise
     }
 
     #[test]
-    fn a_value_ends_where_it_ends() {
+    fn the_end_of_a_value_is_found() {
         for (text, end) in [
             ("{}", 2),
             (" {\"a\" : [1, -2.5e+3, \"}\\\"\", {\"b\":null}, []] } trailing", 45),
@@ -250,19 +250,19 @@ mod tests {
             assert_eq!(scan(text), Ok(Ok(end)), "{text}");
         }
         for (text, ending) in [
-            ("", Ending::Nothing),
-            (" \n", Ending::Nothing),
-            ("12", Ending::Value),
-            ("0", Ending::Value),
-            ("{\"a\":1", Ending::Cut),
-            ("tru", Ending::Cut),
+            ("", EofState::Empty),
+            (" \n", EofState::Empty),
+            ("12", EofState::Value),
+            ("0", EofState::Value),
+            ("{\"a\":1", EofState::Truncated),
+            ("tru", EofState::Truncated),
         ] {
             assert_eq!(scan(text), Ok(Err(ending)), "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_json_is_told_in_gos_words() {
+    fn syntax_errors_match_go() {
         for (text, error) in [
             ("x", "invalid character 'x' looking for beginning of value"),
             ("[1,]", "invalid character ']' looking for beginning of value"),
@@ -283,8 +283,8 @@ mod tests {
         ] {
             assert_eq!(scan(text), Err(error.to_owned()), "{text}");
         }
-        let deep = "[".repeat(LEVELS_MAX);
-        assert_eq!(scan(&deep), Ok(Err(Ending::Cut)));
+        let deep = "[".repeat(DEPTH_MAX);
+        assert_eq!(scan(&deep), Ok(Err(EofState::Truncated)));
         assert_eq!(scan(&format!("{deep}[")), Err("invalid character '[' exceeded max depth".into()));
     }
 }

@@ -1,6 +1,6 @@
 //! Decodes JSON string literals, with Go's error messages.
 
-use super::unreadable::Unreadable;
+use super::unreadable::ParseError;
 use rusd_gocompat::quote;
 use std::borrow::Cow;
 
@@ -9,13 +9,13 @@ use std::borrow::Cow;
 ///
 /// # Errors
 /// Invalid UTF-8, or an unpaired surrogate.
-pub fn read(json: &[u8]) -> Result<(Cow<'_, str>, usize), Unreadable> {
+pub fn read(json: &[u8]) -> Result<(Cow<'_, str>, usize), ParseError> {
     let mut whole = String::new();
     let mut at = 0;
     loop {
         let rest = &json[at..];
-        let length = rest.iter().position(|byte| matches!(byte, b'"' | b'\\')).ok_or(Unreadable::Cut)?;
-        let plain = std::str::from_utf8(&rest[..length]).map_err(|_| Unreadable::syntax("invalid UTF-8 in string"))?;
+        let length = rest.iter().position(|byte| matches!(byte, b'"' | b'\\')).ok_or(ParseError::Truncated)?;
+        let plain = std::str::from_utf8(&rest[..length]).map_err(|_| ParseError::syntax("invalid UTF-8 in string"))?;
         if rest[length] == b'"' {
             let text = if at == 0 { Cow::Borrowed(plain) } else { Cow::Owned(whole + plain) };
             return Ok((text, at + length));
@@ -28,8 +28,8 @@ pub fn read(json: &[u8]) -> Result<(Cow<'_, str>, usize), Unreadable> {
 }
 
 /// Decodes a backslash escape. Returns the character and the encoded length.
-fn escaped(json: &[u8]) -> Result<(char, usize), Unreadable> {
-    let character = match json.get(1).ok_or(Unreadable::Cut)? {
+fn escaped(json: &[u8]) -> Result<(char, usize), ParseError> {
+    let character = match json.get(1).ok_or(ParseError::Truncated)? {
         b'b' => '\x08',
         b'f' => '\x0c',
         b'n' => '\n',
@@ -42,15 +42,15 @@ fn escaped(json: &[u8]) -> Result<(char, usize), Unreadable> {
 }
 
 /// Decodes `\uXXXX`, or a surrogate pair.
-fn unicode(json: &[u8]) -> Result<(char, usize), Unreadable> {
-    let first = unit(json).ok_or(Unreadable::Cut)?;
+fn unicode(json: &[u8]) -> Result<(char, usize), ParseError> {
+    let first = unit(json).ok_or(ParseError::Truncated)?;
     if let Some(character) = char::from_u32(first.into()) {
         return Ok((character, 6));
     }
-    let next = json.get(6..12).ok_or(Unreadable::Cut)?;
+    let next = json.get(6..12).ok_or(ParseError::Truncated)?;
     match unit(next).map(|second| char::decode_utf16([first, second]).next()) {
         Some(Some(Ok(character))) => Ok((character, 12)),
-        _ => Err(Unreadable::syntax(format!("invalid escape code {} in string", quote(next)))),
+        _ => Err(ParseError::syntax(format!("invalid escape code {} in string", quote(next)))),
     }
 }
 
@@ -84,8 +84,8 @@ mod tests {
             (br#"\ud83dabcdef""#, r#"invalid escape code "abcdef" in string"#),
             (br#"\ude00\ud83d""#, r#"invalid escape code "\\ud83d" in string"#),
         ] {
-            assert_eq!(read(json).expect_err("invalid Unicode"), Unreadable::syntax(error));
+            assert_eq!(read(json).expect_err("invalid Unicode"), ParseError::syntax(error));
         }
-        assert_eq!(read(br#"\ud83d""#), Err(Unreadable::Cut));
+        assert_eq!(read(br#"\ud83d""#), Err(ParseError::Truncated));
     }
 }

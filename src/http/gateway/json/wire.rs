@@ -5,11 +5,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
 /// A gRPC message starts with a compression flag and its length.
-pub const HEAD_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// A message being encoded.
 #[derive(Debug, Default)]
-pub struct Wire {
+pub struct WireEncoder {
     bytes: Vec<u8>,
     /// The offset and value of each length prefix, in order.
     lengths: Vec<(usize, usize)>,
@@ -20,12 +20,12 @@ pub struct Wire {
 /// A length-delimited field whose length is not yet known.
 #[must_use = "an opened field must be closed"]
 #[derive(Debug)]
-pub struct Open {
+pub struct OpenField {
     index: usize,
     lengths_bytes: usize,
 }
 
-impl Wire {
+impl WireEncoder {
     /// Writes a varint field.
     pub fn number(&mut self, field: u32, value: u64) {
         encode_key(field, WireType::Varint, &mut self.bytes);
@@ -33,10 +33,10 @@ impl Wire {
     }
 
     /// Opens a length-delimited field.
-    pub fn open(&mut self, field: u32) -> Open {
+    pub fn open(&mut self, field: u32) -> OpenField {
         encode_key(field, WireType::LengthDelimited, &mut self.bytes);
         self.lengths.push((self.bytes.len(), 0));
-        Open { index: self.lengths.len() - 1, lengths_bytes: self.lengths_bytes }
+        OpenField { index: self.lengths.len() - 1, lengths_bytes: self.lengths_bytes }
     }
 
     /// Returns the buffer for the content of the innermost open field.
@@ -45,7 +45,7 @@ impl Wire {
     }
 
     /// Closes a length-delimited field. Fields opened after it must be closed first.
-    pub fn close(&mut self, open: Open) {
+    pub fn close(&mut self, open: OpenField) {
         let (begin, length) = &mut self.lengths[open.index];
         *length = self.bytes.len() - *begin + self.lengths_bytes - open.lengths_bytes;
         self.lengths_bytes += encoded_len_varint(*length as u64);
@@ -54,7 +54,7 @@ impl Wire {
     /// Returns the message with its gRPC length prefix.
     pub fn framed(self) -> Bytes {
         let length = self.bytes.len() + self.lengths_bytes;
-        let mut whole = BytesMut::with_capacity(HEAD_BYTES + length);
+        let mut whole = BytesMut::with_capacity(PREFIX_BYTES + length);
         whole.put_u8(0);
         whole.put_u32(u32::try_from(length).expect("bodies of requests are bounded"));
         let mut from = 0;

@@ -4,27 +4,27 @@
 //! needs almost no memory here.
 
 use super::super::schema::{Field, FieldKind, Message, SCHEMA};
-use super::wire::HEAD_BYTES;
+use super::wire::PREFIX_BYTES;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::encoding::WireType;
 
 /// Transcodes one gRPC response body.
 #[derive(Debug)]
-pub struct Writer {
+pub struct JsonWriter {
     /// Schema index of the response type.
     message: usize,
     /// A stream's messages are wrapped and newline-delimited.
-    in_lines: bool,
+    is_stream: bool,
     /// Bytes consumed of the current message.
     at: usize,
     levels: Vec<Level>,
-    step: Step,
+    step: WriterState,
     /// The varint being decoded.
     number: u64,
     shift: u32,
     /// The start of an item that is needed in full.
-    kept: Vec<u8>,
+    pending: Vec<u8>,
 }
 
 /// A message that is being written.
@@ -38,7 +38,7 @@ struct Level {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum WriterState {
     Head,
     Key,
     Length(Option<&'static Field>),
@@ -51,46 +51,46 @@ enum Step {
     Skip(usize),
 }
 
-impl Writer {
+impl JsonWriter {
     /// Creates a writer for messages of this type.
     pub fn new(message: usize, in_lines: bool) -> Self {
-        Self { message, in_lines, at: 0, levels: Vec::new(), step: Step::Head, number: 0, shift: 0, kept: Vec::new() }
+        Self { message, is_stream: in_lines, at: 0, levels: Vec::new(), step: WriterState::Head, number: 0, shift: 0, pending: Vec::new() }
     }
 
     /// Whether a message is partly written.
-    pub fn is_within(&self) -> bool {
-        !self.levels.is_empty() || !self.kept.is_empty()
+    pub fn is_mid_message(&self) -> bool {
+        !self.levels.is_empty() || !self.pending.is_empty()
     }
 
     /// Consumes the next chunk of the body and appends its JSON to `out`.
     pub fn write(&mut self, mut piece: &[u8], out: &mut Vec<u8>) {
         while let Some(first) = piece.first() {
             let most = match self.step {
-                Step::Head => HEAD_BYTES - self.kept.len(),
-                Step::Key | Step::Length(_) | Step::Number(_) => 1,
-                Step::Text(left) | Step::Bytes(left) | Step::Skip(left) => left,
+                WriterState::Head => PREFIX_BYTES - self.pending.len(),
+                WriterState::Key | WriterState::Length(_) | WriterState::Number(_) => 1,
+                WriterState::Text(left) | WriterState::Bytes(left) | WriterState::Skip(left) => left,
             };
             let (now, later) = piece.split_at(most.min(piece.len()));
             self.at += now.len();
             match self.step {
-                Step::Head => self.head(now, out),
-                Step::Key | Step::Length(_) | Step::Number(_) => self.varint(*first, out),
-                Step::Text(left) => self.text(now, left - now.len(), out),
-                Step::Bytes(left) => self.bytes(now, left - now.len(), out),
-                Step::Skip(left) if now.len() == left => self.step = Step::Key,
-                Step::Skip(left) => self.step = Step::Skip(left - now.len()),
+                WriterState::Head => self.head(now, out),
+                WriterState::Key | WriterState::Length(_) | WriterState::Number(_) => self.varint(*first, out),
+                WriterState::Text(left) => self.text(now, left - now.len(), out),
+                WriterState::Bytes(left) => self.bytes(now, left - now.len(), out),
+                WriterState::Skip(left) if now.len() == left => self.step = WriterState::Key,
+                WriterState::Skip(left) => self.step = WriterState::Skip(left - now.len()),
             }
-            self.end_what_is_over(out);
+            self.close_finished_messages(out);
             piece = later;
         }
     }
 
     /// Reads a message's prefix: the compression flag (always 0) and its length.
     fn head(&mut self, piece: &[u8], out: &mut Vec<u8>) {
-        self.kept.extend_from_slice(piece);
-        if let [_, a, b, c, d] = self.kept[..] {
-            self.kept.clear();
-            if self.in_lines {
+        self.pending.extend_from_slice(piece);
+        if let [_, a, b, c, d] = self.pending[..] {
+            self.pending.clear();
+            if self.is_stream {
                 out.extend_from_slice(b"{\"result\":");
             }
             self.enter(self.message, u32::from_be_bytes([a, b, c, d]) as usize, out);
@@ -100,17 +100,17 @@ impl Writer {
     fn enter(&mut self, message: usize, length: usize, out: &mut Vec<u8>) {
         out.push(b'{');
         self.levels.push(Level { message: &SCHEMA.messages[message], end: self.at + length, list: None, is_empty: true });
-        self.step = Step::Key;
+        self.step = WriterState::Key;
     }
 
     /// Closes the messages that end here.
-    fn end_what_is_over(&mut self, out: &mut Vec<u8>) {
-        while let Some(level) = self.levels.last().filter(|level| level.end == self.at && matches!(self.step, Step::Key)) {
+    fn close_finished_messages(&mut self, out: &mut Vec<u8>) {
+        while let Some(level) = self.levels.last().filter(|level| level.end == self.at && matches!(self.step, WriterState::Key)) {
             out.extend_from_slice(if level.list.is_some() { b"]}" } else { b"}" });
             self.levels.pop();
             if self.levels.is_empty() {
-                self.step = Step::Head;
-                out.extend_from_slice(if self.in_lines { b"}\n" } else { b"" });
+                self.step = WriterState::Head;
+                out.extend_from_slice(if self.is_stream { b"}\n" } else { b"" });
                 return;
             }
         }
@@ -124,8 +124,8 @@ impl Writer {
             let number = std::mem::take(&mut self.number);
             self.shift = 0;
             match self.step {
-                Step::Length(field) => self.length(field, number as usize, out),
-                Step::Number(field) => self.value(field, number, out),
+                WriterState::Length(field) => self.length(field, number as usize, out),
+                WriterState::Number(field) => self.value(field, number, out),
                 _ => self.key(number, out),
             }
         }
@@ -139,10 +139,10 @@ impl Writer {
             Some(field)
         });
         self.step = match WireType::try_from(key & 7) {
-            Ok(WireType::Varint) => Step::Number(field),
-            Ok(WireType::SixtyFourBit) => Step::Skip(8),
-            Ok(WireType::ThirtyTwoBit) => Step::Skip(4),
-            _ => Step::Length(field),
+            Ok(WireType::Varint) => WriterState::Number(field),
+            Ok(WireType::SixtyFourBit) => WriterState::Skip(8),
+            Ok(WireType::ThirtyTwoBit) => WriterState::Skip(4),
+            _ => WriterState::Length(field),
         };
     }
 
@@ -152,22 +152,22 @@ impl Writer {
             return self.enter(message, length, out);
         }
         let step = match kind {
-            Some(FieldKind::Text) => Step::Text,
-            Some(FieldKind::Bytes) => Step::Bytes,
-            _ => Step::Skip,
+            Some(FieldKind::Text) => WriterState::Text,
+            Some(FieldKind::Bytes) => WriterState::Bytes,
+            _ => WriterState::Skip,
         };
         if kind.is_some() {
             out.push(b'"');
         }
         self.step = step(length);
         if length == 0 {
-            self.step = Step::Key;
+            self.step = WriterState::Key;
             out.extend_from_slice(if kind.is_some() { b"\"" } else { b"" });
         }
     }
 
     fn value(&mut self, field: Option<&'static Field>, value: u64, out: &mut Vec<u8>) {
-        self.step = Step::Key;
+        self.step = WriterState::Key;
         let text = match field.map(|field| field.kind) {
             None => return,
             Some(FieldKind::Bool) => (value != 0).to_string(),
@@ -184,32 +184,32 @@ impl Writer {
     }
 
     fn text(&mut self, piece: &[u8], left: usize, out: &mut Vec<u8>) {
-        self.kept.extend_from_slice(piece);
-        self.step = Step::Text(left);
+        self.pending.extend_from_slice(piece);
+        self.step = WriterState::Text(left);
         if left == 0 {
-            escape(&String::from_utf8_lossy(&std::mem::take(&mut self.kept)), self.in_lines, out);
+            escape(&String::from_utf8_lossy(&std::mem::take(&mut self.pending)), self.is_stream, out);
             out.push(b'"');
-            self.step = Step::Key;
+            self.step = WriterState::Key;
         }
     }
 
     /// Writes bytes as base64, which encodes groups of three, so up to two bytes wait for the next
     /// chunk.
     fn bytes(&mut self, piece: &[u8], left: usize, out: &mut Vec<u8>) {
-        let missing = if self.kept.is_empty() { 0 } else { 3 - self.kept.len() };
+        let missing = if self.pending.is_empty() { 0 } else { 3 - self.pending.len() };
         let (first, rest) = piece.split_at(missing.min(piece.len()));
-        self.kept.extend_from_slice(first);
-        if self.kept.len() == 3 || left == 0 {
-            encode(&self.kept, out);
-            self.kept.clear();
+        self.pending.extend_from_slice(first);
+        if self.pending.len() == 3 || left == 0 {
+            encode(&self.pending, out);
+            self.pending.clear();
         }
         let whole = if left == 0 { rest.len() } else { rest.len() - rest.len() % 3 };
         encode(&rest[..whole], out);
-        self.kept.extend_from_slice(&rest[whole..]);
-        self.step = Step::Bytes(left);
+        self.pending.extend_from_slice(&rest[whole..]);
+        self.step = WriterState::Bytes(left);
         if left == 0 {
             out.push(b'"');
-            self.step = Step::Key;
+            self.step = WriterState::Key;
         }
     }
 }
@@ -289,9 +289,9 @@ mod tests {
         let mut texts: Vec<String> = [1, 2, 3, 7, 64, body.len()]
             .iter()
             .map(|size| {
-                let (mut writer, mut out) = (Writer::new(kind, in_lines), Vec::new());
+                let (mut writer, mut out) = (JsonWriter::new(kind, in_lines), Vec::new());
                 body.chunks(*size).for_each(|piece| writer.write(piece, &mut out));
-                assert!(!writer.is_within());
+                assert!(!writer.is_mid_message());
                 String::from_utf8(out).expect("UTF-8")
             })
             .collect();
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_end_before_the_next_field_and_choices_are_there_though_empty() {
+    fn lists_are_closed_and_empty_oneofs_are_written() {
         let responses = vec![
             ResponseOp { response: Some(response_op::Response::ResponseRange(RangeResponse::default())) },
             ResponseOp { response: None },

@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn each_lease_is_cleared_of_its_own_checkpoint() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 1000);
     after(10.0).await;
@@ -22,8 +22,8 @@ async fn each_lease_is_cleared_of_its_own_checkpoint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_of_unknown_fate_is_cleared() {
-    let scene = Scene::leading();
+async fn a_checkpoint_with_an_unknown_outcome_is_cleared() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 1000);
     scene.cluster.stuck.store(true, Ordering::SeqCst);
@@ -38,7 +38,7 @@ async fn a_checkpoint_of_unknown_fate_is_cleared() {
 
 /// The old leader loses its term right after the checkpoint, so it cannot clear it.
 #[tokio::test(start_paused = true)]
-async fn a_parting_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
+async fn a_final_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
     for imported in [false, true] {
         let cluster = Arc::new(Cluster::default());
         let _ = cluster.grant(7, 5);
@@ -46,11 +46,11 @@ async fn a_parting_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
             cluster.leases.lock().get_mut(&7).expect("granted").granted = 0;
         }
         cluster.lead(1);
-        let scene = Scene::new(cluster);
+        let scene = Fixture::new(cluster);
         after(0.1).await;
         assert_eq!(scene.renew(7).await.expect("leads"), 5);
         after(0.3).await;
-        futures::join!(scene.leases.part(), async {
+        futures::join!(scene.leases.checkpoint_all(), async {
             after(0.005).await;
             assert_eq!(scene.cluster.in_flight.load(Ordering::SeqCst), 1, "the checkpoint is in flight");
             scene.grant(7, 600);
@@ -66,12 +66,12 @@ async fn a_parting_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
 /// Members on older releases would store it with the next lease of that id.
 #[tokio::test(start_paused = true)]
 async fn a_revoked_lease_gets_no_checkpoint() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     after(1.0).await;
     scene.cluster.leases.lock().remove(&7);
-    scene.leases.part().await;
+    scene.leases.checkpoint_all().await;
     assert_eq!(*scene.cluster.log.lock(), []);
 }
 
@@ -81,14 +81,14 @@ async fn a_lease_lives_its_ttl_whatever_the_election_timeouts_of_its_leaders() {
     for (before, then) in timeouts.into_iter().flat_map(|before| timeouts.map(|then| (before, then))) {
         let cluster = Arc::new(Cluster::default());
         cluster.lead(1);
-        let first = Scene::with_election_timeout(cluster.clone(), before);
+        let first = Fixture::with_election_timeout(cluster.clone(), before);
         first.grant(7, 20);
         after(3.0).await;
-        first.leases.part().await;
+        first.leases.checkpoint_all().await;
         drop(first);
         assert!(cluster.leases.lock()[&7].remaining_ttl_secs > 0);
         cluster.lead(2);
-        let _second = Scene::with_election_timeout(cluster.clone(), then);
+        let _second = Fixture::with_election_timeout(cluster.clone(), then);
         after(16.95).await;
         assert!(cluster.alive(7), "from {before:?} to {then:?}");
         after(then.as_secs_f64() + 2.0).await;

@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_extends_by_an_election_timeout() {
-    let scene = Scene::new(Arc::new(Cluster::default()));
+    let scene = Fixture::new(Arc::new(Cluster::default()));
     scene.grant(7, 5);
     after(100.1).await;
     scene.cluster.lead(2);
@@ -17,7 +17,7 @@ async fn a_new_leader_extends_by_an_election_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deposed_leader_proposes_nothing() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     after(3.0).await;
@@ -30,12 +30,12 @@ async fn a_deposed_leader_proposes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_spreads_many_ends() {
+async fn a_new_leader_spreads_mass_expiry() {
     let cluster = Arc::new(Cluster::default());
     for id in 1..=3000 {
         let _ = cluster.grant(id, 5);
     }
-    let scene = Scene::new(cluster);
+    let scene = Fixture::new(cluster);
     scene.cluster.lead(1);
     assert!(scene.leases.by_remaining().is_some_and(|ids| ids.len() == 3000));
     let clock = scene.leases.clock.lock();
@@ -48,7 +48,7 @@ async fn a_new_leader_spreads_many_ends() {
 /// While the leader's disk hangs, the other members and lease time move on.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_applies_nothing_renews_what_it_knows() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     scene.cluster.behind.store(true, Ordering::SeqCst);
@@ -64,32 +64,32 @@ async fn a_leader_that_applies_nothing_renews_what_it_knows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_ends_however_often_no_quorum_is_heard() {
-    let scene = Scene::leading();
+async fn a_lease_expires_despite_repeated_quorum_loss() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     for _ in 0..3 {
         after(2.4).await;
-        scene.cluster.hear(false);
+        scene.cluster.set_quorum(false);
         after(0.6).await;
-        scene.cluster.hear(true);
+        scene.cluster.set_quorum(true);
     }
     assert!(!scene.cluster.alive(7), "not renewed for 9 s");
 }
 
 #[tokio::test(start_paused = true)]
 async fn time_without_a_quorum_does_not_count() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 5);
     after(2.0).await;
-    scene.cluster.hear(false);
+    scene.cluster.set_quorum(false);
     after(60.0).await;
     assert!(matches!(scene.renew(7).await, Err(Error::NotLeader)), "it couldn't be renewed");
     // Still applied: it was accepted before the quorum was lost.
     scene.grant(8, 5);
     after(0.1).await;
-    scene.cluster.hear(true);
+    scene.cluster.set_quorum(true);
     after(2.0).await;
     assert!(scene.cluster.alive(7) && scene.cluster.alive(8));
     assert_eq!(scene.renew(8).await.expect("leads"), 5);
@@ -98,14 +98,14 @@ async fn time_without_a_quorum_does_not_count() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asked_for_the_term_before_it_ended_changes_nothing() {
-    let scene = Scene::leading();
+async fn a_stale_term_is_ignored() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.cluster.lead(3);
     scene.grant(7, 5);
     let mut clock = scene.leases.clock.lock();
     for late in [Term { number: 1, ours: true }, Term { number: 2, ours: false }, Term { number: 3, ours: false }] {
-        assert!(!clock.turn_to(late));
+        assert!(!clock.enter_term(late));
     }
     assert_eq!((clock.term(), clock.leases.len()), (Some(3), 1));
 }
@@ -114,7 +114,7 @@ async fn who_asked_for_the_term_before_it_ended_changes_nothing() {
 /// before any renewal. Queued ones are dropped with the old term.
 #[tokio::test(start_paused = true)]
 async fn a_new_term_forgets_what_an_old_one_decided() {
-    let scene = Scene::leading();
+    let scene = Fixture::leading();
     after(0.1).await;
     (0..40).for_each(|id| scene.grant(id + 1, 2));
     scene.cluster.stuck.store(true, Ordering::SeqCst);
@@ -139,13 +139,13 @@ async fn a_new_term_forgets_what_an_old_one_decided() {
 
 /// A member that restarts repeatedly, or frequent leader changes.
 #[tokio::test(start_paused = true)]
-async fn a_silent_lease_ends_however_often_leaders_change() {
-    let scene = Scene::leading();
+async fn an_idle_lease_expires_despite_repeated_leader_changes() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 8);
     for term in 2..7 {
         after(3.0).await;
-        scene.leases.part().await;
+        scene.leases.checkpoint_all().await;
         scene.cluster.lead(term);
     }
     assert!(!scene.cluster.alive(7), "15 seconds are over");
@@ -153,8 +153,8 @@ async fn a_silent_lease_ends_however_often_leaders_change() {
 
 /// A crashing leader writes no final checkpoint, so periodic ones must cover it.
 #[tokio::test(start_paused = true)]
-async fn a_crash_gives_a_silent_lease_little_more_time() {
-    let scene = Scene::leading();
+async fn a_crash_barely_extends_an_idle_lease() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 60);
     after(55.0).await;
@@ -167,9 +167,9 @@ async fn a_crash_gives_a_silent_lease_little_more_time() {
 /// A keep-alive arrives while a checkpoint is in flight or in the log. The renewal must also hold
 /// under the next leader.
 #[tokio::test(start_paused = true)]
-async fn no_answered_keep_alive_is_undone_by_a_remaining_time() {
+async fn no_acknowledged_keep_alive_is_undone_by_a_checkpoint() {
     for millis in 0..30 {
-        let scene = Scene::leading();
+        let scene = Fixture::leading();
         after(0.1).await;
         (0..10).for_each(|id| scene.grant(id + 1, 10));
         after(5.0).await;
@@ -177,7 +177,7 @@ async fn no_answered_keep_alive_is_undone_by_a_remaining_time() {
             after(f64::from(millis) / 1000.0).await;
             scene.renew_all((1..=10).collect()).await.expect("leads")
         };
-        let (answers, ()) = futures::join!(renewed, scene.leases.part());
+        let (answers, ()) = futures::join!(renewed, scene.leases.checkpoint_all());
         assert_eq!(answers, [10; 10]);
         scene.cluster.lead(2);
         after(9.9).await;
@@ -187,8 +187,8 @@ async fn no_answered_keep_alive_is_undone_by_a_remaining_time() {
 
 /// Each leader crashes before the lease has been idle long enough for a regular checkpoint.
 #[tokio::test(start_paused = true)]
-async fn a_silent_lease_ends_however_often_leaders_crash() {
-    let scene = Scene::leading();
+async fn an_idle_lease_expires_despite_repeated_leader_crashes() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 30);
     for term in 2..20 {
@@ -199,8 +199,8 @@ async fn a_silent_lease_ends_however_often_leaders_crash() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_remaining_time_is_not_that_of_the_next_lease_with_this_id() {
-    let scene = Scene::leading();
+async fn a_checkpoint_does_not_apply_to_a_reused_id() {
+    let scene = Fixture::leading();
     after(0.1).await;
     scene.grant(7, 100);
     while scene.cluster.log.lock().is_empty() {

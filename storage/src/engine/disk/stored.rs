@@ -16,7 +16,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
 /// The files of a Db, as they were found.
-pub struct Stored {
+pub struct ReadOnlyDb {
     pub reader: SledReader,
     pub synced: Synced,
     /// The values of [`Disk::put_meta`], not verified yet.
@@ -34,7 +34,7 @@ impl Disk {
         // Linux reports writeback errors to each descriptor open at the time, so keep this one.
         let file = OpenOptions::new().read(true).write(!options.read_only).open(&file_path).map_err(failed("open", &file_path))?;
         if !options.read_only {
-            pages::settle(&file, path).map_err(failed("sync", &file_path))?;
+            pages::sync_and_invalidate(&file, path).map_err(failed("sync", &file_path))?;
             readable::check(&file).map_err(failed("read", &file_path))?;
         }
         let mut disk = Self::new(path, file, options);
@@ -44,11 +44,11 @@ impl Disk {
             meta.insert(key.to_vec(), value.bytes.to_vec());
             Ok(())
         })?;
-        *disk.stored.get_mut() = Some(Stored { reader, synced: Synced::read(path)?, meta, frames: Default::default() });
+        *disk.stored.get_mut() = Some(ReadOnlyDb { reader, synced: Synced::read(path)?, meta, frames: Default::default() });
         Ok(disk)
     }
 
-    fn found_sequence(&self, sequence: u64, is_data: bool) {
+    fn observe_sequence(&self, sequence: u64, is_data: bool) {
         self.sequence.fetch_max(sequence, Ordering::Relaxed);
         if is_data {
             self.data_sequence.fetch_max(sequence, Ordering::Relaxed);
@@ -64,7 +64,7 @@ impl Disk {
             let detail = "its checksum does not match".into();
             return Err(StorageError::Damaged { path: self.file_path(), what: format!("key {key}"), detail });
         };
-        self.found_sequence(u64::from_le_bytes(*sequence), key != journal::KEY);
+        self.observe_sequence(u64::from_le_bytes(*sequence), key != journal::KEY);
         Ok(Some(value.to_vec()))
     }
 
@@ -90,11 +90,11 @@ impl Disk {
                 detail: "not a slot number".into(),
             })?;
             if let Some(sequence) = frame::decode_marker(&value.bytes) {
-                self.found_sequence(sequence, true);
+                self.observe_sequence(sequence, true);
                 return see(slot, None);
             }
             let (header, body) = frame::decode(&value.bytes).map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
-            self.found_sequence(frame::sequence(&value.bytes), true);
+            self.observe_sequence(frame::sequence(&value.bytes), true);
             frames.push((slot, value.offset, value.bytes.len()));
             see(slot, Some((header, value.bytes.slice(body..))))
         })?;

@@ -15,7 +15,7 @@
 
 use super::Disk;
 use crate::engine::files::failed;
-use crate::engine::journal::Record;
+use crate::engine::journal::RecordId;
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use std::fs::File;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 const DATA_SEQUENCE_AT: usize = 0;
-const PROMISED_AT: usize = 16;
+const JOURNAL_RECORD_AT: usize = 16;
 const SEQUENCE_AT: usize = 48;
 const COMMITTED_AT: usize = 64;
 /// The fields are within one sector.
@@ -37,7 +37,7 @@ const FILE_BYTES_MAX: u64 = 512;
 pub struct Synced {
     sequence: Option<u64>,
     /// The newest record of the journal that is known to be durable.
-    pub promised: Option<Record>,
+    pub journal_record: Option<RecordId>,
     /// The newest position that is known to be committed. The local log may lack it.
     pub committed: Option<LogPosition>,
 }
@@ -55,7 +55,7 @@ impl Synced {
         }
         Ok(Self {
             sequence: sequence.max(field(&bytes, SEQUENCE_AT)).map(|[sequence]| sequence),
-            promised: field(&bytes, PROMISED_AT),
+            journal_record: field(&bytes, JOURNAL_RECORD_AT),
             committed: field(&bytes, COMMITTED_AT).map(|[term, index]| LogPosition { term, index }),
         })
     }
@@ -129,9 +129,9 @@ impl Disk {
     }
 
     /// Notes the newest durable record of the journal.
-    pub fn note_promised(&self, record: Record) {
+    pub fn note_journal_record(&self, record: RecordId) {
         if !self.without_sync {
-            self.synced_file().write(PROMISED_AT, &record);
+            self.synced_file().write(JOURNAL_RECORD_AT, &record);
         }
     }
 }

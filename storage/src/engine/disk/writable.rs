@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 /// Retries, and the delay between them, while our own previous Db still holds sled's lock: 2 s in
 /// total.
-const LOCK_TRIES: usize = 200;
-const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
+const MAX_LOCK_ATTEMPTS: usize = 200;
+const LOCK_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// The handles of a writable Db.
 pub struct Writable {
@@ -39,7 +39,7 @@ impl Disk {
     pub fn make_writable(&self, options: &Options) -> Result<(), StorageError> {
         let mut stored = self.stored.write();
         let Some(reader) = stored.as_ref().map(|stored| &stored.reader) else { return Ok(()) };
-        pages::forget_end(&self.path).map_err(failed("write", &self.path))?;
+        pages::clear_clean_shutdown(&self.path).map_err(failed("write", &self.path))?;
         let entries = fs::read_dir(&*self.path).map_err(failed("list", &self.path))?.flatten().map(|entry| entry.path());
         let unfinished = entries.filter(|path| path.extension().is_some_and(|extension| extension == "generating"));
         for path in unfinished.chain(reader.foreign_snapshots().iter().cloned()) {
@@ -66,11 +66,11 @@ impl Disk {
         self.writable.get_or_init(|| Writable { db, log, state, watermark: Arc::new(watermark) });
         keep_owner(&self.path);
         fs::read_dir(&*self.path).into_iter().flatten().flatten().for_each(|entry| keep_owner(&entry.path()));
-        self.settle()
+        self.sync_after_open()
     }
 
     /// Syncs what sled wrote while opening.
-    fn settle(&self) -> Result<(), StorageError> {
+    fn sync_after_open(&self) -> Result<(), StorageError> {
         self.file.sync_all().map_err(failed("sync", &self.path))?;
         if let Ok(file) = File::open(self.path.join("conf")) {
             file.sync_all().map_err(failed("sync", &self.path))?;
@@ -87,12 +87,12 @@ impl Disk {
 /// moment longer than the Db that was dropped. It can't be another process, since we hold the lock
 /// of the member directory.
 pub fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
-    for _ in 0..LOCK_TRIES {
+    for _ in 0..MAX_LOCK_ATTEMPTS {
         match config.open() {
             Err(sled::Error::Io(error))
                 if error.kind() == std::io::ErrorKind::Other && error.to_string().contains("could not acquire lock") =>
             {
-                std::thread::sleep(LOCK_PAUSE);
+                std::thread::sleep(LOCK_RETRY_DELAY);
             }
             opened => return opened,
         }

@@ -4,7 +4,7 @@ use super::{Writer, encode_position};
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
 use crate::engine::frame::{FrameKind, HEADER, Header};
 use crate::engine::log::{LogFrame, encode_entry, fits};
-use crate::engine::state::Stored;
+use crate::engine::state::FrameLocation;
 use crate::engine::{FRAME_BYTES_MAX, FrameId, LogEntry, Span, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -153,7 +153,7 @@ impl Writer {
         self.state_upto = self.state_upto.max(Some(frame.span.last));
         let bytes = frame.body.len() as u64;
         self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.shared.state.lock().insert(id.0, Stored::Slots { slots, bytes });
+        self.shared.state.lock().insert(id.0, FrameLocation::Slots { slots, bytes });
         Ok(())
     }
 
@@ -165,7 +165,7 @@ impl Writer {
         }
         for id in old {
             let stored = self.shared.state.lock().remove(&id.0);
-            if let Some(Stored::Slots { slots, bytes }) = stored {
+            if let Some(FrameLocation::Slots { slots, bytes }) = stored {
                 self.free(RingName::State, &slots, bytes)?;
             }
         }

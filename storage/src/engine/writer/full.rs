@@ -3,14 +3,14 @@
 use super::Writer;
 use crate::engine::headroom::Headroom;
 use crate::engine::queue::take_moves;
-use crate::engine::space::{disk_space, megabytes};
+use crate::engine::space::{disk_space, format_mib};
 use crate::error::StorageError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How often a full disk is rechecked.
-const FULL_LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Writer {
     /// Blocks while the disk is so full that sled might get ENOSPC, from which it cannot recover.
@@ -19,14 +19,14 @@ impl Writer {
         let mut waits_since = None;
         // Do not block journal replay: it is small, and reads depend on it.
         let is_open = shared.is_open.load(Ordering::Relaxed);
-        while is_open && shared.disk_watch.fill_headroom(&shared.directory, &self.disk) == Headroom::Spent {
+        while is_open && shared.disk_watch.fill_headroom(&shared.directory, &self.disk) == Headroom::Exhausted {
             if waits_since.is_none() {
                 waits_since = Some(Instant::now());
                 let (path, free) = (shared.directory.path(), disk_space(shared.directory.path()).map_or(0, |space| space.free));
                 tracing::error!(
                     path = %path.display(),
                     "the disk is full: writes are blocked ({} free). Delete other files on that disk; the member then resumes automatically",
-                    megabytes(free)
+                    format_mib(free)
                 );
                 shared.metrics.syncing();
             }
@@ -37,7 +37,7 @@ impl Writer {
                 let detail = "no space left on device. Make room on that disk, nothing is lost".into();
                 return Err(StorageError::Io { action: "write", path: shared.directory.path().to_path_buf(), detail });
             }
-            std::thread::sleep(FULL_LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         if let Some(begun) = waits_since {
             shared.metrics.synced(begun.elapsed());

@@ -3,21 +3,21 @@
 use super::{Writer, encode_position};
 use crate::engine::headroom::free_reserve;
 use crate::engine::log::LogFrame;
-use crate::engine::queue::Switched;
-use crate::engine::state::{Incoming, Ready, Stored};
+use crate::engine::queue::SwitchPositions;
+use crate::engine::state::{IncomingDb, ReadyDb, FrameLocation};
 use crate::error::StorageError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Below this much free space, rewriting CURRENT may fail.
-const POINTER_ROOM: u64 = 1 << 20;
+const POINTER_MIN_FREE_BYTES: u64 = 1 << 20;
 
 impl Writer {
     /// Makes a received Db the current one. Raft requires the vote, the floor and the log entries
     /// after the snapshot to survive, so they are copied into it before CURRENT names it.
-    pub(super) fn switch(&mut self, incoming: Incoming, Switched { applied, floor }: Switched) -> Result<(), StorageError> {
+    pub(super) fn switch(&mut self, incoming: IncomingDb, SwitchPositions { applied, floor }: SwitchPositions) -> Result<(), StorageError> {
         self.sync()?;
-        let Ready { disk, states, number, slots, log_slots, unsynced, live } = incoming.into_ready()?;
+        let ReadyDb { disk, states, number, slots, log_slots, unsynced, live } = incoming.into_ready()?;
         let frames: Vec<LogFrame> = self.shared.log.lock().frames.iter().filter(|frame| frame.last.index > floor.index).cloned().collect();
         let mut kept = Vec::new();
         for frame in &frames {
@@ -34,7 +34,7 @@ impl Writer {
         self.disk.put_meta("floor", &encode_position(floor))?;
         self.floor = Some(floor);
         self.step("switch: keys copied")?;
-        let state_bytes = states.values().map(Stored::bytes).sum();
+        let state_bytes = states.values().map(FrameLocation::bytes).sum();
         self.shared.frame_bytes.store(state_bytes, Ordering::Relaxed);
         kept.iter().try_for_each(|entry| self.append(entry))?;
         self.flush_packed()?;
@@ -44,12 +44,12 @@ impl Writer {
         self.step("switch: synced")?;
         // Other processes may have used the remaining space. Retrying after a failure would be
         // unsafe: the kernel reports a failed sync only once.
-        if self.shared.directory.free_bytes().is_some_and(|free| free < POINTER_ROOM) {
+        if self.shared.directory.free_bytes().is_some_and(|free| free < POINTER_MIN_FREE_BYTES) {
             free_reserve(self.shared.directory.path());
         }
         self.shared.directory.point_to(number)?;
         self.step("switch: pointed")?;
-        self.shared.become_current(number, Arc::clone(&self.disk), states, std::mem::take(&mut self.framed), Some(floor));
+        self.shared.swap_db(number, Arc::clone(&self.disk), states, std::mem::take(&mut self.framed), Some(floor));
         self.step("switch: done")?;
         // Complete first: reads fail until the state is replaced too, and removing a large file is
         // slow.

@@ -1,8 +1,8 @@
 //! Fault injection for the self-check: it finds every fault within one pass, with no false
 //! positives.
 
-use super::super::item::Item;
-use super::super::{Builder, WriteTxn};
+use super::super::item::PackedKv;
+use super::super::{StoreBuilder, WriteTxn};
 use super::*;
 use crate::command::{DeleteRange, Put};
 use crate::statelog::testing::FakeFrames;
@@ -11,7 +11,7 @@ use crate::types::{KeyValue, LogPosition, Revision};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-struct Bench {
+struct Fixture {
     frames: Arc<FakeFrames>,
     log: Arc<StateLog>,
     store: Store,
@@ -26,11 +26,11 @@ fn delete(from: u64, to: u64) -> DeleteRange {
     DeleteRange { key: key(from).into(), range_end: key(to).into(), prev_kv: false }
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let frames = Arc::new(FakeFrames::default());
         let log = Arc::new(StateLog::with_frames(frames.clone(), FrameTable::default(), None));
-        let store = Builder::new(200_000).finish(log.clone(), -1);
+        let store = StoreBuilder::new(200_000).finish(log.clone(), -1);
         Self { frames, log, store, applied: AtomicU64::new(0) }
     }
 
@@ -64,16 +64,16 @@ impl Bench {
     }
 
     fn pass(&self) -> Result<(), StorageError> {
-        let mut check = Check::default();
+        let mut check = CheckProgress::default();
         while !self.store.check_step(&mut check)? {}
         Ok(())
     }
 }
 
-type Fault<'a> = &'a dyn Fn(&Bench);
+type Fault<'a> = &'a dyn Fn(&Fixture);
 
 #[test]
-fn planted_faults_are_found() {
+fn injected_faults_are_found() {
     let other = |number, main| {
         let kv = KeyValue { key: key(number).into(), value: "other".into(), mod_revision: main, ..KeyValue::default() };
         Record { revision: Revision::new(main, 0), tombstone: false, kv }
@@ -83,16 +83,16 @@ fn planted_faults_are_found() {
         ("a separator is missing from the index", &|bench| bench.store.index.write().tree.lose_bound()),
         ("a key was never written", &|bench| bench.store.index.write().apply(&other(999_999, 99_999))),
         ("an entry differs from its record", &|bench| {
-            let another = |entry: &mut Entry| entry.item = Item::new(&other(4000, entry.item.main()), true);
+            let another = |entry: &mut IndexEntry| entry.item = PackedKv::new(&other(4000, entry.item.main()), true);
             bench.store.index.write().tree.update(key(4000).as_bytes(), another).expect("there");
         }),
         ("the frame table has lost a frame", &|bench| bench.log.lose_frame()),
         ("the disk has lost a frame", &|bench| bench.frames.lose()),
-        ("a dead record was counted twice", &|bench| bench.log.died(key(4000).as_bytes(), Revision::new(bench.store.revision() / 2, 0), false)),
+        ("a dead record was counted twice", &|bench| bench.log.mark_dead(key(4000).as_bytes(), Revision::new(bench.store.revision() / 2, 0), false)),
     ];
     for (what, plant) in faults {
-        let bench = Bench::of_size(9000);
-        bench.log.hand_over();
+        let bench = Fixture::of_size(9000);
+        bench.log.flush();
         bench.pass().expect("all is well");
         plant(&bench);
         let error = bench.pass().expect_err(what).to_string();
@@ -103,10 +103,10 @@ fn planted_faults_are_found() {
 
 /// Regression test: after two nodes were merged, existing keys could not be found.
 #[test]
-fn a_bound_that_was_dropped_between_joined_nodes_is_an_alarm() {
-    let bench = Bench::of_size(9000);
+fn a_lost_separator_between_merged_nodes_is_detected() {
+    let bench = Fixture::of_size(9000);
     let live = bench.store.key_count();
-    let found = || (0..9000).filter(|number| bench.store.index.read().tree.get(key(*number).as_bytes()).is_some_and(Entry::live)).count();
+    let found = || (0..9000).filter(|number| bench.store.index.read().tree.get(key(*number).as_bytes()).is_some_and(IndexEntry::live)).count();
     assert_eq!(found(), live);
     bench.store.index.write().tree.lose_bound();
     assert!(found() < live, "acknowledged keys have vanished");
@@ -115,7 +115,7 @@ fn a_bound_that_was_dropped_between_joined_nodes_is_an_alarm() {
 
 #[test]
 fn many_passes_under_load_find_nothing() {
-    let bench = Bench::of_size(6000);
+    let bench = Fixture::of_size(6000);
     let (done, passes) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -153,7 +153,7 @@ fn many_passes_under_load_find_nothing() {
                     // The revision may be compacted already.
                     let _ = bench.store.compact(revision);
                 }
-                2 => bench.log.hand_over(),
+                2 => bench.log.flush(),
                 _ => bench.put(random(9000)),
             }
         }

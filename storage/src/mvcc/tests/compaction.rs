@@ -5,7 +5,7 @@ use super::*;
 
 #[test]
 fn a_cursor_keeps_its_revision_through_a_compaction() {
-    let mut bench = Bench::new(1 << 20);
+    let mut bench = Fixture::new(1 << 20);
     for number in 0..1500 {
         bench.entry(&[Change::Put(put(&format!("k{number:05}"), "old"))]);
         if number > 20 {
@@ -13,7 +13,7 @@ fn a_cursor_keeps_its_revision_through_a_compaction() {
         }
     }
     let mut cursor_at = bench.revision;
-    let store = std::mem::replace(&mut bench.store, Builder::new(0).finish(bench.log.clone(), -1));
+    let store = std::mem::replace(&mut bench.store, StoreBuilder::new(0).finish(bench.log.clone(), -1));
     let mut cursor = store.cursor(&range("k", "l")).expect("readable");
     let first = cursor.next(5).expect("readable");
     bench.log.begin(LogPosition { term: 1, index: 1000 });
@@ -33,10 +33,10 @@ fn a_cursor_keeps_its_revision_through_a_compaction() {
 }
 
 #[test]
-fn what_the_hub_needs_is_erased_only_afterwards() {
-    let mut bench = Bench::new(1 << 20);
+fn history_is_retained_for_the_watch_dispatcher() {
+    let mut bench = Fixture::new(1 << 20);
     (0..9).for_each(|value| bench.put("a", &value.to_string()));
-    let left = |bench: &Bench, from| {
+    let left = |bench: &Fixture, from| {
         let records = bench.store.remaining_history(from, 10, usize::MAX).map(|(records, _)| records.len());
         records.map_err(|error| assert!(matches!(error, ReadError::Rejected(Rejection::Compacted))))
     };
@@ -64,7 +64,7 @@ fn what_the_hub_needs_is_erased_only_afterwards() {
 #[test]
 fn hashes_do_not_depend_on_the_pace_of_compaction() {
     let told = |quick: bool| {
-        let mut bench = Bench::new(1 << 20);
+        let mut bench = Fixture::new(1 << 20);
         for round in 0..3 {
             for value in 0..9 {
                 bench.put("foo", &format!("{round}.{value}"));
@@ -85,7 +85,7 @@ fn hashes_do_not_depend_on_the_pace_of_compaction() {
 
 #[test]
 fn compaction_frees_frames_and_erases_tombstones() {
-    let mut bench = Bench::new(1 << 30);
+    let mut bench = Fixture::new(1 << 30);
     for round in 0..40 {
         for key in 0..20 {
             let value = format!("{round}").repeat(400);
@@ -120,7 +120,7 @@ fn compaction_frees_frames_and_erases_tombstones() {
         txn.put(&put("other", "x")).expect("storage").expect("accepted");
         bench.revision = txn.publish();
         bench.log.end();
-        bench.log.hand_over();
+        bench.log.flush();
         bench.compact(bench.revision);
         bench.work();
     }
@@ -137,7 +137,7 @@ fn compaction_frees_frames_and_erases_tombstones() {
 
 /// Reads ranges at current and older revisions, concurrently with writes and compaction, and checks
 /// that each result is consistent.
-fn read_along(store: &Store, started: &Barrier, done: &std::sync::atomic::AtomicBool) {
+fn read_concurrently(store: &Store, started: &Barrier, done: &std::sync::atomic::AtomicBool) {
     let mut reads = 0;
     started.wait();
     // This thread reads at least once, however late it starts.
@@ -158,11 +158,11 @@ fn read_along(store: &Store, started: &Barrier, done: &std::sync::atomic::Atomic
 }
 
 #[test]
-fn readers_the_writer_and_compaction_get_along() {
-    let bench = Bench::new(20_000);
+fn readers_writer_and_compaction_run_concurrently() {
+    let bench = Fixture::new(20_000);
     let (store, done, started) = (&bench.store, &std::sync::atomic::AtomicBool::new(false), &Barrier::new(3));
     std::thread::scope(|scope| {
-        let readers = [scope.spawn(|| read_along(store, started, done)), scope.spawn(|| read_along(store, started, done))];
+        let readers = [scope.spawn(|| read_concurrently(store, started, done)), scope.spawn(|| read_concurrently(store, started, done))];
         started.wait();
         let compactor = scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {

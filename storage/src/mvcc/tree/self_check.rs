@@ -2,25 +2,25 @@
 //! only briefly. Visiting all leaves checks every node.
 
 #[cfg(test)]
-use super::Sum;
-use super::{Child, Entry, FANOUT, Node, Tree, child_of};
+use super::KeyTotals;
+use super::{Child, IndexEntry, FANOUT, Node, KeyTree, child_of};
 
 /// Describes a violated invariant.
-pub type Flaw = String;
+pub type Violation = String;
 
 /// A leaf that was checked.
-pub struct Leaf<'a> {
+pub struct CheckedLeaf<'a> {
     /// The entries in key order.
-    pub entries: &'a [Entry],
+    pub entries: &'a [IndexEntry],
     /// The first key of the next leaf's range; `None` after the last leaf.
     pub next: Option<&'a [u8]>,
 }
 
-impl Tree {
+impl KeyTree {
     /// Returns the leaf that `key` belongs to, after checking it and its path: separators must
     /// ascend, a search must find each key, all leaves must be at the same depth, and the counts
     /// must be right.
-    pub fn checked_leaf(&self, key: &[u8]) -> Result<Leaf<'_>, Flaw> {
+    pub fn checked_leaf(&self, key: &[u8]) -> Result<CheckedLeaf<'_>, Violation> {
         if self.root.live() != self.live() {
             return Err(format!("the tree counts {} live keys, its root {}", self.live(), self.root.live()));
         }
@@ -51,7 +51,7 @@ impl Tree {
             }
             least = key;
         }
-        Ok(Leaf { entries, next: high })
+        Ok(CheckedLeaf { entries, next: high })
     }
 
     /// Number of levels above the first leaf.
@@ -99,10 +99,10 @@ impl Tree {
 impl Node {
     /// Recomputes and checks the totals of this subtree. Test only: they are statistics, so a wrong
     /// one never stops a member.
-    fn verify_sums(&self) -> Sum {
+    fn verify_sums(&self) -> KeyTotals {
         match self {
             Self::Leaf(leaf) => {
-                leaf.entries().iter().for_each(Entry::verify_sum);
+                leaf.entries().iter().for_each(IndexEntry::verify_sum);
                 self.sum()
             }
             Self::Inner(children) => {
@@ -117,7 +117,7 @@ impl Node {
 }
 
 /// Checks that the separators of a node's children ascend within [`low`, `high`).
-fn check_bounds(children: &[Child], low: &[u8], high: Option<&[u8]>) -> Result<(), Flaw> {
+fn check_bounds(children: &[Child], low: &[u8], high: Option<&[u8]>) -> Result<(), Violation> {
     if children.is_empty() || children.len() > FANOUT {
         return Err(format!("a node has {} children", children.len()));
     }

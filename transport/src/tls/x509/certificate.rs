@@ -3,7 +3,7 @@
 //! Unused fields aren't parsed: CRL distribution points, for example, may be malformed.
 
 use super::der::{self, BOOLEAN, Fields, INTEGER, OCTETS, SEQUENCE, SET, compound, simple};
-use super::limits::Limits;
+use super::limits::NameConstraints;
 use super::policies::Policies;
 use super::signature::{Key, Scheme};
 use super::{Malformed, names};
@@ -43,11 +43,11 @@ pub struct Certificate {
     pub(in crate::tls) encoded_key: Vec<u8>,
     pub(super) version: u64,
     /// Basic constraints, if present: the CA flag and the path length constraint.
-    pub(super) authority: Option<(bool, Option<u64>)>,
+    pub(super) basic_constraints: Option<(bool, Option<u64>)>,
     /// Whether its key may sign certificates.
     pub(super) may_sign: bool,
     /// Extended key usages; empty allows all.
-    pub(super) uses: Vec<Vec<u8>>,
+    pub(super) extended_key_usages: Vec<Vec<u8>>,
     pub(super) key_id: Vec<u8>,
     pub(super) issuer_key_id: Vec<u8>,
     /// The encoded SAN extension, and the SANs that are neither hosts nor addresses.
@@ -55,10 +55,10 @@ pub struct Certificate {
     pub(super) emails: Vec<String>,
     pub(super) uris: Vec<String>,
     /// Name constraints.
-    pub(super) limits: Option<Limits>,
+    pub(super) name_constraints: Option<NameConstraints>,
     pub(super) policies: Policies,
     /// Whether it has a critical extension that isn't supported.
-    pub(super) is_beyond_us: bool,
+    pub(super) has_unknown_critical_extension: bool,
 }
 
 /// Certificates are equal if their bytes are.
@@ -74,16 +74,16 @@ impl Certificate {
     /// Returns the subject, as `CN=a,O=b`; or the hosts and addresses, if the subject is empty.
     pub fn subject(&self) -> String {
         let hosts = self.hosts.iter().cloned().chain(self.addresses.iter().map(ToString::to_string));
-        Some(names::written(&self.subject)).filter(|subject| !subject.is_empty()).unwrap_or_else(|| names::listed(hosts))
+        Some(names::format_name(&self.subject)).filter(|subject| !subject.is_empty()).unwrap_or_else(|| names::join_truncated(hosts))
     }
 
     /// Returns the issuer, as `CN=ca,O=b`.
     pub fn issuer(&self) -> String {
-        names::written(&self.issuer)
+        names::format_name(&self.issuer)
     }
 
     /// The attributes of its subject; see [`names::parts`].
-    pub(in crate::tls) fn subject_parts(&self) -> Option<Vec<names::Part>> {
+    pub(in crate::tls) fn subject_parts(&self) -> Option<Vec<names::NameAttribute>> {
         names::parts(&self.subject)
     }
 
@@ -93,12 +93,12 @@ impl Certificate {
     }
 
     /// The start of its validity, as `2027-01-01T00:00:00Z`.
-    pub fn begins(&self) -> String {
+    pub fn not_before(&self) -> String {
         names::date(self.valid_secs.0)
     }
 
     /// Its expiry, formatted like [`Self::not_before`].
-    pub fn ends(&self) -> String {
+    pub fn not_after(&self) -> String {
         names::date(self.valid_secs.1)
     }
 
@@ -155,17 +155,17 @@ impl Certificate {
             encoded_key: encoded_key.whole.to_vec(),
             // Versions are counted from 0.
             version: version + 1,
-            authority: None,
+            basic_constraints: None,
             may_sign: true,
-            uses: Vec::new(),
+            extended_key_usages: Vec::new(),
             key_id: Vec::new(),
             issuer_key_id: Vec::new(),
             names: None,
             emails: Vec::new(),
             uris: Vec::new(),
-            limits: None,
+            name_constraints: None,
             policies: Policies::default(),
-            is_beyond_us: false,
+            has_unknown_critical_extension: false,
         };
         // Versions before 3 have no extensions. Any that are present are ignored.
         if certificate.version == 3 {
@@ -186,13 +186,13 @@ impl Certificate {
         while !extensions.is_empty() {
             let extension = &mut extensions.inside(SEQUENCE)?;
             let id = extension.identifier()?;
-            let is_critical = extension.optional(BOOLEAN)?.map_or(Some(false), der::truth)?;
+            let is_critical = extension.optional(BOOLEAN)?.map_or(Some(false), der::boolean)?;
             let value = extension.content(OCTETS)?;
             if !seen.insert(id) {
                 return Some(Err(Malformed("certificate contains duplicate extension")));
             }
             match self.read_extension(id, is_critical, Fields(value)) {
-                Some(is_known) => self.is_beyond_us |= is_critical && !is_known,
+                Some(is_known) => self.has_unknown_critical_extension |= is_critical && !is_known,
                 None => return Some(Err(Malformed("an extension is malformed, or critical though it may not be"))),
             }
         }
@@ -212,13 +212,13 @@ impl Certificate {
             17 => return self.read_names(value),
             19 => {
                 let constraints = &mut value.inside(SEQUENCE)?;
-                let is_ca = constraints.optional(BOOLEAN)?.map_or(Some(false), der::truth)?;
+                let is_ca = constraints.optional(BOOLEAN)?.map_or(Some(false), der::boolean)?;
                 let below = constraints.optional(INTEGER)?.map(|below| der::small(below).ok_or(())).transpose().ok()?;
-                self.authority = Some((is_ca, below));
+                self.basic_constraints = Some((is_ca, below));
             }
             30 => {
-                let (limits, is_known) = Limits::parse(value)?;
-                self.limits = Some(limits);
+                let (limits, is_known) = NameConstraints::parse(value)?;
+                self.name_constraints = Some(limits);
                 return Some(is_known);
             }
             // CRL distribution points. etcd uses a CRL file instead.
@@ -228,7 +228,7 @@ impl Certificate {
             37 => {
                 let uses = &mut value.inside(SEQUENCE)?;
                 while !uses.is_empty() {
-                    self.uses.push(uses.identifier()?.to_vec());
+                    self.extended_key_usages.push(uses.identifier()?.to_vec());
                 }
             }
             14 | 35 => return None,

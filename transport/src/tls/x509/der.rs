@@ -10,7 +10,7 @@ pub const BITS: u8 = 0x03;
 pub const OCTETS: u8 = 0x04;
 pub const IDENTIFIER: u8 = 0x06;
 pub const UTC_TIME: u8 = 0x17;
-pub const LONG_TIME: u8 = 0x18;
+pub const GENERALIZED_TIME: u8 = 0x18;
 pub const SEQUENCE: u8 = 0x30;
 pub const SET: u8 = 0x31;
 
@@ -100,7 +100,7 @@ impl<'a> Fields<'a> {
         let (year, rest) = match (tag, digits.len()) {
             // 50 to 99 are years of the last century.
             (UTC_TIME, 10 | 12) => (pair(digits, 0).map(|year| i32::from(year) + if year < 50 { 2000 } else { 1900 })?, &digits[2..]),
-            (LONG_TIME, 14) => (i32::from(pair(digits, 0)?) * 100 + i32::from(pair(digits, 2)?), &digits[4..]),
+            (GENERALIZED_TIME, 14) => (i32::from(pair(digits, 0)?) * 100 + i32::from(pair(digits, 2)?), &digits[4..]),
             _ => return None,
         };
         let east = match zone {
@@ -133,7 +133,7 @@ pub fn small(content: &[u8]) -> Option<u64> {
 }
 
 /// Reads a BOOLEAN.
-pub fn truth(content: &[u8]) -> Option<bool> {
+pub fn boolean(content: &[u8]) -> Option<bool> {
     match content {
         [0] => Some(false),
         [0xff] => Some(true),

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 impl Certificate {
     /// Whether it is valid for this host name or IP address. The common name is ignored.
-    pub(in crate::tls) fn is_for(&self, host: &str) -> bool {
+    pub(in crate::tls) fn matches_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if let Ok(address) = bare.parse::<IpAddr>() {
             return self.addresses.iter().any(|own| own.to_canonical() == address.to_canonical());
@@ -19,7 +19,7 @@ impl Certificate {
     }
 
     /// Go's error message for a certificate that isn't valid for this host.
-    pub(in crate::tls) fn is_for_others(&self, host: &str) -> String {
+    pub(in crate::tls) fn host_mismatch_error(&self, host: &str) -> String {
         let is_address = host.parse::<IpAddr>().is_ok();
         let addresses = self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
         let names = if is_address { addresses.join(", ") } else { self.hosts.join(", ") };

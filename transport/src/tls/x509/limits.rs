@@ -6,18 +6,18 @@ use std::net::IpAddr;
 
 /// Maximum number of comparisons per CA. The remote side controls both the names and the
 /// constraints.
-const COMPARISONS_MAX: usize = 250_000;
+const MAX_COMPARISONS: usize = 250_000;
 
 /// The permitted and the excluded subtrees.
 #[derive(Clone, Debug, Default)]
-pub struct Limits {
-    permitted: Trees,
-    excluded: Trees,
+pub struct NameConstraints {
+    permitted: Subtrees,
+    excluded: Subtrees,
 }
 
 /// Each name covers all names below it.
 #[derive(Clone, Debug, Default)]
-struct Trees {
+struct Subtrees {
     hosts: Vec<String>,
     /// An address and its mask.
     networks: Vec<(IpAddr, IpAddr)>,
@@ -25,7 +25,7 @@ struct Trees {
     uris: Vec<String>,
 }
 
-impl Limits {
+impl NameConstraints {
     /// Returns the constraints, and whether all their name types are supported. `None` if they are
     /// malformed.
     pub fn parse(mut value: Fields<'_>) -> Option<(Self, bool)> {
@@ -34,7 +34,7 @@ impl Limits {
         if !value.is_empty() || !both.is_empty() || permitted.len() + excluded.len() == 0 {
             return None;
         }
-        let (permitted, excluded) = (Trees::parse(permitted)?, Trees::parse(excluded)?);
+        let (permitted, excluded) = (Subtrees::parse(permitted)?, Subtrees::parse(excluded)?);
         Some((Self { permitted: permitted.0, excluded: excluded.0 }, permitted.1 && excluded.1))
     }
 
@@ -42,7 +42,7 @@ impl Limits {
     pub fn allow(&self, certificate: &Certificate) -> bool {
         let Certificate { hosts, addresses, emails, uris, .. } = certificate;
         let names = hosts.len() + addresses.len() + emails.len() + uris.len();
-        if names.saturating_mul(self.permitted.len() + self.excluded.len()) > COMPARISONS_MAX {
+        if names.saturating_mul(self.permitted.len() + self.excluded.len()) > MAX_COMPARISONS {
             return false;
         }
         let allows = |name: &str, permitted: &[String], excluded: &[String], fits: fn(&str, &str) -> bool| {
@@ -74,7 +74,7 @@ impl Limits {
     }
 }
 
-impl Trees {
+impl Subtrees {
     fn parse(trees: &[u8]) -> Option<(Self, bool)> {
         let (mut parsed, mut all_known, trees) = (Self::default(), true, &mut Fields(trees));
         while !trees.is_empty() {

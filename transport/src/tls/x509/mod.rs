@@ -37,7 +37,7 @@ mod signature;
 pub(super) mod tests;
 
 pub use certificate::Certificate;
-pub(super) use chain::{Refusal, Roots, verify};
+pub(super) use chain::{ChainError, Roots, verify};
 pub(super) use revoked::revoked;
 pub use signature::{Curve, Hash, Key, Scheme};
 

@@ -4,14 +4,14 @@ use super::der::{self, Fields, SEQUENCE, SET};
 use time::OffsetDateTime;
 
 /// Names are truncated to this size, since they come from untrusted clients.
-const BYTES_MAX: usize = 200;
+const MAX_NAME_BYTES: usize = 200;
 /// Attribute types that have a short name. Their OIDs are 2.5.4.N.
 const ATTRIBUTES: [(u8, &str); 9] =
     [(3, "CN"), (5, "SERIALNUMBER"), (6, "C"), (7, "L"), (8, "ST"), (9, "STREET"), (10, "O"), (11, "OU"), (17, "POSTALCODE")];
 
 /// Formats a name as Go does: `CN=a,O=b`, most specific first. It was parsed before, so it is
 /// well-formed.
-pub fn written(name: &[u8]) -> String {
+pub fn format_name(name: &[u8]) -> String {
     let mut parts = Vec::new();
     let mut sets = Fields(name).inside(SEQUENCE).unwrap_or(Fields(&[]));
     while let Some(mut set) = sets.inside(SET) {
@@ -20,19 +20,19 @@ pub fn written(name: &[u8]) -> String {
         }
     }
     parts.reverse();
-    listed(parts)
+    join_truncated(parts)
 }
 
 /// An attribute of a name: its OID, its string tag, and its value.
-pub type Part = (Vec<u64>, u8, String);
+pub type NameAttribute = (Vec<u64>, u8, String);
 
 /// Returns the attributes of a name in order; `None` if an RDN has several, or one is malformed.
-pub fn parts(name: &[u8]) -> Option<Vec<Part>> {
+pub fn parts(name: &[u8]) -> Option<Vec<NameAttribute>> {
     let (mut sets, mut parts) = (Fields(name).inside(SEQUENCE)?, Vec::new());
     while !sets.is_empty() {
         let mut set = sets.inside(SET)?;
         let mut pair = set.inside(SEQUENCE)?;
-        let (kind, value) = (numbers(pair.identifier()?), pair.any()?);
+        let (kind, value) = (oid_arcs(pair.identifier()?), pair.any()?);
         if !set.is_empty() {
             return None;
         }
@@ -42,7 +42,7 @@ pub fn parts(name: &[u8]) -> Option<Vec<Part>> {
 }
 
 /// The arcs of an OID. Its first byte encodes two of them.
-fn numbers(identifier: &[u8]) -> Vec<u64> {
+fn oid_arcs(identifier: &[u8]) -> Vec<u64> {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |number: u64, byte| number << 7 | u64::from(byte & 0x7f));
     let mut numbers: Vec<u64> = identifier.split_inclusive(|byte| byte & 0x80 == 0).map(number).collect();
     if let Some(first) = numbers.first_mut() {
@@ -54,10 +54,10 @@ fn numbers(identifier: &[u8]) -> Vec<u64> {
 }
 
 /// Joins several names, and truncates the result.
-pub fn listed(names: impl IntoIterator<Item = String>) -> String {
+pub fn join_truncated(names: impl IntoIterator<Item = String>) -> String {
     let mut text = names.into_iter().collect::<Vec<_>>().join(",");
-    if text.len() > BYTES_MAX {
-        text.truncate(text.floor_char_boundary(BYTES_MAX));
+    if text.len() > MAX_NAME_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_NAME_BYTES));
         text.push_str("...");
     }
     text
@@ -97,12 +97,12 @@ mod tests {
         let name = [0x30, 0x0c, 0x31, 0x0a, 0x30, 0x08, 0x06, 3, 0x55, 4, 3, 0x13, 1, b'a'];
         assert_eq!(parts(&name), Some(vec![(vec![2, 5, 4, 3], 0x13, "a".into())]));
         // 0.9.2342.19200300.100.1.25, the domain component.
-        assert_eq!(numbers(&[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25]), [0, 9, 2342, 19_200_300, 100, 1, 25]);
+        assert_eq!(oid_arcs(&[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25]), [0, 9, 2342, 19_200_300, 100, 1, 25]);
         assert_eq!(parts(&name[..8]), None);
     }
 
     #[test]
-    fn a_certificate_says_whose_it_is() {
+    fn the_subject_is_formatted_as_in_go() {
         assert_eq!(subject(&[(DnType::OrganizationName, "Acme"), (DnType::CommonName, "b")], &["x"]), "CN=b,O=Acme");
         assert_eq!(subject(&[], &["db.example", "10.0.0.7"]), "db.example,10.0.0.7");
         assert!(subject(&[(DnType::CommonName, "ä".repeat(300).as_str())], &[]).ends_with("ää..."));

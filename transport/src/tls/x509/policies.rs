@@ -16,24 +16,24 @@ const ANY: &[u8] = &[0x55, 0x1d, 32, 0];
 pub struct Policies {
     own: BTreeSet<Vec<u8>>,
     /// Policy mappings: policies that have another OID in certificates below this one.
-    renamed: Vec<(Vec<u8>, Vec<u8>)>,
-    demanded_after: Option<u64>,
-    same_names_after: Option<u64>,
-    each_by_name_after: Option<u64>,
+    mappings: Vec<(Vec<u8>, Vec<u8>)>,
+    require_explicit_policy: Option<u64>,
+    inhibit_policy_mapping: Option<u64>,
+    inhibit_any_policy: Option<u64>,
 }
 
 impl Policies {
     /// Reads an extension of this kind; `None` if it is malformed.
     pub fn read(&mut self, kind: u8, mut value: Fields<'_>) -> Option<()> {
         if kind == 54 {
-            self.each_by_name_after = Some(small(value.content(INTEGER)?)?);
+            self.inhibit_any_policy = Some(small(value.content(INTEGER)?)?);
             return Some(());
         }
         let list = &mut value.inside(SEQUENCE)?;
         if kind == 36 {
             let number = |content: Option<&[u8]>| content.map(|content| small(content).ok_or(())).transpose().ok();
-            self.demanded_after = number(list.optional(simple(0))?)?;
-            self.same_names_after = number(list.optional(simple(1))?)?;
+            self.require_explicit_policy = number(list.optional(simple(0))?)?;
+            self.inhibit_policy_mapping = number(list.optional(simple(1))?)?;
             return Some(());
         }
         while !list.is_empty() {
@@ -41,7 +41,7 @@ impl Policies {
             let policy = entry.content(IDENTIFIER)?.to_vec();
             policy.last().filter(|last| **last & 0x80 == 0)?;
             if kind == 33 {
-                self.renamed.push((policy, entry.content(IDENTIFIER)?.to_vec()));
+                self.mappings.push((policy, entry.content(IDENTIFIER)?.to_vec()));
             } else if !self.own.insert(policy) {
                 return None;
             }
@@ -71,10 +71,10 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
         if left == 0 {
             break;
         }
-        if same_names > 0 && !valid.is_empty() && policies.renamed.iter().any(|(from, to)| from == ANY || to == ANY) {
+        if same_names > 0 && !valid.is_empty() && policies.mappings.iter().any(|(from, to)| from == ANY || to == ANY) {
             return false;
         }
-        let renamed: Vec<_> = policies.renamed.iter().filter(|(from, _)| valid.contains(from) || valid.contains(ANY)).collect();
+        let renamed: Vec<_> = policies.mappings.iter().filter(|(from, _)| valid.contains(from) || valid.contains(ANY)).collect();
         renamed.iter().for_each(|(from, _)| {
             valid.remove(from);
         });
@@ -84,11 +84,11 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
         let follow = |counter: &mut u64, own: Option<u64>| {
             *counter = counter.saturating_sub(u64::from(!is_own_issuer)).min(own.unwrap_or(u64::MAX));
         };
-        follow(&mut demanded, policies.demanded_after);
-        follow(&mut same_names, policies.same_names_after);
-        follow(&mut each_by_name, policies.each_by_name_after);
+        follow(&mut demanded, policies.require_explicit_policy);
+        follow(&mut same_names, policies.inhibit_policy_mapping);
+        follow(&mut each_by_name, policies.inhibit_any_policy);
     }
     // The leaf can require an explicit policy of itself.
-    let is_demanded = demanded <= 1 || below[0].policies.demanded_after == Some(0);
+    let is_demanded = demanded <= 1 || below[0].policies.require_explicit_policy == Some(0);
     !is_demanded || !valid.is_empty()
 }

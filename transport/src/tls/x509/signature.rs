@@ -66,7 +66,7 @@ impl Scheme {
         let fields = &mut Fields(algorithm);
         let id = fields.identifier().ok_or(Malformed("malformed signature algorithm identifier"))?;
         Ok(match (id.strip_prefix(RSA), id.strip_prefix(EC)) {
-            (Some([10]), _) => salted(*fields).map(Self::RsaPss),
+            (Some([10]), _) => pss_hash(*fields).map(Self::RsaPss),
             (Some([kind @ 11..=13]), _) => Some(Self::Rsa([Hash::Sha256, Hash::Sha384, Hash::Sha512][usize::from(kind - 11)])),
             (_, Some([4, 3, kind @ 2..=4])) => Some(Self::Ecdsa([Hash::Sha256, Hash::Sha384, Hash::Sha512][usize::from(kind - 2)])),
             _ => Some(Self::Ed25519).filter(|_| id == ED25519 && fields.is_empty()),
@@ -75,7 +75,7 @@ impl Scheme {
 }
 
 /// The hash of RSASSA-PSS, if it is also that of the mask, and the salt is as long.
-fn salted(mut algorithm: Fields<'_>) -> Option<Hash> {
+fn pss_hash(mut algorithm: Fields<'_>) -> Option<Hash> {
     let parameters = &mut algorithm.inside(SEQUENCE)?;
     let own = hash(parameters.inside(compound(0))?)?;
     let mask = &mut parameters.inside(compound(1))?.inside(SEQUENCE)?;
@@ -136,7 +136,7 @@ impl Key {
     }
 
     /// Parses a bare public key: a SubjectPublicKeyInfo or PKCS#1.
-    pub fn alone(key: &[u8]) -> Option<Self> {
+    pub fn parse_bare(key: &[u8]) -> Option<Self> {
         Self::read(&mut Fields(key).inside(SEQUENCE)?).or_else(|| Self::rsa(key))
     }
 

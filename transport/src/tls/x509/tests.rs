@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 const NOW_SECS: i64 = 1_798_761_600;
 
 /// Returns the recorded results of a file.
-pub(in crate::tls) fn answers(format: &str) -> Vec<Value> {
+pub(in crate::tls) fn go_results(format: &str) -> Vec<Value> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/rules").join(format).with_extension("json");
     serde_json::from_slice(&std::fs::read(path).expect("it is kept there")).expect("it is JSON")
 }
@@ -23,7 +23,7 @@ static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
         let der = BASE64_STANDARD.decode(answer["value"].as_str().unwrap_or_default()).expect("base64");
         (answer["sample"].as_str().expect("a name").to_owned(), der)
     };
-    answers("certificates").into_iter().map(read).collect()
+    go_results("certificates").into_iter().map(read).collect()
 });
 
 /// The certificates that Go accepts and rusd rejects on purpose, from docs/security.md. Each row
@@ -36,13 +36,13 @@ fn refused_on_purpose() -> Vec<String> {
 }
 
 #[test]
-fn whom_go_lets_in_is_let_in() {
+fn chains_that_go_accepts_are_accepted() {
     let purpose = refused_on_purpose();
     let parse = |names: &Value| -> Result<Vec<Certificate>, Malformed> {
         names.as_array().into_iter().flatten().map(|name| Certificate::parse(&KNOWN[name.as_str().expect("a name")])).collect()
     };
     let (mut wrong, mut used) = (Vec::new(), vec![false; purpose.len()]);
-    for answer in answers("certificates-chains") {
+    for answer in go_results("certificates-chains") {
         let (question, go) = (&answer["value"], answer["error"].as_str());
         let ours = parse(&question["sent"]).and_then(|sent| Ok((sent, Roots::new(parse(&question["trusted"])?))));
         let ours = match ours {
@@ -70,12 +70,12 @@ fn whom_go_lets_in_is_let_in() {
 }
 
 #[test]
-fn what_go_can_read_can_be_read() {
-    let whole = answers("certificates").into_iter().map(|answer| {
+fn certificates_that_go_parses_are_parsed() {
+    let whole = go_results("certificates").into_iter().map(|answer| {
         let der = KNOWN[answer["sample"].as_str().expect("a name")].clone();
         (der, answer)
     });
-    let damaged = answers("certificates-damaged").into_iter().map(|answer| {
+    let damaged = go_results("certificates-damaged").into_iter().map(|answer| {
         let mut der = KNOWN[answer["sample"].as_str().expect("a name")].clone();
         let number = |at: usize| usize::try_from(answer["value"][at].as_u64().expect("a number")).expect("a small one");
         der[number(0)] = u8::try_from(number(1)).expect("a byte");
