@@ -1,41 +1,299 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/operations.md in order in one shell, and stops at the first one that
-# fails: every ```sh block, and between <!--sh and --> what readers don't see, such as the
-# accidents. Blocks above "Start three members" look at members, so they run after that section.
+# Runs every ```sh block of the operator docs against real members on simulated hosts, and checks
+# the outcomes. It fails if a page has a block that is not run here. A block is named
+# PAGE#ANCHOR.N: the Nth in that section. scripts/operations/ has the hosts and the stand-ins for
+# sudo, systemctl and apt. Nothing outside a temporary directory and 127.0.0.0/8 is touched.
 #
 # operations-test.sh     RUSD_BIN chooses the binary.
-set -uo pipefail
+set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bin=${RUSD_BIN:-target/release/rusd}
-[ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build || exit 1
-tools/build.sh etcdutl etcd || exit 1
-dir=$(mktemp -d)
-cleanup() {
-    local file
-    for file in "$dir"/*.pid; do [ ! -e "$file" ] || kill -9 "$(cat "$file")" 2>/dev/null; done
-    rm -rf "$dir"
+[ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build
+tools/build.sh etcdutl etcd
+SECONDS=0
+# shellcheck source=scripts/operations/harness.sh
+. scripts/operations/harness.sh
+create_hosts "$bin"
+
+pages=()
+for page in docs/*.md; do
+    # These are for developers: their blocks are make targets.
+    case $page in docs/envelope.md | docs/etcd-tests.md | docs/releasing.md) ;; *) pages+=("$page") ;; esac
+done
+extract_blocks "${pages[@]}"
+
+has_value() { admin "etcdctl get $1 --print-value-only" && expect "^$2\$" 1; }
+has_voters() { admin "etcdctl member list" && expect . "$1" && expect ', started, .*, false$' "$1"; }
+member_id() { admin "etcdctl member list" && grep ", $1, " "$WORK/output" | cut -d, -f1; }
+current_revision() { admin "etcdctl get greeting -w fields" && sed -n 's/^"Revision" : //p' "$WORK/output"; }
+# Only rusd has the metric rusd_server_version.
+all_members_run() { # all_members_run rusd|etcd
+    healthy a b c
+    admin 'curl -fsS --cacert pki/ca.crt --cert pki/root.crt --key pki/root.key http://10.0.0.{1,2,3}:2379/metrics >metrics
+        grep -E "^(etcd|rusd)_server_version" metrics'
+    expect ^etcd_ 3
+    if [ "$1" = rusd ]; then expect ^rusd_ 3; else expect ^rusd_ 0; fi
 }
-trap cleanup EXIT
-trap 'exit 130' INT TERM
-mkdir "$dir/bin"
-ln -s "$(realpath "$bin")" "$dir/bin/rusd"
-# etcdctl isn't among them: rusd has its own.
-for tool in etcdutl etcd; do ln -s "$PWD/tools/bin/$tool" "$dir/bin/$tool"; done
-awk '/^## / { if (title == first) { printf "%s", early; early = "" } title = substr($0, 4); started = started || title == first }
-     /^```sh$/ || /^<!--sh$/ { inside = 1; $0 = sprintf("echo \"=== line %d: %s\"", NR, title) }
-     # The shell goes on after a list like `stop a && start a` that fails.
-     inside && (/^```$/ || /^-->$/) { inside = 0; print "[ $? = 0 ]"; next }
-     # They end with code 1 if they find something.
-     inside && !started { early = early $0 (/^echo/ ? "" : " || [ $? = 1 ]") "\n"; next }
-     inside' first="Start three members" docs/operations.md >"$dir/blocks"
-blocks=$(grep -c '^echo "=== line' "$dir/blocks")
-[ "$blocks" -ge 30 ] || { echo "only $blocks blocks were found"; exit 1; }
-begin=$SECONDS
-# Whoever is asked says yes.
-if PATH="$dir/bin:$PATH" DATA="$dir" timeout 600 bash -euo pipefail "$dir/blocks" < <(yes); then
-    echo "$blocks blocks ran in $((SECONDS - begin)) s"
-else
-    echo "FAILED after $((SECONDS - begin)) s; the members' last words:"
-    tail -n 5 "$dir"/*.log
-    exit 1
-fi
+
+bootstrap() {
+    run install#debian-package.1
+    run install#debian-package.2
+    expect '^hello$'
+    run cluster#bootstrap-three-members.1
+    run cluster#bootstrap-three-members.2
+    run cluster#connect.1
+    has_voters 3
+    run_allowing 1 troubleshooting#check-the-cluster.1
+    expect '^[abc] +(leader|follower) ' 3
+    run_allowing 1 troubleshooting#check-a-host.1
+    expect "$WORK/a/var/lib/etcd/default"
+    run troubleshooting#check-a-host.2
+    run monitoring#metrics.1
+}
+
+enable_tls() {
+    local step
+    run tls#create-certificates.1
+    run tls#install-certificates.1
+    for step in 1 2 3; do run "tls#switch-a-running-cluster-to-tls.$step"; done
+    scheme=https
+    run tls#switch-a-running-cluster-to-tls.4
+    admin "etcdctl member list"
+    expect 'https://.*https://' 3
+    scheme=http on admin "curl -fsS http://10.0.0.1:2379/version" && fail "a still serves plain HTTP"
+    on admin "curl -fsS --cacert pki/ca.crt https://10.0.0.1:2379/version" && fail "a requires no client certificate"
+    run monitoring#metrics.2
+
+    cp "$WORK/a/etc/rusd/member.crt" "$WORK/old.crt"
+    run tls#renew-certificates.1
+    run tls#renew-certificates.2
+    cmp -s "$WORK/a/etc/rusd/member.crt" "$WORK/old.crt" && fail "the certificate was not renewed"
+    healthy a b c
+}
+
+restart_and_upgrade() {
+    run upgrade#rolling-restart.1
+    run upgrade#rolling-restart.2
+    run upgrade#rolling-upgrade.1
+    has_value greeting hello
+}
+
+lose_members() {
+    local old step
+    old=$(member_id c)
+    crash c
+    run membership#replace-a-member.1
+    run membership#replace-a-member.2
+    healthy a b c
+    has_voters 3
+    [ "$(member_id c)" != "$old" ] || fail "c kept its id"
+
+    crash b c
+    for step in 1 2; do run "disaster-recovery#quorum-loss.$step"; healthy a; done
+    run disaster-recovery#quorum-loss.3
+    run disaster-recovery#quorum-loss.4
+    healthy a b
+    run disaster-recovery#quorum-loss.5
+    run disaster-recovery#quorum-loss.4 c
+    healthy a b c
+    run disaster-recovery#quorum-loss.6
+    expect ' started ' 3
+    has_value greeting hello
+}
+
+has_scheduled_backup() { compgen -G "$WORK/[abc]/mnt/backup/rusd/rusd-*.db" >/dev/null; }
+
+back_up_and_restore() {
+    local step
+    run backup-restore#scheduled-backups.1
+    eventually has_scheduled_backup
+
+    admin "etcdctl put /config/limit 5"
+    revision=$(current_revision)
+    admin "etcdctl put /config/limit 6"
+    run backup-restore#inspect-key-history.1
+    expect '^  \+ [56]$' 2
+    run backup-restore#inspect-key-history.2
+    expect '^  \+ 6$'
+
+    admin "etcdctl put /config/limit 7"
+    revision=$(current_revision)
+    run backup-restore#save-a-snapshot.1
+    admin "etcdctl del --prefix /config/"
+    run_allowing 2 backup-restore#undo-a-deletion.1
+    expect "--to-revision=$revision\\b"
+    run backup-restore#undo-a-deletion.2
+    has_value /config/limit 7
+    admin "etcdctl del /config/limit"
+    run backup-restore#recover-keys-from-a-backup.1
+    has_value /config/limit 7
+
+    admin "etcdctl put /config/limit 8"
+    for step in 1 2 3 4 5; do run "backup-restore#restore-a-cluster.$step"; done
+    expect '^hello$'
+    has_value /config/limit 7
+    [ "$(current_revision)" -gt 1000000000 ] || fail "the revision was not bumped"
+    [ -d "$WORK/a/var/lib/etcd/default/member.before-restore" ] || fail "the old data was not kept"
+}
+
+alarms_and_limits() {
+    run quotas#nospace-alarm.1
+    expect '^Finished defragmenting' 3
+    run monitoring#rusd-top.1
+    expect /config/
+    run quotas#limits.1
+    expect /registry/events/ 2
+    expect "$net\\.7"
+    run quotas#limits.2
+    admin "rusd limit list --cluster"
+    expect "/registry/events/|$net\\.7" 0
+    run disaster-recovery#corrupt-alarm.1
+    expect '^https://' 3
+    [ "$(cut -d, -f2 "$WORK/output" | sort -u | wc -l)" = 1 ] || fail "the hashes differ"
+    run disaster-recovery#corrupt-alarm.2
+}
+
+install_certificate_on_d() {
+    run tls#create-certificates.2
+    run tls#install-certificates.1 d
+}
+
+start_d() {
+    run membership#add-a-member.3
+    install_certificate_on_d
+    run membership#add-a-member.4
+}
+
+# A removal is rejected for 5 s after a member connects, and one that fails may have succeeded.
+try_to_remove_d() { try membership#remove-a-member.1 || { on admin "etcdctl member list" && ! grep -q ', d, ' "$WORK/output"; }; }
+
+remove_d() {
+    eventually try_to_remove_d
+    eventually stopped d
+    [ "$(cat "$WORK/d/run/rusd.exit")" = 0 ] || fail "the removed member did not exit with code 0"
+    run membership#remove-a-member.2
+    has_voters 3
+}
+
+change_members() {
+    local b
+    run install#debian-package.1 d
+    run membership#add-a-member.1
+    run membership#add-a-member.2
+    start_d
+    healthy d
+    has_voters 4
+    remove_d
+
+    run membership#learners.1
+    start_d
+    admin "etcdctl member list"
+    expect ', d, .*, true$'
+    run membership#learners.2
+    healthy d
+    has_voters 4
+    remove_d
+
+    b=$(member_id b)
+    admin "etcdctl move-leader a"
+    run membership#transfer-leadership.1
+    expect "^Leadership transferred from .* to $b"
+}
+
+proxy_and_discovery() {
+    local gateway
+    run_in_background cluster#proxies.1
+    gateway=$!
+    eventually try cluster#proxies.2
+    expect '^hello$'
+    kill "$gateway"
+    wait "$gateway" || true
+
+    run cluster#bootstrap-with-discovery.1
+    run cluster#bootstrap-with-discovery.2
+    install_certificate_on_d
+    run cluster#bootstrap-with-discovery.3
+    run cluster#bootstrap-with-discovery.4
+    healthy d
+    run cluster#bootstrap-with-discovery.5
+    expect '^2$' # the size and d's entry
+    on d "sudo systemctl stop rusd"
+}
+
+authenticate() {
+    # The common name of this certificate is not a user, so only the password can let it in.
+    local no_user='export ETCDCTL_CERT=pki/member-a.crt ETCDCTL_KEY=pki/member-a.key'
+    local root='export ETCDCTL_CERT=pki/root.crt ETCDCTL_KEY=pki/root.key'
+    run authentication#enable-authentication.1
+    admin "$no_user"
+    run authentication#enable-authentication.2
+    on admin "etcdctl --user=app:other-secret put greeting changed" && fail "app wrote outside its prefix"
+    expect 'etcdserver: permission denied'
+    admin "$root"
+    run authentication#reset-the-root-password.1
+    admin "$no_user"
+    run authentication#disable-authentication.1
+    expect '^Authentication Disabled$'
+    admin "$root"
+}
+
+go_back_to_etcd() {
+    local step
+    for step in 2 3 4; do run "migration#back-to-etcd.$step"; done
+    all_members_run etcd
+    has_value greeting hello
+}
+
+# Makes the running etcd members look like installations of Debian's etcd-server.
+become_etcd_server() {
+    local host
+    for host in a b c; do
+        on "$host" "sudo systemctl stop rusd
+            grep -v ^ETCD_RUSD_ /etc/default/rusd >>/etc/default/etcd
+            rm /etc/default/rusd /usr/bin/rusd
+            mv /etc/systemd/system/{rusd,etcd}.service
+            mv /etc/systemd/system/{rusd,etcd}.service.d
+            sudo systemctl start --no-block etcd"
+    done
+    all_members_run etcd
+    admin "etcdctl put written-by-etcd $1"
+}
+
+migrate() {
+    local host
+    run migration#back-to-etcd.1
+    admin "ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 etcdctl snapshot save former.db
+        /opt/etcd/etcdutl snapshot status former.db -w json"
+    expect '"version":"3.6.0"'
+    admin "etcdctl downgrade cancel"
+
+    go_back_to_etcd
+    become_etcd_server offline
+    run migration#from-etcd-with-downtime.1
+    run migration#from-etcd-with-downtime.2
+    all_members_run rusd
+    has_value written-by-etcd offline
+
+    go_back_to_etcd
+    become_etcd_server live
+    for host in a b c; do
+        run migration#from-etcd-live.1 "$host"
+        run migration#from-etcd-live.2 "$host"
+    done
+    all_members_run rusd
+    run migration#from-etcd-live.3
+    all_members_run rusd
+    has_value written-by-etcd live
+}
+
+bootstrap
+enable_tls
+restart_and_upgrade
+lose_members
+back_up_and_restore
+alarms_and_limits
+change_members
+proxy_and_discovery
+authenticate
+migrate
+require_all_blocks_ran
