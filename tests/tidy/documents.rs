@@ -1,25 +1,37 @@
-//! What documents name must exist, and figures that stand twice must be the same.
+//! Documentation checks: the paths, links, log phrases and metrics in the docs exist, and the
+//! README's figures match the benchmarks.
 
 use crate::PRODUCT;
 use crate::source::{read, root, sources};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-const DOCUMENTS: [&str; 14] = [
-    "README.md",
-    "ARCHITECTURE.md",
-    "CONTRIBUTING.md",
-    "CHANGELOG.md",
-    "docs/benchmarks.md",
-    "docs/data-directory.md",
-    "docs/envelope.md",
-    "docs/etcd-tests.md",
-    "docs/internals/membership.md",
-    "docs/operations.md",
-    "docs/performance.md",
-    "docs/releasing.md",
-    "docs/security.md",
-    "packaging/chart/README.md",
-];
+/// Directories with build output or scratch files.
+const IGNORED: [&str; 5] = ["target", "dist", "tmp", "bin", "node_modules"];
+
+/// Returns all Markdown pages, as paths from the repository root.
+fn documents() -> Vec<String> {
+    let mut found = Vec::new();
+    let mut pending = vec![PathBuf::new()];
+    while let Some(directory) = pending.pop() {
+        for entry in std::fs::read_dir(root().join(&directory)).expect("a readable directory") {
+            let entry = entry.expect("a directory entry");
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let path = directory.join(&name);
+            if name.starts_with('.') || IGNORED.contains(&name.as_str()) {
+                continue;
+            }
+            // `file_type` does not follow symbolic links.
+            if entry.file_type().expect("a file type").is_dir() {
+                pending.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "md") {
+                found.push(path.display().to_string());
+            }
+        }
+    }
+    assert!(found.len() > 20, "{found:?}");
+    found.sort();
+    found
+}
 
 /// Expands braces: `a/{b,c}.rs` stands for two paths.
 fn expanded(path: &str) -> Vec<String> {
@@ -32,8 +44,8 @@ fn expanded(path: &str) -> Vec<String> {
 #[test]
 fn documents_name_files_that_exist() {
     let mut gone = Vec::new();
-    for document in DOCUMENTS {
-        for quoted in read(document).split('`').skip(1).step_by(2) {
+    for document in documents() {
+        for quoted in read(&document).split('`').skip(1).step_by(2) {
             let is_path = ["src/", "storage/", "network/", "tests/", "scripts/", "tools/", "proto/", "docs/"]
                 .iter()
                 .any(|start| quoted.starts_with(start));
@@ -47,50 +59,51 @@ fn documents_name_files_that_exist() {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn links_resolve() {
     let mut broken = Vec::new();
-    for document in DOCUMENTS {
-        let page = read(document);
+    for document in documents() {
+        let page = read(&document);
         let named = page.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: "));
         let direct = page.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         let targets = direct.chain(named.map(|(_, target)| target)).filter(|target| !target.contains("://"));
-        broken.extend(targets.filter(|target| !is_there(document, target)).map(|target| format!("{document}: {target}")));
+        broken.extend(targets.filter(|target| !resolves(&document, target)).map(|target| format!("{document}: {target}")));
         let names = page.split("][").skip(1).filter_map(|rest| rest.split(']').next());
         broken.extend(names.filter(|name| !page.contains(&format!("\n[{name}]: "))).map(|name| format!("{document}: [{name}]")));
     }
     assert_eq!(broken, Vec::<String>::new());
 }
 
-/// Whether a link from this document leads to a file, and to a heading in it if it names one.
-fn is_there(document: &str, target: &str) -> bool {
+/// Whether the link's file exists, and its anchor if it has one.
+fn resolves(document: &str, target: &str) -> bool {
     let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
     let from = root().join(document);
     let path = if path.is_empty() { from } else { from.with_file_name(path) };
     path.exists() && (anchor.is_empty() || headings(&path).iter().any(|heading| heading == anchor))
 }
 
-/// Returns the headings of a page as links name them.
+/// Returns the anchors of a page's headings. A `#` in a code block starts a comment, not a heading.
 fn headings(path: &Path) -> Vec<String> {
-    let of_link = |letter: char| match letter {
+    let anchor_char = |character: char| match character {
         ' ' => Some('-'),
-        _ => (letter.is_alphanumeric() || "-_".contains(letter)).then_some(letter),
+        _ => (character.is_alphanumeric() || "-_".contains(character)).then_some(character),
     };
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    let headings = text.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
-    headings.map(|heading| heading.to_lowercase().chars().filter_map(of_link).collect()).collect()
+    let prose = text.split("```").step_by(2).flat_map(str::lines);
+    let headings = prose.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
+    headings.map(|heading| heading.to_lowercase().chars().filter_map(anchor_char).collect()).collect()
 }
 
 #[test]
-fn the_words_that_lead_to_help_are_those_of_the_log() {
-    // Long sentences stand on several lines of the source.
+fn documented_log_phrases_are_in_the_source() {
+    // Long messages span several source lines.
     let all: String =
         PRODUCT.iter().flat_map(|root| sources(root)).map(|(_, text)| text.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     let all = all.replace("\\ ", "");
-    let page = read("docs/operations.md");
+    let page = read("docs/troubleshooting.md");
     let rows = section(&page, "What the log says").lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
-    let words: Vec<&str> = rows.flat_map(|row| row.trim_end_matches('`').split("`, `")).collect();
-    assert!(words.len() > 10, "{words:?}");
-    assert_eq!(words.into_iter().filter(|word| !all.contains(word)).collect::<Vec<_>>(), Vec::<&str>::new());
+    let phrases: Vec<&str> = rows.flat_map(|row| row.trim_end_matches('`').split("`, `")).collect();
+    assert!(phrases.len() > 10, "{phrases:?}");
+    assert_eq!(phrases.into_iter().filter(|phrase| !all.contains(phrase)).collect::<Vec<_>>(), Vec::<&str>::new());
 }
 
 fn section<'a>(page: &'a str, title: &str) -> &'a str {
@@ -99,21 +112,22 @@ fn section<'a>(page: &'a str, title: &str) -> &'a str {
 }
 
 #[test]
-fn alerts_read_metrics_that_exist_and_say_what_to_do() {
-    let (rules, operations) = (read("docs/alerts.yml"), read("docs/operations.md"));
+fn alerts_use_existing_metrics_and_are_documented() {
+    let (rules, page) = (read("docs/alerts.yml"), read("docs/monitoring.md"));
+    let table = section(&page, "Alerts");
     let metrics: String = sources("src/metrics").into_iter().map(|(_, text)| text).collect();
-    let words = rules.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    let words = rules.split(|character: char| !character.is_alphanumeric() && character != '_');
     let families = words.filter(|word| ["etcd_", "grpc_server_", "rusd_"].iter().any(|start| word.starts_with(start)));
     let unknown = families.filter(|family| !metrics.contains(&format!("\"{}\"", family.trim_end_matches("_bucket"))));
     assert_eq!(unknown.collect::<Vec<_>>(), Vec::<&str>::new());
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    assert_eq!(alerts.filter(|alert| !operations.contains(&format!("`{alert}`"))).collect::<Vec<_>>(), Vec::<&str>::new());
+    assert_eq!(alerts.filter(|alert| !table.contains(&format!("`{alert}`"))).collect::<Vec<_>>(), Vec::<&str>::new());
 }
 
 #[test]
-fn metrics_that_only_rusd_has_are_explained() {
-    let page = read("docs/operations.md");
-    let table = section(&page, "Metrics that etcd hasn't");
+fn metrics_that_etcd_lacks_are_documented() {
+    let page = read("docs/monitoring.md");
+    let table = section(&page, "Metrics that etcd lacks");
     let metrics: String = sources("src/metrics").into_iter().map(|(_, text)| text).collect();
     let ours: Vec<&str> = metrics.split('"').filter(|text| text.starts_with("rusd_") && !text.contains(' ')).collect();
     assert!(ours.len() > 10, "{ours:?}");
@@ -123,8 +137,12 @@ fn metrics_that_only_rusd_has_are_explained() {
 #[test]
 fn the_readme_repeats_figures_of_the_benchmarks() {
     let (readme, page) = (read("README.md"), read("docs/benchmarks.md"));
-    let rows = section(&readme, "Speed").lines().filter(|line| line.starts_with("| ")).skip(1);
-    let figures: Vec<&str> = rows.flat_map(|row| row.split(" | ").skip(1)).filter_map(|cell| cell.split(' ').next()).collect();
-    assert_eq!(figures.len(), 6, "{figures:?}");
-    assert_eq!(figures.into_iter().filter(|figure| !page.contains(&format!("| {figure} |"))).collect::<Vec<_>>(), Vec::<&str>::new());
+    let rows: Vec<&str> = section(&readme, "Performance").lines().filter(|line| line.starts_with("| ")).skip(1).collect();
+    assert_eq!(rows.len(), 5, "{rows:?}");
+    for row in rows {
+        // The figures for etcd and rusd, without units. They must come from the same row.
+        let figures: Vec<&str> = row.split(" | ").skip(1).filter_map(|cell| cell.split(' ').next()).collect();
+        assert_eq!(figures.len(), 2, "{row}");
+        assert!(page.contains(&format!("| {} |", figures.join(" | "))), "not in docs/benchmarks.md: {row}");
+    }
 }
